@@ -17,6 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".packmaster.control.Beat.report")
         .boxed(".packmaster.control.Beat.rot")
         .boxed(".packmaster.control.ArchiveReport.verification")
+        .boxed(".packmaster.control.Process.container")
         .boxed(".packmaster.admin.ArchiveTurn.stored")
         .boxed(".packmaster.replication.Append.piece")
         .boxed(".packmaster.replication.AppendReply.incoming")

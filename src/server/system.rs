@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
+use nix::unistd::User;
 use packmaster_core::storage::DiskError;
 
 /// Locks a mutex whose value stays valid if a thread panics. The log, for one, must still work after a panic.
@@ -52,4 +53,31 @@ pub fn normalised(path: &Path) -> io::Result<PathBuf> {
 /// The failure of `verb` on the file `name`.
 pub fn disk_error(verb: &'static str, name: &str, source: io::Error) -> DiskError {
     DiskError::Io { verb, name: name.to_owned(), source }
+}
+
+/// A user of this host.
+pub struct Account {
+    pub name: String,
+    pub uid: u32,
+    pub gid: u32,
+    pub home: PathBuf,
+}
+
+impl Account {
+    pub fn with_uid(uid: u32) -> Option<Account> {
+        User::from_uid(uid.into()).ok().flatten().map(Account::of)
+    }
+
+    pub fn named(name: &str) -> Option<Account> {
+        User::from_name(name).ok().flatten().map(Account::of)
+    }
+
+    fn of(user: User) -> Account {
+        Account { name: user.name, uid: user.uid.as_raw(), gid: user.gid.as_raw(), home: user.dir }
+    }
+}
+
+/// The number if the user has no name.
+pub fn user_name(uid: u32) -> String {
+    Account::with_uid(uid).map_or_else(|| uid.to_string(), |account| account.name)
 }

@@ -155,7 +155,7 @@ pub enum Advice {
         /// Another one.
         to: At,
     },
-    /// No member has that key, or the authority expires soon.
+    /// No running member has that key, or the authority expires soon.
     ReplaceAuthority {
         /// The problem, as the advice prints it.
         why: String,

@@ -3,6 +3,7 @@
 use packmaster_proto::control::EnrolmentReport;
 use serde::{Deserialize, Serialize};
 
+use super::model::{NodeStatus, Status};
 use super::shell::printable;
 use super::view::ClusterView;
 use crate::types::NodeId;
@@ -61,4 +62,41 @@ pub(super) fn originals_used(view: &ClusterView) -> impl Iterator<Item = String>
         (!file.is_empty()).then(|| format!(
             " Somebody still uses {}, which {} has imported: what is written there does NOT reach the cluster.", printable(file), member.name))
     })
+}
+
+/// The members that answer and have the CA key.
+pub fn running_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    let holders = status.authority.iter().flat_map(|authority| &authority.holders);
+    holders.filter_map(|name| status.node(name)).filter(|node| node.answering)
+}
+
+/// Whether the member runs a release that shares no invitations with other members, and takes no CA key from them.
+pub fn lacks_ledger(node: &NodeStatus) -> bool {
+    ["0.2.", "0.3."].iter().any(|release| node.version.starts_with(release))
+}
+
+/// Sentences for the summary: that no running member has the CA key, and why a copy of it does not count.
+pub(super) fn key_warnings(view: &ClusterView, status: &Status) -> String {
+    let Some(authority) = &status.authority else { return String::new() };
+    let mut text = String::new();
+    if running_holders(status).next().is_none() {
+        let stopped = match &authority.holders[..] {
+            [] => String::new(),
+            names => format!(" (it is on {})", names.join(" and ")),
+        };
+        text += &format!(
+            " No running member has the CA key{stopped}, so no certificate is issued, renewed or revoked."
+        );
+    }
+    for member in &view.state.members {
+        let error = report(view, NodeId(member.id)).map_or("", |report| &report.key_error);
+        if !error.is_empty() {
+            text += &format!(
+                " {} cannot use its copy of the CA key: {}.",
+                member.name,
+                printable(error)
+            );
+        }
+    }
+    text
 }

@@ -608,6 +608,31 @@ pub struct Addresses {
     pub http: String,
 }
 
+impl Addresses {
+    /// The host at which the other members reach it.
+    pub fn host(&self) -> &str {
+        self.peer.rsplit_once(':').map_or(&self.peer, |(host, _)| host)
+    }
+
+    /// Whether `address` is one that only this node's own host reaches, although the members are on several hosts.
+    pub fn is_host_only(&self, address: &str) -> bool {
+        let is_local = |address: &str| {
+            ["127.", "[::1]", "localhost:", "/", "@"].iter().any(|start| address.starts_with(start))
+        };
+        is_local(address) && !is_local(&self.peer)
+    }
+
+    /// The address for Durus clients, with the host if the address alone does not tell the hosts apart.
+    pub fn for_people(&self) -> String {
+        let is_any = ["0.0.0.0:", "[::]:"].iter().any(|start| self.durus.starts_with(start));
+        if self.is_host_only(&self.durus) || is_any {
+            format!("{} on {}", self.durus, self.host())
+        } else {
+            self.durus.clone()
+        }
+    }
+}
+
 impl DiskStatus {
     pub(crate) fn garbage_percent(&self) -> u64 {
         crate::policy::disk_space::garbage_percent(self.file_bytes, self.garbage_bytes)

@@ -168,7 +168,12 @@ fn facts(status: &Status) -> String {
     );
     let mut label = "hosts";
     for node in status.nodes.iter().filter(|node| !node.is(NodeRole::Witness)) {
-        out += &format!("{:8}{} {}", std::mem::take(&mut label), node.name, node.addresses.durus);
+        out += &format!(
+            "{:8}{} {}",
+            std::mem::take(&mut label),
+            node.name,
+            node.addresses.for_people()
+        );
         if node.seen_ms_ago.is_some() {
             out += &format!(
                 " · file {} · free {}",

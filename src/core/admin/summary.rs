@@ -49,6 +49,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
     line.extend(imported(view));
     line.push_str(&super::past::warnings(view));
     line.extend(super::authority::originals_used(view));
+    line.push_str(&super::authority::key_warnings(view, status));
     line
 }
 

@@ -9,13 +9,13 @@ use bytes::BytesMut;
 use packmaster_core::admin::shell::printable;
 use packmaster_proto::admin::ADMIN_BYTES_MAX;
 use packmaster_proto::entry::request::Kind;
-use packmaster_proto::entry::{Reply, Request};
+use packmaster_proto::entry::{NodeRequest, Reply, Request, node_request};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::{EnrolmentError, Result};
 use crate::net::frame::{self, Taken};
 use crate::security::entry::{PROTOCOL, any_name};
-use crate::security::explain;
+use crate::security::{Identity, explain};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
@@ -26,7 +26,30 @@ pub(crate) fn call(
     tls: &Arc<ClientConfig>,
     request: Kind,
 ) -> Result<(Reply, IpAddr)> {
-    match exchange(address, tls, request) {
+    answer(address, exchange(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN))
+}
+
+/// The same for a request between nodes. With a `name`, nothing is sent to a node that has another one.
+pub(crate) fn call_node(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    name: Option<&str>,
+    request: node_request::Kind,
+) -> Result<Reply> {
+    // The other node makes a call of its own for this one.
+    let is_nested = matches!(request, node_request::Kind::CallBack(_));
+    let within = if is_nested { ANSWER_WITHIN } else { CONNECT_WITHIN };
+    let request = NodeRequest { kind: Some(request) };
+    Ok(answer(address, exchange(address, tls, name, &request, within))?.0)
+}
+
+/// Checks that the node with this name answers at the address. It may still be starting.
+pub(crate) fn reach(address: &str, tls: &Arc<ClientConfig>, name: &str) -> io::Result<()> {
+    handshake(address, tls, Some(name), CONNECT_WITHIN).map(drop)
+}
+
+fn answer(address: &str, exchanged: io::Result<(Reply, IpAddr)>) -> Result<(Reply, IpAddr)> {
+    match exchanged {
         Ok((reply, own)) if reply.refused.is_empty() => Ok((reply, own)),
         Ok((reply, _)) if reply.may_pass => Err(EnrolmentError::NotNow(printable(&reply.refused))),
         Ok((reply, _)) => Err(EnrolmentError::Refused(printable(&reply.refused))),
@@ -40,23 +63,42 @@ pub(crate) fn call(
     }
 }
 
-fn exchange(address: &str, tls: &Arc<ClientConfig>, request: Kind) -> io::Result<(Reply, IpAddr)> {
+fn handshake(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    name: Option<&str>,
+    within: Duration,
+) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let mut socket = connect(address)?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
-    socket.set_write_timeout(Some(ANSWER_WITHIN))?;
-    let own = socket.local_addr()?.ip().to_canonical();
+    socket.set_read_timeout(Some(within))?;
+    socket.set_write_timeout(Some(within))?;
     let mut connection =
         ClientConnection::new(tls.clone(), any_name()).map_err(io::Error::other)?;
     // Nothing is sent before the other side has proved who it is.
     while connection.is_handshaking() {
         connection.complete_io(&mut socket)?;
     }
+    let shown = connection.peer_certificates().and_then(|chain| Identity::of(chain.first()?).ok());
+    if let Some(name) = name.filter(|name| shown.is_none_or(|shown| shown.name != *name)) {
+        return Err(io::Error::other(format!("another node than {name} answers there")));
+    }
     if connection.alpn_protocol() != Some(PROTOCOL) {
         return Err(io::Error::other("it was configured by hand, and knows no invitations"));
     }
-    let (mut stream, mut bytes) = (StreamOwned::new(connection, socket), BytesMut::new());
-    frame::encode(&Request { kind: Some(request) }, &mut bytes);
+    Ok(StreamOwned::new(connection, socket))
+}
+
+fn exchange(
+    address: &str,
+    tls: &Arc<ClientConfig>,
+    name: Option<&str>,
+    request: &impl prost::Message,
+    within: Duration,
+) -> io::Result<(Reply, IpAddr)> {
+    let (mut stream, mut bytes) = (handshake(address, tls, name, within)?, BytesMut::new());
+    let own = stream.sock.local_addr()?.ip().to_canonical();
+    frame::encode(request, &mut bytes);
     stream.write_all(&bytes.split())?;
     stream.flush()?;
     loop {

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! packmaster.toml   the configuration; an administrator has none
-//! tls/              ca.pem, cert.pem, key.pem, crl.pem, and enrolment.json with the `Note`
-//! authority/        on nodes that have its key: as `packmaster cert` makes it, and ledger.json
+//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `Note`, and a node's ledger.json
+//! authority/        on nodes that have the CA key: as `packmaster cert` makes it
+//! removed           marks a node that was removed from its cluster
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use packmaster_core::admin::authority::{CONFIGURATION, DIRECTORY};
+use packmaster_core::admin::shell::quoted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +21,7 @@ use super::original::Original;
 use super::{EnrolmentError, Result};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
 use crate::security::issuing::{Bundle, Issued, replace};
-use crate::security::{Files, Role};
+use crate::security::{Files, Identity, Role};
 use crate::system::{normalised, with_suffix};
 
 const TLS: &str = "tls";
@@ -77,6 +79,15 @@ impl Home {
         &self.0
     }
 
+    /// Also if one of the paths leads through a link.
+    pub fn is_same(&self, other: &Home) -> bool {
+        self.0 == other.0
+            || self
+                .0
+                .canonicalize()
+                .is_ok_and(|own| other.0.canonicalize().is_ok_and(|other| own == other))
+    }
+
     pub fn tls(&self) -> PathBuf {
         self.0.join(TLS)
     }
@@ -99,9 +110,44 @@ impl Home {
         with_suffix(&self.configuration(), ".left")
     }
 
+    fn removal_marker(&self) -> PathBuf {
+        self.0.join("removed")
+    }
+
+    pub(crate) fn mark_removed(&self) -> Result<()> {
+        let text =
+            "This node was removed from its cluster, and does not start while this file exists.\n";
+        Ok(replace(&self.removal_marker(), text, 0o644)?)
+    }
+
+    /// If this node was removed from its cluster: a text that says so, and what to do.
+    pub fn removal_notice(&self) -> Option<String> {
+        let directory = quoted(&self.0.to_string_lossy());
+        self.removal_marker().exists().then(|| {
+            format!(
+                "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
+                 To use this host again, move that directory away, and join with a new invitation. If it is a \
+                 service: packmaster service --remove {directory}"
+            )
+        })
+    }
+
     /// By its certificate.
     pub fn role(&self) -> Option<Role> {
-        Some(Issued::read(&self.files().cert).ok()?.identity.role)
+        Some(self.identity().ok()?.role)
+    }
+
+    /// Whose certificate it has, valid or not.
+    pub fn identity(&self) -> Result<Identity> {
+        Ok(Issued::read(&self.files().cert)?.identity)
+    }
+
+    /// Such as "n2 of shop".
+    pub fn title(&self) -> String {
+        match self.identity() {
+            Ok(identity) => format!("{} of {}", identity.name, identity.cluster),
+            Err(_) => format!("the node in {}", self.0.display()),
+        }
     }
 
     pub fn is_node(&self) -> bool {
@@ -174,7 +220,7 @@ impl Home {
     }
 }
 
-pub(super) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
+pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
     EnrolmentError::File { path: path.to_owned(), source }
 }
 

@@ -3,27 +3,28 @@
 //! A new authority comes in three steps, so that no connection is refused on the way: all trust both, all get new
 //! certificates, and all drop the old one. The nodes report each step in the status.
 
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::iter::once;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
 use packmaster_core::admin::authority::AuthorityStatus;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
-use super::home::{Home, failed, read_json, write_json};
+use super::home::{Home, failed};
 use super::keeper::REFRESH_EVERY;
-use super::ledger::{Invitation, Ledger, Listed, hash};
+use super::ledger::{Invitation, Ledger, Listed, hash, now_s};
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
+use crate::disk::private::sync_dir;
 use crate::security::issuing::{Bundle, Issued, check_name, own_key, replace};
 use crate::security::{Authority, Role};
 use crate::system::{wall_us, with_suffix};
 
-const LEDGER: &str = "ledger.json";
 /// The longest life of an invitation, in seconds.
 pub const VALID_S_MAX: u64 = 7 * 86_400;
 /// Proxies do not report the steps of a change, so each step lasts until they have asked twice.
@@ -52,24 +53,47 @@ pub struct Issuer {
 /// Makes an authority in a new home, and the certificate of its first node. It can be interrupted and repeated.
 pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
     let key = own_key(&home.tls())?;
-    create(home, cluster)?.write(&home.tls())?;
+    create(home, cluster, 0)?.write(&home.tls())?;
     let certificate = Authority::open(&home.authority())?.issue(Role::Node, node, &key, &[])?;
     Ok(replace(&home.files().cert, &certificate, 0o644)?)
 }
 
-/// An earlier authority is put aside.
-fn create(home: &Home, cluster: &str) -> Result<Bundle> {
-    let directory = home.authority();
-    if directory.exists() {
-        let aside = with_suffix(&directory, &format!(".replaced-{}", wall_us()));
-        std::fs::rename(&directory, aside).map_err(|source| failed(&directory, source))?;
-    }
-    Authority::create(&directory, cluster)?;
-    Ok(Bundle::read(&directory)?)
+/// The new CA is newer than one that became valid at `earlier_s`.
+fn create(home: &Home, cluster: &str, earlier_s: u64) -> Result<Bundle> {
+    put_aside(home)?;
+    Authority::create_after(&home.authority(), cluster, earlier_s)?;
+    Ok(Bundle::read(&home.authority())?)
 }
 
-fn now_s() -> u64 {
-    wall_us() / 1_000_000
+/// Renames the directory of an earlier CA, or a copy that cannot be used.
+fn put_aside(home: &Home) -> Result<()> {
+    let directory = home.authority();
+    match std::fs::rename(&directory, with_suffix(&directory, &format!(".replaced-{}", wall_us())))
+    {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed(&directory, error)),
+        _ => Ok(()),
+    }
+}
+
+/// The first name with the usual prefix of this role, a number and `suffix` that nobody has had.
+pub(crate) fn free_name(
+    ledger: &Ledger,
+    role: entry::Role,
+    suffix: &str,
+    status: &Status,
+) -> String {
+    let prefix = if certified_role(role) == Role::Node { "n".to_owned() } else { role_name(role) };
+    let names = (1..).map(|nth| format!("{prefix}{nth}{suffix}"));
+    ledger.free_name(names, status, now_s()).unwrap_or_default()
+}
+
+/// The member that this certificate names.
+pub(crate) fn member_of<'a>(status: &'a Status, issued: &Issued) -> Option<&'a NodeStatus> {
+    let is_named = |node: &&NodeStatus| {
+        let certified = node.certificate.as_ref().and_then(|certificate| certificate.name.as_ref());
+        once(&node.name).chain(certified).any(|name| *name == issued.identity.name)
+    };
+    status.nodes.iter().find(is_named).filter(|_| issued.identity.role == Role::Node)
 }
 
 impl Issuer {
@@ -80,6 +104,33 @@ impl Issuer {
     /// Whether this node has the key of the newest authority that it trusts.
     pub fn has_key(&self) -> bool {
         self.open().is_ok()
+    }
+
+    /// Why a directory with a CA key does not count. None if it counts, is missing, or is that of a replaced CA.
+    pub(crate) fn key_error(&self) -> Option<String> {
+        match self.open() {
+            Err(EnrolmentError::Security(error)) if self.home.authority().exists() => {
+                Some(error.to_string())
+            }
+            _ => None,
+        }
+    }
+
+    /// The CA key as PEM.
+    pub(crate) fn key(&self) -> Result<String> {
+        Ok(self.open()?.0.key())
+    }
+
+    /// Takes the CA key from another member.
+    pub(crate) fn store_key(&self, key: &str) -> Result<()> {
+        if self.has_key() {
+            return Ok(());
+        }
+        let (directory, new) = (self.home.authority(), with_suffix(&self.home.authority(), ".new"));
+        Authority::restore(&new, Bundle::read(&self.home.tls())?, key)?;
+        put_aside(&self.home)?;
+        let renamed = std::fs::rename(&new, &directory).and_then(|()| sync_dir(self.home.path()));
+        renamed.map_err(|source| failed(&directory, source))
     }
 
     /// The authority, and what everybody is to trust.
@@ -106,19 +157,8 @@ impl Issuer {
         Ok(true)
     }
 
-    fn ledger_file(&self) -> PathBuf {
-        self.home.authority().join(LEDGER)
-    }
-
-    /// The change is durable when this returns, and is dropped after an error.
     fn with_ledger<T>(&self, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
-        let before: Ledger = read_json(&self.ledger_file())?;
-        let mut ledger = before.clone();
-        let result = change(&mut ledger)?;
-        if ledger != before {
-            write_json(&self.ledger_file(), &ledger)?;
-        }
-        Ok(result)
+        Ledger::change(&self.home, change)
     }
 
     /// `address` is the peer address of this node.
@@ -130,7 +170,8 @@ impl Issuer {
         status: &Status,
     ) -> Result<Invited> {
         let ((authority, bundle), role) = (self.open()?, invite.role());
-        if bundle.has_older() {
+        // The new host checks this node's certificate by the CA in the token.
+        if !Issued::read(&self.home.files().cert)?.is_from(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
                 "the authority is being replaced: `packmaster ctl authority` shows how far that is"
                     .into(),
@@ -143,13 +184,10 @@ impl Issuer {
         getrandom::fill(&mut secret).map_err(|error| EnrolmentError::Refused(error.to_string()))?;
         let is_node = certified_role(role) == Role::Node;
         let invitation = self.with_ledger(|ledger| {
-            let prefix = if is_node { "n".to_owned() } else { role_name(role) };
-            let name = Some(invite.name.clone()).filter(|name| !name.is_empty());
-            let name = name
-                .or_else(|| {
-                    ledger.free_name((1..).map(|nth| format!("{prefix}{nth}")), status, now_s())
-                })
-                .unwrap_or_default();
+            let name = match &invite.name[..] {
+                "" => free_name(ledger, role, "", status),
+                name => name.to_owned(),
+            };
             check_name("the one who is invited", &name)?;
             if name.starts_with(['.', '-']) {
                 return refuse("a name begins with a letter or a digit");
@@ -196,54 +234,58 @@ impl Issuer {
             expires: invitation.expires(),
             asked_by: invitation.asked_by.clone(),
         };
-        self.with_ledger(|ledger| Ok(ledger.invitations.iter().map(listed).collect()))
+        let all = Ledger::read(&self.home)?.invitations;
+        Ok(all.iter().filter(|invitation| !invitation.is_unsent).map(listed).collect())
     }
 
-    /// Returns false if this node has no invitation with that name.
+    /// Returns false if this node knows no invitation with that name.
     pub fn withdraw(&self, name: &str) -> Result<bool> {
-        self.with_ledger(|ledger| match ledger.invitations.iter_mut().rfind(|invitation| invitation.name == name) {
-            None => Ok(false),
-            Some(used) if used.key.is_some() => refuse(format!(
-                "this invitation was used. Remove a member with `packmaster ctl member remove {name}`; for others, type on the host \
-                 with the authority's key: packmaster cert --dir {} revoke {name}",
-                quoted(&self.home.authority().to_string_lossy())
-            )),
-            Some(unused) => {
-                unused.is_withdrawn = true;
-                Ok(true)
+        self.with_ledger(|ledger| {
+            if ledger.withdraw(name, now_s()) {
+                return Ok(true);
+            }
+            match ledger.invitations.iter().rfind(|invitation| invitation.name == name) {
+                Some(used) if used.key.is_some() => refuse(format!(
+                    "this invitation was used. Remove a member with `packmaster ctl member remove {name}`. For \
+                     anybody else: packmaster ctl authority --revoke {name}"
+                )),
+                ended => Ok(ended.is_some()),
             }
         })
     }
 
     pub fn redeem(&self, redeem: &Redeem) -> Result<Reply> {
         let (authority, bundle) = self.open()?;
-        let (certificate, name) = self.with_ledger(|ledger| {
-            let Invitation { name, role, .. } =
+        let certificate = self.with_ledger(|ledger| {
+            let Invitation { name, role, secret, .. } =
                 ledger.redeem(&redeem.secret, &redeem.public_key, now_s())?;
             let role = entry::Role::try_from(role)
                 .or_else(|_| refuse("the role of this invitation is not known"))?;
             let certificate =
                 authority.issue(certified_role(role), &name, &redeem.public_key, &[])?;
-            Ok((certificate, name))
+            let issued = Issued::parse(&certificate)?;
+            if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial) {
+                return refuse(format!(
+                    "the certificate of {name} was revoked: `packmaster invite` makes another token"
+                ));
+            }
+            let used = ledger.invitations.iter_mut().filter(|used| used.secret == secret);
+            used.for_each(|used| used.serial = Some(issued.serial.clone()));
+            ledger.issued.insert(issued.serial, name);
+            Ok(certificate)
         })?;
-        if bundle.has_revoked(&Issued::parse(&certificate)?) {
-            return refuse(format!(
-                "the certificate of {name} was revoked: `packmaster invite` makes another token"
-            ));
-        }
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
     /// The role for which a node was invited, and by whom; None if it has been let in already.
     pub(crate) fn awaited_role(&self, caller: &Issued) -> Result<Option<(entry::Role, String)>> {
         let key = Some(hash(&caller.public_key));
-        let ledger: Ledger = read_json(&self.ledger_file())?;
-        match ledger
+        match Ledger::read(&self.home)?
             .invitations
             .iter()
             .rfind(|used| used.key == key && used.name == caller.identity.name)
         {
-            None => refuse("this node has not invited it"),
+            None => refuse("this node knows no invitation for it"),
             Some(used) => Ok(entry::Role::try_from(used.role)
                 .ok()
                 .filter(|_| !used.is_admitted)
@@ -261,13 +303,8 @@ impl Issuer {
 
     /// `lists` are the caller's. Those of a node may have what another holder of the key has revoked.
     pub(crate) fn refresh(&self, caller: &Issued, lists: &str, status: &Status) -> Result<Reply> {
-        let is_member = |node: &&packmaster_core::admin::model::NodeStatus| {
-            let certified =
-                node.certificate.as_ref().and_then(|certificate| certificate.name.as_ref());
-            once(&node.name).chain(certified).any(|name| *name == caller.identity.name)
-        };
-        let is_node = caller.identity.role == Role::Node;
-        let is_member = is_node && status.nodes.iter().any(|node| is_member(&node));
+        let (is_node, is_member) =
+            (caller.identity.role == Role::Node, member_of(status, caller).is_some());
         let (authority, bundle) = self.open()?;
         if bundle.has_revoked(caller) {
             return refuse("this certificate was revoked");
@@ -286,51 +323,91 @@ impl Issuer {
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
-    /// Revokes the certificates of removed members, and takes the steps of a change of the authority.
+    /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who sends
+    /// it, since the new certificate is useless without the member's private key.
+    pub(crate) fn renew_expired(&self, old: &Issued, status: &Status) -> Result<Reply> {
+        let ((authority, bundle), ledger) = (self.open()?, Ledger::read(&self.home)?);
+        let is_current =
+            member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
+        if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
+            return refuse(format!(
+                "this certificate is not renewed, because it is not known to be that of a member. For a new one: \
+                 packmaster invite --name {}",
+                quoted(&old.identity.name)
+            ));
+        }
+        Ok(Reply { certificate: authority.renew_once(old)?, ..reply_with(&bundle) })
+    }
+
+    /// Follows the members in the ledger. With the CA key, it also signs the revocations, and takes the steps of a change
+    /// of the CA.
     pub(crate) fn follow(&mut self, status: &Status) -> Result<()> {
-        let (authority, bundle) = self.open()?;
-        self.with_ledger(|ledger| Ok(authority.revoke_all(&ledger.follow(status))?))?;
+        let opened = self.open().ok();
+        let issued = opened.iter().map(|(authority, _)| authority.issued()).next().transpose()?;
+        let ledger = self.with_ledger(|ledger| {
+            ledger.follow(status, now_s());
+            let issued = issued.into_iter().flatten();
+            ledger.issued.extend(issued.map(|issued| (issued.serial, issued.identity.name)));
+            Ok(ledger.clone())
+        })?;
+        let Some((authority, bundle)) = opened else { return Ok(()) };
+        authority.store_names(&ledger.issued)?;
+        authority.revoke_all(&Vec::from_iter(ledger.revoked))?;
         let fingerprint = HEXLOWER.encode(&bundle.newest().fingerprint);
         let ours = status
             .authority
             .as_ref()
             .filter(|told| bundle.has_older() && told.fingerprint == fingerprint);
-        let since = |before: Option<Instant>, lacking: fn(&AuthorityStatus) -> &[String]| {
-            ours.filter(|told| lacking(told).is_empty())
-                .map(|_| before.unwrap_or_else(Instant::now))
+        let since = |before: Option<Instant>, is_done: &dyn Fn(&AuthorityStatus) -> bool| {
+            ours.filter(|told| is_done(told)).map(|_| before.unwrap_or_else(Instant::now))
         };
-        self.trusted = since(self.trusted, |told| &told.not_trusting);
-        self.certified = since(self.certified, |told| &told.not_certified);
+        let is_left = |name: &String| ledger.left_behind.contains(name);
+        self.trusted = since(self.trusted, &|told| told.not_trusting.iter().all(is_left));
+        self.certified = since(self.certified, &|told| told.not_certified.is_empty());
         if self.certified.is_some_and(|since| since.elapsed() >= STEP) {
             bundle.without_older().write(&self.home.tls())?;
         }
         Ok(())
     }
 
-    /// Begins a change to a new authority, whose key this node has.
-    pub(crate) fn replace(&mut self, status: &Status) -> Result<()> {
-        if let Some(away) = status.nodes.iter().find(|node| !node.answering) {
+    /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a new
+    /// invitation. Without `force`, it refuses to leave members behind that might only be stopped.
+    pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
+        let (files, trusted) = (self.home.files(), Bundle::read(&self.home.tls())?);
+        let own = Issued::read(&files.cert)?;
+        let has_expired =
+            |node: &NodeStatus| node.certificate.as_ref().is_some_and(|it| it.days_left < 0);
+        let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
+        if let Some(away) = others().find(|node| !node.answering && !force && own.is_valid_now()) {
             return refuse(format!(
-                "{0} does not answer, and would be locked out. Start it, or if it is gone for good: packmaster ctl member remove {0}",
+                "{0} does not answer, and would be locked out. Start it. If it is lost: packmaster ctl member remove \
+                 {0} --wait. To go on, and invite it again later, add --force",
                 quoted(&away.name)
             ));
         }
+        let is_left =
+            |node: &&NodeStatus| !own.is_valid_now() || !node.answering || has_expired(node);
+        let left = BTreeSet::from_iter(others().filter(is_left).map(|node| node.name.clone()));
         if let Some(told) = status.authority.as_ref().filter(|told| !told.changing)
-            && let Some(name) = told.not_trusting.first()
+            && let Some(name) = told.not_trusting.iter().find(|name| !left.contains(*name))
         {
             return refuse(format!(
                 "{name} was configured by hand, and would be locked out: see \"Change the authority\" in guides/security.md"
             ));
         }
-        let trusted = Bundle::read(&self.home.tls())?;
-        // An authority is valid from a day before it is made.
-        if trusted.newest().since + 86_400 >= now_s().cast_signed() {
-            return refuse(
-                "by the clock of this node the present authority is not older than a new one: check the clocks",
-            );
-        }
+        self.with_ledger(|ledger| {
+            ledger.left_behind.clone_from(&left);
+            // Their tokens name the old CA.
+            let open = ledger.invitations.iter_mut().filter(|open| open.is_open(now_s()));
+            open.for_each(|open| open.is_withdrawn = true);
+            Ok(())
+        })?;
         (self.trusted, self.certified) = (None, None);
-        Ok(trusted.joined(create(&self.home, &status.cluster)?).write(&self.home.tls())?)
+        let new = create(&self.home, &status.cluster, trusted.newest().since.unsigned_abs())?;
+        trusted.joined(new).write(&self.home.tls())?;
+        // Nobody accepts an expired certificate, so there is no reason to keep it for the first step.
+        self.renew_own()?;
+        Ok(left)
     }
 }
 

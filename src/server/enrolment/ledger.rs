@@ -1,6 +1,10 @@
-//! What a holder of the authority's key remembers: its invitations, and the certificates of the members.
+//! What every member knows of the cluster's invitations, certificates and revocations.
+//!
+//! Each member has a copy, and any two copies can be merged in any order, because facts are only added. So the members
+//! exchange their copies whenever they reach each other, and need no majority.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use data_encoding::HEXLOWER;
 use packmaster_core::admin::model::Status;
@@ -8,9 +12,12 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use serde::{Deserialize, Serialize};
 
+use super::home::{Home, read_json, write_json};
 use super::{Result, refuse};
 use crate::security::entry::sha256;
+use crate::system::{lock, wall_us};
 
+const FILE: &str = "ledger.json";
 /// Invitations that can still be used.
 pub(super) const OPEN_MAX: usize = 256;
 /// For so long after its end an invitation is listed, and refused with its true reason.
@@ -18,16 +25,25 @@ const KEPT_S: u64 = 7 * 86_400;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     pub invitations: Vec<Invitation>,
-    /// By the ids of the members.
+    /// Of all members that there have been, and of all that have used an invitation. They are not given again by default.
+    pub names: BTreeSet<String>,
+    /// The owner's name for the serial number of each certificate. Serial numbers are hexadecimal.
+    pub issued: BTreeMap<String, String>,
+    /// Serial numbers that a member with the CA key must put on the revocation list.
+    pub revoked: BTreeSet<String>,
+    /// Those among them that belong to removed members.
+    pub removed: BTreeSet<String>,
+    /// What this node has seen of the members, by their ids. It is not shared.
     members: BTreeMap<u64, Certified>,
-    /// Of all members that it has seen, and of all that have used an invitation. They are not given again by default.
-    names: BTreeSet<String>,
+    /// The members that the last change of the CA by this node does not wait for. It is not shared.
+    pub left_behind: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Invitation {
+#[serde(default)]
+pub(crate) struct Invitation {
     pub name: String,
     /// A number of `entry::Role`.
     pub role: i32,
@@ -37,14 +53,21 @@ pub(super) struct Invitation {
     pub asked_by: String,
     /// The public key for which it was used.
     pub key: Option<String>,
+    /// That of the certificate that was issued for it.
+    pub serial: Option<String>,
     pub is_withdrawn: bool,
+    /// It was withdrawn before anybody has seen its token, because its name was not safe.
+    pub is_unsent: bool,
     /// Its node has been a member. After a removal, it does not let that node in again.
     pub is_admitted: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 struct Certified {
     serials: BTreeSet<String>,
+    /// The one that the member has last reported.
+    current: Option<String>,
     /// The number of a decision at which it was a member.
     decision: u64,
 }
@@ -61,13 +84,22 @@ pub struct Listed {
     pub asked_by: String,
 }
 
-pub(super) fn hash(bytes: &[u8]) -> String {
+pub(crate) fn now_s() -> u64 {
+    wall_us() / 1_000_000
+}
+
+pub(crate) fn hash(bytes: &[u8]) -> String {
     HEXLOWER.encode(&sha256(bytes))
 }
 
 impl Invitation {
     pub fn is_open(&self, now_s: u64) -> bool {
         self.key.is_none() && !self.is_withdrawn && now_s < self.expires_s
+    }
+
+    fn is_kept(&self, now_s: u64) -> bool {
+        let awaits_admission = self.key.is_some() && !self.is_admitted;
+        awaits_admission || now_s < self.expires_s.saturating_add(KEPT_S)
     }
 
     pub fn expires(&self) -> Option<String> {
@@ -85,6 +117,85 @@ impl Invitation {
 }
 
 impl Ledger {
+    /// Changes the ledger of this node. The change is durable when this returns, and is dropped after an error.
+    pub fn change<T>(home: &Home, change: impl FnOnce(&mut Ledger) -> Result<T>) -> Result<T> {
+        static TURN: Mutex<()> = Mutex::new(());
+        let (_turn, file) = (lock(&TURN), home.tls().join(FILE));
+        let before: Ledger = read_json(&file)?;
+        let mut ledger = before.clone();
+        // 0.3.0 has kept it beside the CA key. That copy may belong to another user, which `key_error` reports.
+        if let Ok(old) = read_json::<Ledger>(&home.authority().join(FILE)) {
+            if !file.exists() {
+                ledger.members.clone_from(&old.members);
+            }
+            ledger.merge(old, now_s());
+        }
+        let result = change(&mut ledger)?;
+        if ledger != before {
+            write_json(&file, &ledger)?;
+        }
+        Ok(result)
+    }
+
+    pub fn read(home: &Home) -> Result<Ledger> {
+        Ledger::change(home, |ledger| Ok(ledger.clone()))
+    }
+
+    /// The part that other members get, as JSON.
+    pub fn shared(&self) -> Vec<u8> {
+        let shared =
+            Ledger { members: BTreeMap::new(), left_behind: BTreeSet::new(), ..self.clone() };
+        serde_json::to_vec(&shared).expect("texts are always representable")
+    }
+
+    /// Adds what another member knows.
+    pub fn merge(&mut self, other: Ledger, now_s: u64) {
+        for theirs in other.invitations {
+            match self.invitations.iter_mut().find(|own| own.secret == theirs.secret) {
+                Some(own) => {
+                    own.key = own.key.take().or(theirs.key);
+                    own.serial = own.serial.take().or(theirs.serial);
+                    own.is_withdrawn |= theirs.is_withdrawn;
+                    own.is_unsent |= theirs.is_unsent;
+                    own.is_admitted |= theirs.is_admitted;
+                }
+                None if theirs.is_kept(now_s) => self.invitations.push(theirs),
+                None => {}
+            }
+        }
+        self.names.extend(other.names);
+        self.issued.extend(other.issued);
+        self.revoked.extend(other.revoked);
+        self.removed.extend(other.removed);
+        // One member has withdrawn it while another one, which did not know that yet, has accepted it.
+        let withdrawn = self.invitations.iter().filter(|invitation| invitation.is_withdrawn);
+        self.revoked.extend(withdrawn.filter_map(|invitation| invitation.serial.clone()));
+    }
+
+    /// Withdraws the open invitations with this name. Returns whether there was one.
+    pub fn withdraw(&mut self, name: &str, now_s: u64) -> bool {
+        let open =
+            self.invitations.iter_mut().filter(|open| open.name == name && open.is_open(now_s));
+        open.map(|open| open.is_withdrawn = true).count() > 0
+    }
+
+    /// Revokes all certificates and open invitations with this name. Returns whether there was one.
+    pub fn revoke(&mut self, name: &str, now_s: u64) -> bool {
+        let owned = self.issued.iter().filter(|(_, owner)| *owner == name);
+        let serials = Vec::from_iter(owned.map(|(serial, _)| serial.clone()));
+        let is_known = self.withdraw(name, now_s) || !serials.is_empty();
+        self.revoked.extend(serials);
+        is_known
+    }
+
+    /// Whether this is the certificate that the member with this id is last known to have used.
+    pub fn is_current(&self, id: u64, serial: &str) -> bool {
+        self.members.get(&id).is_some_and(|member| match &member.current {
+            Some(current) => current == serial,
+            None => member.serials.contains(serial),
+        })
+    }
+
     /// The first of `names` that nobody has, had, or is invited under.
     pub fn free_name(
         &self,
@@ -112,9 +223,6 @@ impl Ledger {
                 "{OPEN_MAX} invitations are open: see `packmaster invite --list`, and withdraw some"
             ));
         }
-        let awaits_admission = |old: &Invitation| old.key.is_some() && !old.is_admitted;
-        self.invitations
-            .retain(|old| now_s < old.expires_s.saturating_add(KEPT_S) || awaits_admission(old));
         self.invitations.push(invitation);
         Ok(())
     }
@@ -148,14 +256,16 @@ impl Ledger {
         Ok(invitation.clone())
     }
 
-    /// Notes the certificates of the members. Returns the serial numbers of those that were removed.
-    pub fn follow(&mut self, status: &Status) -> Vec<String> {
+    /// Records the certificates of the members, revokes those of removed ones, and forgets old invitations.
+    pub fn follow(&mut self, status: &Status, now_s: u64) {
         for node in &status.nodes {
             self.names.insert(node.name.clone());
             self.mark_admitted(&node.name);
-            self.member(node.id, status).serials.extend(
-                node.certificate.as_ref().and_then(|certificate| certificate.serial.clone()),
-            );
+            let serial =
+                node.certificate.as_ref().and_then(|certificate| certificate.serial.clone());
+            let member = self.member(node.id, status);
+            member.serials.extend(serial.clone());
+            member.current = serial.or(member.current.take());
         }
         // A node that reads its log again has states from before a member was added.
         let is_current = status.own().is_some_and(|own| own.in_step);
@@ -168,7 +278,11 @@ impl Ledger {
             self.members.extract_if(.., is_removed).flat_map(|(_, known)| known.serials),
         );
         removed.retain(|serial| self.members.values().all(|known| !known.serials.contains(serial)));
-        removed
+        self.revoked.extend(removed.iter().cloned());
+        self.removed.extend(removed);
+        // The clock may be ahead for a moment, so the invitations of the last week that had any are kept.
+        let newest_s = self.invitations.iter().map(|invitation| invitation.expires_s).max();
+        self.invitations.retain(|old| old.is_kept(now_s.min(newest_s.unwrap_or(0))));
     }
 
     /// A node has been added. It may be removed before it has reported its certificate.

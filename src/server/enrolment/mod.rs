@@ -1,11 +1,12 @@
 //! Clusters that `packmaster serve`, `invite` and `join` set up, with an authority of their own.
 //!
-//! Each node, proxy and administrator has a directory (`home`). A node with the authority's key (`issuer`) makes
-//! invitations, and keeps them in its `ledger`. A `token` lets its holder `call` that node and `redeem` it. From then on
-//! its `keeper` fetches revocation lists and new certificates. `address` chooses addresses, `findable` lets commands find
-//! the nodes of their host, and `original` watches an imported file.
+//! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) makes invitations, and
+//! all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder `call`
+//! that node and `redeem` it. From then on its `keeper` fetches revocation lists and new certificates. `address` chooses
+//! addresses, `findable` lets commands find the nodes of their host, and `original` watches an imported file.
 //!
-//! No private key travels, no secret is stored, and nothing of this is in Raft.
+//! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
+//! travels is the CA's, when an administrator has it copied.
 
 pub mod address;
 pub(crate) mod call;
@@ -14,6 +15,7 @@ pub mod home;
 pub mod issuer;
 pub mod keeper;
 pub mod ledger;
+pub(crate) mod names;
 pub mod original;
 pub mod redeem;
 #[cfg(test)]
@@ -25,6 +27,12 @@ use std::path::PathBuf;
 
 use crate::config::ConfigError;
 use crate::security::SecurityError;
+
+/// A unit of `packmaster service` sets this variable to the path of its environment file.
+pub const ENVIRONMENT_FILE: &str = "PACKMASTER_ENVIRONMENT_FILE";
+
+/// Begins the status that a node gives to systemd while the members refuse to admit it.
+pub const CANNOT_JOIN: &str = "cannot join yet";
 
 /// Why an invitation or a certificate cannot be had. The text says what to do.
 #[derive(Debug, thiserror::Error)]

@@ -29,14 +29,28 @@ pub fn has_redeemed(home: &Home, token: &Token) -> bool {
     home.note().is_ok_and(|note| note.invitation == hash(&token.secret))
 }
 
+/// Whether this is the directory of the node or proxy that the token invites.
+pub fn belongs_to(home: &Home, token: &Token) -> bool {
+    let is_named = |issued: Issued| {
+        issued.identity.name == token.name && issued.identity.cluster == token.cluster
+    };
+    Issued::read(&home.files().cert).is_ok_and(is_named) && check_owner(home, token).is_ok()
+}
+
 /// A home that has a certificate gets a new key as well, since the old one may be revoked. It keeps both until then.
 pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     check_owner(home, token)?;
     let invitation = hash(&token.secret);
     let pending = home.tls().join(format!("pending-{}", &invitation[..16]));
     let public_key = own_key(&pending)?;
-    let (reply, own) =
-        ask(token, Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() })?;
+    let redeem = Redeem { secret: token.secret.clone(), public_key: public_key.clone().into() };
+    let (reply, own) = ask(token, redeem).inspect_err(|error| {
+        // After a refusal this key is of no use. A directory that has nothing else is not left behind.
+        if matches!(error, EnrolmentError::Refused(_)) && std::fs::remove_dir_all(&pending).is_ok()
+        {
+            let _ = std::fs::remove_dir(home.tls());
+        }
+    })?;
     let (bundle, issued) =
         (Bundle::parse(&reply.authorities, &reply.lists)?, Issued::parse(&reply.certificate)?);
     if issued.public_key != public_key || issued.identity.name != token.name {
@@ -54,7 +68,9 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     home.change_note(|note| {
         note.invitation = invitation;
         note.cluster_id = HEXLOWER.encode(&token.cluster_id);
-        note.nodes.clone_from(&reply.nodes);
+        // The inviter may have moved, and have no majority to agree on that.
+        let moved = token.addresses.iter().filter(|address| !reply.nodes.contains(address));
+        note.nodes = moved.chain(&reply.nodes).cloned().collect();
         note.own_address = Some(own);
         note.is_joining = issued.identity.role == Role::Node;
     })?;
@@ -123,7 +139,10 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
                 )));
             }
             Err(EnrolmentError::NotNow(why)) if !std::mem::replace(&mut has_told, true) => {
-                errln!("waiting for {} ({why})", token.issuer)
+                errln!(
+                    "waiting for {} ({why}). Check that it runs, and that no firewall blocks this port",
+                    token.issuer
+                )
             }
             Err(EnrolmentError::NotNow(_)) => std::thread::sleep(PAUSE),
             answer => return answer,

@@ -81,7 +81,7 @@ fn a_key_that_cannot_be_read_does_not_use_the_invitation_up() {
     assert!(redeem(&issuer, &token, b"no key".to_vec()).is_err());
     let issued = redeem(&issuer, &token, own_key(dir.path()).unwrap()).unwrap();
     assert_eq!(issued.identity.to_string(), "proxy proxy1 of cluster shop");
-    let stored = std::fs::read_to_string(home.authority().join("ledger.json")).unwrap();
+    let stored = std::fs::read_to_string(home.tls().join("ledger.json")).unwrap();
     assert!(
         !stored.contains(&text) && !stored.contains(&data_encoding::HEXLOWER.encode(&token.secret))
     );

@@ -79,8 +79,8 @@ impl CertificateWatch {
             match found {
                 Found::Nothing => {}
                 Found::Used if self.keys.get().is_revoked => {
-                    error!(log, "the certificate of this node was revoked: the other nodes refuse it. To replace it: \
-                                 packmaster cert renew {}, and copy the files here", self.keys.get().identity.name;
+                    error!(log, "the certificate of this node was revoked: the other nodes refuse it. {}",
+                        self.keys.get().replacement();
                         "file" => &file);
                 }
                 Found::Used => {

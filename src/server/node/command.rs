@@ -11,7 +11,7 @@ use packmaster_core::delays::{FOUND_AFTER_MS, INDEX_EVERY_MS};
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES};
 use packmaster_core::node::io::{Input, SMALL_COMMIT_BYTES_MAX};
 use packmaster_core::node::{
-    Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with, untouched_file,
+    Core, FETCH_BYTES_MAX, FOLLOW_BYTES, REMOVED, Setup, StartError, start_with, untouched_file,
 };
 use packmaster_core::raft::{RaftLog, RaftLogError};
 use packmaster_core::recorder::recorded;
@@ -139,12 +139,31 @@ pub fn run(args: Args) -> ExitCode {
     let process = whereabouts::process(&args.config, &args.overrides, &config.data);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
+    let home = Home::of_node(&config);
+    let is_removed = || {
+        let Some(notice) = home.as_ref().and_then(Home::removal_notice) else { return false };
+        errln!("packmaster: {notice}");
+        // systemd restarts a service that ends before it was ready.
+        systemd::waiting(&notice);
+        true
+    };
+    if is_removed() {
+        return ExitCode::SUCCESS;
+    }
     match run_node(config, process, passed, &args, &logging) {
         Ok(exit) if exit.again => {
             drop(logging);
             start_again(&program, has_passed)
         }
-        Ok(exit) if !exit.failed => ExitCode::SUCCESS,
+        Ok(exit) if !exit.failed => {
+            if let Some(Err(error)) =
+                home.as_ref().filter(|_| exit.reason == REMOVED).map(Home::mark_removed)
+            {
+                warn!(log, "cannot record that this node was removed"; "why" => %error);
+            }
+            is_removed();
+            ExitCode::SUCCESS
+        }
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             error!(log, "cannot start"; "why" => %error);
@@ -472,8 +491,16 @@ fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
             Finding::Wrong(text) => return Err(NodeError::Host(text)),
         }
     }
-    bind::check_local("listen.peer", &config.listen.peer).map_err(ServeError::from)?;
-    Ok(host)
+    match (bind::check_local("listen.peer", &config.listen.peer), Home::of_node(config)) {
+        (Ok(()), _) => Ok(host),
+        (Err(error), None) => Err(ServeError::from(error).into()),
+        (Err(error), Some(home)) => Err(NodeError::Host(format!(
+            "{error}. If this host has a new address, repeat its `serve` or `join` command with --advertise NEW, or \
+             run: packmaster join --data {} --advertise NEW{}",
+            quoted(&home.path().to_string_lossy()),
+            if std::env::var_os("NOTIFY_SOCKET").is_some() { " --service" } else { "" }
+        ))),
+    }
 }
 
 /// Records that the next start need not write the data again. If this fails, it will.

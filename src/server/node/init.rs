@@ -8,14 +8,15 @@ use packmaster_core::admin::shell::{printable, quoted};
 use slog::{Discard, Logger, o};
 
 use super::command::{Forming, begin, guard};
-use super::datadir::identity;
+use super::datadir::{identity, prepare};
 use super::peers::join;
 use super::server::runtime;
-use crate::config::Config;
+use crate::config::{Config, Log};
 use crate::disk::posix::PosixDisk;
 use crate::outln;
 use crate::runtime::run_loop::Clock;
 use crate::system::fail;
+use crate::telemetry;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -49,6 +50,14 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
         }
         Err(error) => fail("packmaster", error),
     }
+}
+
+/// Imports the file of a single node now. A service could not: its sandbox lets it leave no marker beside the file.
+pub fn import_now(config: &Config) -> Result<()> {
+    let log = Log { level: slog::Level::Warning, file: None, otlp: None, ..config.log.clone() };
+    let logging = telemetry::start(&log, &config.me().name)?;
+    prepare::prepare(config, identity::new_uuid()?, &logging.log)?;
+    Ok(())
 }
 
 fn init(config: &Config) -> Result<()> {

@@ -159,7 +159,8 @@ impl Dialer {
         }
         let opened = match answer {
             Ok(Some(it)) if let Err(why) = versions::negotiate(&it) => Err(format!("it {why}")),
-            Ok(Some(it)) if it.needs_tls => Err("it requires TLS: make a certificate with `packmaster cert proxy NAME`, and name its \
+            Ok(Some(it)) if it.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's host. If the \
+                cluster was configured by hand, make a certificate with `packmaster cert proxy NAME`, and name its \
                 directory with --tls".into()),
             Ok(Some(it)) if !it.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&it.refused))),
             Ok(Some(it)) if !it.proxy => Err("its version knows no proxies: upgrade all nodes first".into()),

@@ -28,32 +28,44 @@ pub fn join(
             role_name(token.role())
         ));
     }
-    let listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
-    listen
-        .iter()
-        .try_for_each(|address| address.parse::<DurusAddress>().map(drop))
-        .or_else(|why| refuse(format!("--listen: {why}")))?;
-    let home = Home::new(&data.map_or_else(
-        || PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name)),
-        Path::to_owned,
-    ))?;
-    if !has_redeemed(&home, token) {
-        redeem(&home, token)?;
-    }
-    write_configuration(&home, listen)?;
-    let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
-    let addresses = Vec::from_iter(config.durus.iter().map(ToString::to_string)).join(" and ");
+    let usual = PathBuf::from(format!("{}-{}.proxy", token.cluster, token.name));
+    let home = Home::new(data.unwrap_or(&usual))?;
+    set_up(&home, Some(token), listen, None)?;
     outln!(
-        "Clients of {} connect to {addresses}. The same command starts this proxy again.\n\
-        To run it under systemd: packmaster service {}",
-        token.cluster,
+        "The same command starts this proxy again. To run it under systemd: packmaster service {}",
         quoted(&home.path().to_string_lossy())
     );
     Err(home.exec("proxy", more))
 }
 
+/// Gets the certificate if the token is new, writes the configuration, and says where clients connect.
+pub fn set_up(
+    home: &Home,
+    token: Option<&Token>,
+    listen: &[String],
+    http: Option<&str>,
+) -> Result<(), EnrolmentError> {
+    let listen = Vec::from_iter(listen.iter().flat_map(|list| split_list(list)));
+    listen
+        .iter()
+        .try_for_each(|address| address.parse::<DurusAddress>().map(drop))
+        .or_else(|why| refuse(format!("--listen: {why}")))?;
+    if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
+        redeem(home, token)?;
+    }
+    write_configuration(home, listen, http)?;
+    let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
+    let addresses = Vec::from_iter(config.durus.iter().map(ToString::to_string)).join(" and ");
+    outln!("This is {}. Clients connect to {addresses}.", home.title());
+    Ok(())
+}
+
 /// Keys that somebody has added stay.
-fn write_configuration(home: &Home, listen: Vec<String>) -> Result<(), EnrolmentError> {
+fn write_configuration(
+    home: &Home,
+    listen: Vec<String>,
+    http: Option<&str>,
+) -> Result<(), EnrolmentError> {
     let path = home.configuration();
     let text = if path.exists() { file::read(&path)? } else { String::new() };
     let mut table: Table =
@@ -69,6 +81,7 @@ fn write_configuration(home: &Home, listen: Vec<String>) -> Result<(), Enrolment
         Value::try_from(home.raw_tls()).or_else(|why| refuse(why.to_string()))?,
     );
     if let Value::Table(ports) = table.entry("listen").or_insert_with(|| Table::new().into()) {
+        ports.extend(http.map(|http| ("http".to_owned(), http.into())));
         let usual = |port| vec![joined(LOOPBACK, port)];
         if !listen.is_empty() {
             ports.insert("durus".into(), listen.into());

@@ -17,7 +17,8 @@ mod status;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-pub use self::join::join;
+pub use self::join::{join, set_up};
+pub use self::status::{LocalProxy, local_proxies};
 use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls, split_list};
 use crate::enrolment::token;
 use crate::security::Files;
@@ -28,8 +29,8 @@ use crate::system::fail;
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
-Examples: packmaster proxy --join TOKEN
-          packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
+In a cluster made with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.
+Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
 
 SIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for
 the time `drain`, and are then disconnected between two commands. SIGHUP opens the log and reads the certificate again."
@@ -103,7 +104,10 @@ pub fn run(args: Args) -> ExitCode {
     let exit_with_stdin = args.exit_with_stdin;
     match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail("packmaster proxy", error),
+        Err(error) => {
+            crate::runtime::systemd::status(&format!("cannot start: {error}"));
+            fail("packmaster proxy", error)
+        }
     }
 }
 

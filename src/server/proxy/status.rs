@@ -39,6 +39,24 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
     ExitCode::from(u8::from(!errors.is_empty() || reports.iter().any(|it| !it.status.ready)))
 }
 
+/// A proxy that runs on this host.
+pub struct LocalProxy {
+    pub pid: u32,
+    pub is_ready: bool,
+    /// What `packmaster proxy status` prints.
+    pub text: String,
+}
+
+/// Those that answer this user.
+pub fn local_proxies() -> Vec<LocalProxy> {
+    let describe = |(report, _): (Report, _)| LocalProxy {
+        pid: report.pid,
+        is_ready: report.status.ready,
+        text: text(&report),
+    };
+    find(None).0.into_iter().map(describe).collect()
+}
+
 pub fn reload(address: Option<&str>) -> ExitCode {
     let (found, mut errors) = find(address);
     for (Report { pid, status, .. }, stream) in found {

@@ -3,7 +3,11 @@
 use std::path::Path;
 
 use packmaster_core::admin::secrets::public_override;
-use packmaster_proto::control::Process;
+use packmaster_proto::control::container::Manager;
+use packmaster_proto::control::{Container, Process};
+use rustix::process::{geteuid, getpid, getppid, getsid};
+
+use crate::system::user_name;
 
 /// The variable that a playground sets for all its nodes.
 pub const IN_PLAYGROUND: &str = "PACKMASTER_IN_PLAYGROUND";
@@ -17,10 +21,18 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
         full.to_string_lossy().into_owned()
     };
     let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let main = std::env::var("SYSTEMD_EXEC_PID").unwrap_or_default();
+    // Before version 248, systemd does not name the main process. It makes it the leader of a session.
+    let is_leader = getsid(None).is_ok_and(|leader| leader == getpid());
+    let is_notifying = is_leader && std::env::var_os("NOTIFY_SOCKET").is_some();
+    let guess = if is_notifying { std::process::id().to_string() } else { String::new() };
+    let main = std::env::var("SYSTEMD_EXEC_PID").unwrap_or(guess);
+    let unit = unit(&cgroup, &main, std::process::id()).unwrap_or_default();
+    let is_of_user = !unit.is_empty() && cgroup.contains("/user@");
     Process {
         pid: u64::from(std::process::id()),
-        unit: unit(&cgroup, &main, std::process::id()).unwrap_or_default(),
+        unit,
+        unit_user: if is_of_user { user_name(geteuid().as_raw()) } else { String::new() },
+        container: container().map(Box::new),
         config: absolute(config),
         overrides: overrides.iter().map(|given| public_override(given)).collect(),
         data_dir: absolute(data_dir),
@@ -42,6 +54,33 @@ fn unit(cgroup: &str, main: &str, own: u32) -> Option<String> {
     units.next().map(str::to_owned)
 }
 
+/// None unless this is the main process of a container. A node in a terminal may be in a container too.
+fn container() -> Option<Container> {
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let inits = ["docker-init", "tini", "catatonit", "podman-init", "dumb-init"];
+    let has_init = getppid().is_some_and(|parent| parent.is_init())
+        && inits.contains(&read("/proc/1/comm").trim());
+    if !getpid().is_init() && !has_init {
+        return None;
+    }
+    let manager = if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+        Manager::Kubernetes
+    } else if Path::new("/run/.containerenv").exists() {
+        Manager::Podman
+    } else {
+        Path::new("/.dockerenv").exists().then_some(Manager::Docker)?
+    };
+    let id = container_id(&read("/proc/self/mountinfo")).filter(|_| manager != Manager::Kubernetes);
+    Some(Container { manager: manager.into(), name: id.unwrap_or_else(crate::config::Host::name) })
+}
+
+/// Docker and Podman mount /etc/hostname from a directory that is named after the container.
+fn container_id(mounts: &str) -> Option<String> {
+    let line = mounts.lines().find(|line| line.contains(" /etc/hostname "))?;
+    let is_id = |word: &&str| word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    Some(line.split('/').find(is_id)?[..12].to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,6 +93,16 @@ mod tests {
         assert_eq!(unit(cgroup, "", 71), None);
         assert_eq!(unit("0::/user.slice/session-1.scope\n", "71", 71), None);
         assert_eq!(unit("", "71", 71), None);
+    }
+
+    #[test]
+    fn a_container_is_named_by_the_directory_of_its_hostname() {
+        let id = "0123456789abcdef".repeat(4);
+        let mounts = format!(
+            "1 0 0:1 / / rw\n2 1 8:1 /var/lib/docker/containers/{id}/hostname /etc/hostname rw\n"
+        );
+        assert_eq!(container_id(&mounts).as_deref(), Some("0123456789ab"));
+        assert_eq!(container_id("1 0 0:1 / / rw\n"), None);
     }
 
     #[test]

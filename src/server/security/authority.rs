@@ -43,6 +43,16 @@ pub struct Made {
 impl Authority {
     /// Makes a new authority. Never replaces one, since its certificates would become worthless.
     pub fn create(directory: &Path, cluster: &str) -> Result<(), SecurityError> {
+        Authority::create_after(directory, cluster, 0)
+    }
+
+    /// The same, but its validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes tell the
+    /// newer of two authorities by that.
+    pub(crate) fn create_after(
+        directory: &Path,
+        cluster: &str,
+        earlier_s: u64,
+    ) -> Result<(), SecurityError> {
         check_name("a cluster", cluster)?;
         let key = new_key()?;
         // Authorities with the same name are confused when certificates are checked.
@@ -50,6 +60,9 @@ impl Authority {
         getrandom::fill(&mut number).map_err(|_| rcgen::Error::RingUnspecified)?;
         let name = format!("{cluster} authority {:08x}", u32::from_be_bytes(number));
         let mut params = params(&name, DAY * AUTHORITY_DAYS);
+        let earliest = SystemTime::UNIX_EPOCH + Duration::from_secs(earlier_s + 1);
+        params.not_before = params.not_before.max(earliest.into());
+        params.not_after = params.not_after.max(params.not_before + DAY);
         params.subject_alt_names = vec![uri(&authority_uri(cluster))?];
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -70,7 +83,12 @@ impl Authority {
         let read = |path: &Path| {
             fs::read_to_string(path).map_err(|error| SecurityError::Read {
                 path: path.to_owned(),
-                why: format!("{error}. `packmaster cert init CLUSTER` makes an authority"),
+                why: match error.kind() {
+                    ErrorKind::NotFound => {
+                        format!("{error}. `packmaster cert init CLUSTER` makes an authority")
+                    }
+                    _ => error.to_string(),
+                },
             })
         };
         forbid_core_dumps();

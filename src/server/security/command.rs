@@ -8,7 +8,7 @@ use packmaster_core::admin::shell::quoted;
 use time::OffsetDateTime;
 
 use super::lists::LISTS;
-use super::revoke::{Owner, made};
+use super::revoke::{Owner, is_kept_by_node, made, serials_of};
 use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
 use crate::system::fail;
 use crate::terminal::Escaping;
@@ -195,7 +195,23 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     Ok(told(&made, days, false))
 }
 
+/// The nodes fetch the list by themselves, and the certificate may be one that another node has issued.
+fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
+    let (authority, serials) = (Authority::open(dir)?, serials_of(dir, of));
+    match Owner::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
+        Err(error) if serials.is_empty() => return Err(error),
+        _ => authority.revoke_serials(&serials)?,
+    };
+    Ok(format!(
+        "All certificates of {} are revoked. The nodes fetch the list within seconds, while this node runs.",
+        quoted(of)
+    ))
+}
+
 fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
+    if is_kept_by_node(dir) {
+        return revoke_in_node(dir, of);
+    }
     let owner = Owner::find(dir, of)?;
     let count = Authority::open(dir)?.revoke(&owner)?;
     let (identity, option, list) = (&owner.identity, option(dir), dir.join(LISTS));

@@ -44,6 +44,12 @@ pub fn certified(keys: &Keys) -> Arc<ClientConfig> {
     Arc::new(config)
 }
 
+/// For a node whose certificate the others refuse. It shows none, and still checks theirs.
+pub(crate) fn anonymous(keys: &Keys) -> Result<Arc<ClientConfig>, Error> {
+    let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
+    without_certificate(Arc::new(NodesOf { cluster, trust }))
+}
+
 /// For a caller with an invitation. It accepts only that `node`, certified by the authority with this fingerprint.
 pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<ClientConfig>, Error> {
     let pinned = Pinned {
@@ -51,10 +57,14 @@ pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<Client
         cluster: cluster.to_owned(),
         node: node.to_owned(),
     };
+    without_certificate(Arc::new(pinned))
+}
+
+fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, Error> {
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(pinned))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     config.enable_sni = false;

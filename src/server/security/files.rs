@@ -9,10 +9,12 @@ use std::sync::Arc;
 use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, days_left, expiry_text};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
+use packmaster_core::admin::shell::quoted;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, Role, parse};
+use super::issuing::Issued;
 use super::lists::{self, LISTS};
 use super::pem::{self, Expiry, certificates};
 use super::verify::{self, Trust};
@@ -81,6 +83,7 @@ impl Files {
         unused_lists.extend(lists::misplaced(self));
         let is_node = identity.role == Role::Node;
         let is_present = present.is_some_and(|present| present.certificate == chain[0]);
+        let renews_itself = Issued::of(&chain[0]).is_ok_and(|issued| issued.renews_itself);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
             Ok(()) => {}
@@ -89,12 +92,28 @@ impl Files {
             }
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
                 if is_present => {}
+            // Such a node must run to get a new certificate, or to replace the CA.
+            Err(Error::InvalidCertificate(
+                CertificateError::ExpiredContext { .. }
+                | CertificateError::NotValidYetContext { .. },
+            )) if renews_itself && is_node => {}
             Err(error @ Error::InvalidCertRevocationList(_)) => {
                 return Err(SecurityError::invalid(&self.lists(), words::of_own(&error)));
             }
             Err(error) => {
                 let (why, ca) = (words::of_own(&error), self.ca.display());
-                return Err(in_cert(format!("{why} (authorities: {ca})")));
+                let is_spent = matches!(
+                    error,
+                    Error::InvalidCertificate(
+                        CertificateError::ExpiredContext { .. } | CertificateError::Revoked
+                    )
+                );
+                let remedy =
+                    is_spent.then(|| format!(". {}", replacement(&identity, renews_itself)));
+                return Err(in_cert(format!(
+                    "{why} (authorities: {ca}){}",
+                    remedy.unwrap_or_default()
+                )));
             }
         }
         let client = verify::client(&trust, &identity.cluster, chain.clone(), key.clone_key());
@@ -131,20 +150,42 @@ impl Keys {
         days_until(self.expires)
     }
 
+    fn renews_itself(&self) -> bool {
+        Issued::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
+    }
+
+    /// A sentence that says how its owner gets a new certificate.
+    pub(crate) fn replacement(&self) -> String {
+        replacement(&self.identity, self.renews_itself())
+    }
+
     /// If the certificate expires soon: when, and what to do. The text follows the name of the certificate.
     pub fn expiry_warning(&self) -> Option<String> {
         let when = expiry_text(self.days_left(), self.limited_by.as_deref());
-        let remedy = match self.limited_by {
-            None => format!(
-                "To renew it: packmaster cert renew {}, and copy the files here",
-                self.identity.name
-            ),
-            Some(_) => {
+        let remedy = match (&self.limited_by, self.renews_itself()) {
+            (None, true) => "It is renewed as soon as a member with the CA key answers".to_owned(),
+            (None, false) => self.replacement(),
+            (Some(_), true) => "To create a new CA: packmaster ctl authority --replace".to_owned(),
+            (Some(_), false) => {
                 "Renew that authority, or change to a new one: see guides/security.md".to_owned()
             }
         };
         (self.days_left() < EXPIRES_SOON_DAYS).then(|| format!("{when}. {remedy}"))
     }
+}
+
+fn replacement(owner: &Identity, is_invited: bool) -> String {
+    let name = quoted(&owner.name);
+    if !is_invited {
+        return format!("To renew it: packmaster cert renew {name}, and copy the files here");
+    }
+    let role = match owner.role {
+        Role::Node => String::new(),
+        role => format!(" --role {}", role.name()),
+    };
+    format!(
+        "Run this on a member's host, and the command that it prints here: packmaster invite --name {name}{role}"
+    )
 }
 
 /// Full days until this time in seconds since 1970; negative afterwards.

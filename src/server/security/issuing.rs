@@ -2,13 +2,14 @@
 //!
 //! A renewed certificate has the same key. Its serial number is derived from that, so a revocation covers all renewals.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use data_encoding::{BASE64_MIME, HEXLOWER};
 use rcgen::{DnType, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 
 pub(crate) use super::authority::replace;
 use super::authority::{Authority, DAY, certificate_of, make_directory, new_key, params};
@@ -16,12 +17,15 @@ use super::entry::sha256;
 use super::files::{days_until, no_key, private_key};
 pub(crate) use super::identity::check_name;
 use super::identity::{hosts, parse};
-use super::{Files, Identity, Role, SecurityError, pem};
+use super::revoke::{ISSUED, NAMES};
+use super::{Files, Identity, Keys, Role, SecurityError, pem, words};
 
 /// How long a certificate lasts.
 const VALID_DAYS: u32 = 365;
 /// It is renewed when fewer days are left, so its host may be off for this long.
 const RENEW_DAYS: i64 = 180;
+/// A certificate is valid from this time (2020, in seconds since 1970), so a clock that is ahead cannot spoil it.
+const VALID_FROM_S: u64 = 1_577_836_800;
 /// Marks the certificates of invitations. One that was made by hand with a short life must not prolong itself.
 const RENEWS_ITSELF: &str = "renews itself";
 
@@ -71,7 +75,16 @@ impl Issued {
     }
 
     pub fn is_due(&self) -> bool {
-        days_until(self.expires) < RENEW_DAYS
+        days_until(self.expires) < RENEW_DAYS || !self.is_valid_now()
+    }
+
+    /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
+    pub fn check_ignoring_time(text: &str, keys: &Keys) -> Result<Issued, SecurityError> {
+        let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
+        let issued = Issued::of(&der)?;
+        let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires.unsigned_abs()));
+        let checked = keys.trust.check(&[der], end);
+        checked.map(|()| issued).map_err(|error| SecurityError::Name(words::of_own(&error)))
     }
 
     pub fn is_from(&self, root: &Root) -> bool {
@@ -249,14 +262,24 @@ impl Authority {
         public_key: &[u8],
         hosts: &[String],
     ) -> Result<String, SecurityError> {
+        self.issue_until(role, name, public_key, hosts, 0)
+    }
+
+    /// The certificate lasts at least until `expires_s`, in seconds since 1970.
+    fn issue_until(
+        &self,
+        role: Role,
+        name: &str,
+        public_key: &[u8],
+        hosts: &[String],
+        expires_s: u64,
+    ) -> Result<String, SecurityError> {
         let key = SubjectPublicKeyInfo::from_der(public_key)?;
         let identity = Identity { cluster: self.cluster().to_owned(), role, name: name.to_owned() };
         let mut params = params(name, DAY * VALID_DAYS);
-        // So it is also valid after a clock that is ahead has been corrected.
-        let since = Bundle::read(&self.directory)?.newest().since;
-        let since =
-            std::time::UNIX_EPOCH + std::time::Duration::from_secs(since.try_into().unwrap_or(0));
-        params.not_before = params.not_before.min(since.into());
+        let time = |seconds| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
+        params.not_before = params.not_before.min(time(VALID_FROM_S));
+        params.not_after = params.not_after.max(time(expires_s));
         params.distinguished_name.push(DnType::OrganizationalUnitName, RENEWS_ITSELF);
         let certificate = self.sign(&identity, &key, hosts, params)?;
         // `packmaster cert revoke` finds names by this file.
@@ -264,8 +287,62 @@ impl Authority {
         Ok(certificate)
     }
 
+    /// The new certificate never ends before the old one, so a clock that is behind cannot spoil it.
     pub(crate) fn renew(&self, old: &Issued) -> Result<String, SecurityError> {
-        self.issue(old.identity.role, &old.identity.name, &old.public_key, &old.hosts)
+        let Identity { role, name, .. } = &old.identity;
+        self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
+    }
+
+    /// The same, but an earlier renewal is returned while it is good. So callers cannot make `issued.pem` grow.
+    pub(crate) fn renew_once(&self, old: &Issued) -> Result<String, SecurityError> {
+        let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
+        let is_good = |text: &String| {
+            Issued::parse(text).is_ok_and(|last| last.serial == old.serial && !last.is_due())
+        };
+        std::fs::read_to_string(file).ok().filter(is_good).map_or_else(|| self.renew(old), Ok)
+    }
+
+    /// All certificates that were issued with this copy of the key.
+    pub(crate) fn issued(&self) -> Result<Vec<Issued>, SecurityError> {
+        let file = self.directory.join(ISSUED);
+        let all = if file.exists() { pem::certificates(&file)? } else { Vec::new() };
+        all.iter().map(Issued::of).collect()
+    }
+
+    /// Stores the owners of all certificates of the cluster by serial number, for `packmaster cert revoke`.
+    pub(crate) fn store_names(
+        &self,
+        names: &BTreeMap<String, String>,
+    ) -> Result<(), SecurityError> {
+        let text =
+            String::from_iter(names.iter().map(|(serial, name)| format!("{serial} {name}\n")));
+        let file = self.directory.join(NAMES);
+        if std::fs::read_to_string(&file).is_ok_and(|stored| stored == text) {
+            return Ok(());
+        }
+        replace(&file, &text, 0o644)
+    }
+
+    /// The private key as PEM.
+    pub(crate) fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Fills a new directory with the newest authority of `trusted` and its key.
+    pub(crate) fn restore(
+        directory: &Path,
+        trusted: Bundle,
+        key: &str,
+    ) -> Result<(), SecurityError> {
+        let trusted = trusted.without_older();
+        let certificate = CertificateDer::from(trusted.newest().der.clone());
+        let public_key = KeyPair::from_pem(key).map(|key| key.subject_public_key_info());
+        if public_key.ok().as_deref() != Some(parse(&certificate)?.public_key().raw) {
+            return Err(SecurityError::Name("this is not the key of the present CA".to_owned()));
+        }
+        make_directory(directory)?;
+        replace(&directory.join("ca.key"), key, 0o600)?;
+        trusted.write(directory)
     }
 
     /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.

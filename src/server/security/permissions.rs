@@ -80,6 +80,11 @@ impl Shown {
 
     /// Why this administrator may not send this request; None if it is allowed.
     pub fn refuse(&self, request: &AdminRequest) -> Option<String> {
+        self.refuse_in(request, false)
+    }
+
+    /// The same for a cluster that gives out its certificates by invitations, or does not.
+    pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
         let (role, what) = needed(request.verb.as_ref()?);
         let (Shown::Certificate(identity, _) | Shown::User(identity, _)) = self else {
             return None;
@@ -90,6 +95,11 @@ impl Shown {
         }
         let (has, role) = (has.name(), role.name());
         let remedy = match self {
+            Shown::Certificate(..) if invites => {
+                format!(
+                    "get a new invitation from an admin: packmaster invite --name {name} --role {role}"
+                )
+            }
             Shown::Certificate(..) => {
                 format!("make another certificate: packmaster cert admin {name} --role {role}")
             }

@@ -21,6 +21,22 @@ use super::pem::{self, certificates};
 
 /// All certificates that the authority has made, in its directory.
 pub const ISSUED: &str = "issued.pem";
+/// In the authority's directory of a node that `serve` or `join` has made: a line with the serial number and the owner's
+/// name for each certificate of the cluster, also for those that other nodes have issued.
+pub(super) const NAMES: &str = "names.txt";
+
+/// Whether a node keeps this directory, and hands its revocation list to the others.
+pub(super) fn is_kept_by_node(authority: &Path) -> bool {
+    authority.join(NAMES).exists()
+}
+
+/// The serial numbers that `NAMES` lists for this name.
+pub(super) fn serials_of(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
+    let text = fs::read_to_string(authority.join(NAMES)).unwrap_or_default();
+    let rows = text.lines().filter_map(|line| line.split_once(' '));
+    let own = rows.filter(|(_, owner)| *owner == name);
+    own.filter_map(|(serial, _)| data_encoding::HEXLOWER.decode(serial.as_bytes()).ok()).collect()
+}
 
 /// Whose certificate a command is about.
 pub struct Owner {

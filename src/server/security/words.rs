@@ -59,9 +59,7 @@ fn of_list(why: &CertRevocationListError) -> String {
 fn of_certificate(why: &CertificateError) -> String {
     use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match why {
-        Expired | ExpiredContext { .. } => {
-            "has expired: `packmaster cert renew` makes a new one".to_owned()
-        }
+        Expired | ExpiredContext { .. } => "has expired".to_owned(),
         CertificateError::Revoked => "was revoked".to_owned(),
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
@@ -116,7 +114,7 @@ fn of_alert(alert: AlertDescription) -> String {
                 .to_owned()
         }
         AlertDescription::CertificateExpired => {
-            "it refuses this side's certificate, which has expired: `packmaster cert renew` makes a new one".to_owned()
+            "it refuses this side's certificate, which has expired".to_owned()
         }
         AlertDescription::CertificateRevoked => {
             "it refuses this side's certificate, which was revoked".to_owned()

@@ -1,76 +1,102 @@
-//! Advice for a cluster with its own authority, whose certificates are not made by hand.
+//! Advice for a cluster with its own certificate authority (CA), whose certificates are not made by hand.
 
 use super::{Advice, At};
-use crate::admin::authority::{DIRECTORY, report};
+use crate::admin::authority::{AuthorityStatus, report, running_holders};
 use crate::admin::model::{NodeStatus, Status};
-use crate::admin::shell::quoted;
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// How a node reports that another one has ended the handshake.
 const REFUSED: &str = "it refuses this side's certificate";
 
+/// Replaces the advice that assumes certificates made by hand, and adds what only such a cluster needs.
 pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Advice>) {
     let Some(authority) = &status.authority else { return };
-    let is_enrolled =
-        |at: &At| status.node(&at.name).is_some_and(|node| report(view, NodeId(node.id)).is_some());
-    let own = view
-        .state
-        .members
-        .iter()
-        .find(|member| member.id == view.own.0)
-        .map(|member| At::new(view, member))
-        .filter(is_enrolled);
-    let (mut replace, mut refused) = (None, None);
-    given.retain_mut(|advice| {
-        match advice {
-            Advice::RenewAuthority { at, why } if is_enrolled(at) => {
-                replace = Some(format!("the certificate of {} {why}", at.name));
-                return false;
-            }
-            Advice::RenewCertificate { at, why, .. } if is_enrolled(at) => {
-                let certificate = status.node(&at.name).and_then(|node| node.certificate.as_ref());
-                // While it is valid, it renews itself as soon as a holder of the key answers.
-                if certificate.is_none_or(|certificate| certificate.wrong.is_none()) {
-                    return false;
-                }
-                *advice = Advice::InviteAgain { at: at.clone(), why: why.clone() };
-            }
-            // A node whose certificate is revoked no longer gets the list that says so.
-            Advice::CheckConfiguration { why, .. } if why.contains(REFUSED) && own.is_some() => {
-                refused = why
-                    .split_once(REFUSED)
-                    .map(|(_, why)| format!("is refused by the others{why}"));
-                return false;
-            }
-            _ => {}
-        }
-        true
-    });
-    given.splice(..0, own.zip(refused).map(|(at, why)| Advice::InviteAgain { at, why }));
-    let at = |node: &NodeStatus| {
-        let member = view.state.members.iter().find(|member| member.id == node.id)?;
-        Some(At::new(view, member))
-            .filter(|at| node.answering && at.process.is_some() && is_enrolled(at))
-    };
-    match &authority.holders[..] {
-        [] if status.nodes.iter().all(|node| at(node).is_some()) => {
-            replace = Some("no member has the key that invites and renews".to_owned());
-        }
-        [holder] if !authority.changing => {
-            let other = status.nodes.iter().filter(|node| node.name != *holder).find_map(at);
-            let both = status.node(holder).and_then(at).zip(other);
-            given.extend(both.map(|(at, to)| Advice::CopyAuthority { at, to }));
-        }
-        _ => {}
+    *given = given.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
+    given.dedup();
+    let has_key = running_holders(status).next().is_some();
+    if authority.changing && has_key {
+        let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
+        let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
+        given.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
+        let why = "is from the CA that was replaced (if the node is lost, remove it instead)";
+        given.splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
+    } else if has_key {
+        given.extend(second_copy(view, status, authority));
+    } else if status.own().is_some_and(has_expired) {
+        let why = format!(
+            "the certificate of {} has expired, and no running member has the CA key. Start the member that has \
+             the key. Only if the key is lost, run this on one host",
+            status.answered_by
+        );
+        given.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
+        given.insert(0, Advice::ReplaceAuthority { why });
+    } else if authority.not_trusting.is_empty() && status.nodes.iter().all(|node| node.answering) {
+        let why = "no member has the CA key, which issues and renews certificates".to_owned();
+        given.push(Advice::ReplaceAuthority { why });
     }
-    given.extend(replace.map(|why| Advice::ReplaceAuthority { why }));
 }
 
-pub(super) fn copy_command(from: &At, to: &At) -> String {
-    let directory =
-        |at: &At| at.process.as_ref().map_or("DIR".to_owned(), |process| process.data_dir.clone());
-    let source = quoted(&format!("{}/{DIRECTORY}", directory(from)));
-    // The host is what another node has reported, and must not become an option.
-    format!("scp -rp -- {source} {}", quoted(&format!("{}:{}/", to.host, directory(to))))
+/// None if the problem ends by itself.
+fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice> {
+    let is_enrolled = |node: &&NodeStatus| report(view, NodeId(node.id)).is_some();
+    let enrolled = |at: &At| status.node(&at.name).filter(is_enrolled);
+    Some(match advice {
+        Advice::RenewAuthority { at, why } if enrolled(&at).is_some() => {
+            Advice::ReplaceAuthority { why: format!("the certificate of {} {why}", at.name) }
+        }
+        Advice::RenewCertificate { at, why, .. } if let Some(node) = enrolled(&at) => {
+            let certificate = view.beat(NodeId(node.id))?.report().certificate.as_ref()?;
+            if certificate.revoked {
+                Advice::InviteAgain { at, why }
+            } else if node.answering {
+                // It is renewed as soon as a member with the key answers, also after it has expired.
+                return None;
+            } else {
+                Advice::Start { at }
+            }
+        }
+        // A proxy of an invitation renews its certificate too, and the summary says if no member has the key.
+        Advice::RenewProxyCertificate { .. } if running_holders(status).next().is_none() => {
+            return None;
+        }
+        // A node whose certificate is revoked no longer gets the list that says so.
+        Advice::CheckConfiguration { ref why, .. }
+            if let Some((_, reason)) = why.split_once(REFUSED)
+                && let Some(own) = status.own().filter(is_enrolled) =>
+        {
+            let at = at(view, own).filter(|_| !has_expired(own))?;
+            Advice::InviteAgain { at, why: format!("is refused by the others{reason}") }
+        }
+        // Its peer port takes no request without a certificate.
+        Advice::AskIt { at } if at.process.is_none() => Advice::Start { at },
+        other => other,
+    })
+}
+
+fn at(view: &ClusterView, node: &NodeStatus) -> Option<At> {
+    Some(At::new(view, view.member(NodeId(node.id))?))
+}
+
+fn has_expired(node: &NodeStatus) -> bool {
+    node.certificate.as_ref().is_some_and(|certificate| certificate.days_left < 0)
+}
+
+/// Whether a member cannot fetch a new CA, because it and the answering node no longer accept each other.
+fn is_left_behind(status: &Status, authority: &AuthorityStatus, node: &NodeStatus) -> bool {
+    authority.not_trusting.contains(&node.name)
+        && !authority.not_certified.contains(&status.answered_by)
+}
+
+fn second_copy(view: &ClusterView, status: &Status, authority: &AuthorityStatus) -> Option<Advice> {
+    let [holder] = &authority.holders[..] else { return None };
+    let can_take = |node: &&NodeStatus| {
+        node.name != *holder
+            && node.answering
+            && node.is_data_voter()
+            && !authority.not_trusting.contains(&node.name)
+            && !crate::admin::authority::lacks_ledger(node)
+    };
+    let to = at(view, status.nodes.iter().find(can_take)?)?;
+    Some(Advice::CopyAuthority { at: at(view, status.node(holder)?)?, to })
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Member, Process};
 
 use super::At;
@@ -12,10 +13,13 @@ use crate::admin::view::ClusterView;
 use crate::storage::task::CURRENT;
 use crate::types::NodeId;
 
-/// "on host3: n3".
+/// "on host3: n3", or for the unit of a user "on host3, as ann: n3".
 impl fmt::Display for At {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "on {}: {}", self.host, self.name)
+        match self.process.as_ref().filter(|process| !process.unit_user.is_empty()) {
+            Some(process) => write!(f, "on {}, as {}: {}", self.host, process.unit_user, self.name),
+            None => write!(f, "on {}: {}", self.host, self.name),
+        }
     }
 }
 
@@ -46,9 +50,46 @@ impl At {
         format!("packmaster config check {}{}", quoted(&process.config), overrides(process))
     }
 
-    fn unit(&self) -> Option<String> {
-        let unit = self.process.as_ref().map(|process| process.unit.as_str());
-        unit.filter(|unit| !unit.is_empty()).map(quoted)
+    /// The command that makes systemd or the container manager start, stop or restart the node.
+    fn supervised(&self, verb: &str) -> Option<String> {
+        let process = self.process.as_ref()?;
+        if let Some(container) = &process.container {
+            let name = quoted(container.name.trim_start_matches('-'));
+            return Some(match container.manager() {
+                Manager::Docker => format!("docker {verb} {name}"),
+                Manager::Podman => format!("podman {verb} {name}"),
+                // Kubernetes starts a pod by itself, and the description says why that fails.
+                Manager::Kubernetes if verb == "start" => format!("kubectl describe pod {name}"),
+                Manager::Kubernetes => format!("kubectl delete pod {name}"),
+            });
+        }
+        let scope = if process.unit_user.is_empty() { "" } else { " --user" };
+        (!process.unit.is_empty())
+            .then(|| format!("systemctl{scope} {verb} {}", quoted(&process.unit)))
+    }
+
+    /// Whether `serve` or `join` has written its configuration.
+    pub(super) fn is_enrolled(&self) -> bool {
+        self.process.as_ref().is_some_and(has_own_configuration)
+    }
+
+    /// The command that asks the node itself for its status, on its host.
+    pub(super) fn ask(&self) -> String {
+        match &self.process {
+            Some(Process { container: Some(container), .. }) => {
+                let name = quoted(container.name.trim_start_matches('-'));
+                match container.manager() {
+                    Manager::Docker => format!("docker exec {name} packmaster status"),
+                    Manager::Podman => format!("podman exec {name} packmaster status"),
+                    Manager::Kubernetes => format!("kubectl exec {name} -- packmaster status"),
+                }
+            }
+            // Its peer port needs a certificate. The command finds the node of the working directory.
+            Some(process) if self.is_enrolled() => {
+                format!("(cd {} && packmaster status)", quoted(&process.data_dir))
+            }
+            _ => format!("packmaster ctl status --node {}", quoted(&self.peer)),
+        }
     }
 
     pub(super) fn is_restarted_by_playground(&self) -> bool {
@@ -56,29 +97,32 @@ impl At {
     }
 
     pub(super) fn start(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl start {unit}"),
+        self.supervised("start").unwrap_or_else(|| match &self.process {
             _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
-            (None, Some(process)) => node_command(process),
-            (None, None) => "packmaster node --help".to_owned(),
-        }
+            Some(process) => node_command(process),
+            // Beside a stopped node, this prints the command that starts it.
+            None => "packmaster status".to_owned(),
+        })
     }
 
     pub(super) fn restart(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl restart {unit}"),
-            (None, Some(process)) => format!("kill -9 {}; {}", process.pid, self.start()),
-            (None, None) => self.start(),
-        }
+        self.supervised("restart").unwrap_or_else(|| match self.process {
+            Some(_) => format!("{}; {}", self.stop(), self.start()),
+            None => self.start(),
+        })
     }
 
+    /// Never by the reported process id, which belongs to another program after a reboot.
     pub(super) fn stop(&self) -> String {
-        match (self.unit(), &self.process) {
-            (Some(unit), _) => format!("systemctl stop {unit}"),
-            (None, Some(process)) => format!("kill {}", process.pid),
-            (None, None) => format!("packmaster ctl status --node {}", quoted(&self.peer)),
-        }
+        self.supervised("stop").unwrap_or_else(|| match self.data_dir() {
+            Some(directory) => format!("packmaster serve --stop --data {directory}"),
+            None => self.ask(),
+        })
     }
+}
+
+fn has_own_configuration(process: &Process) -> bool {
+    process.config == format!("{}/{CONFIGURATION}", process.data_dir)
 }
 
 /// The command that starts the node in the foreground as it was started before.
@@ -98,9 +142,7 @@ fn overrides(process: &Process) -> String {
 /// For a stopped node: starts a new cluster with the node's present file, and keeps its old directory.
 pub fn begin_anew(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
-    if let Some(name) = process.config.strip_prefix(&process.data_dir)
-        && name == format!("/{CONFIGURATION}")
-    {
+    if has_own_configuration(process) {
         let (data, file) = (quoted(&process.data_dir), quoted(&format!("{old}/{CURRENT}")));
         return format!(
             "mv {data} {} && packmaster serve --file {file} --data {data}",

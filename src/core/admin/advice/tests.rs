@@ -1,5 +1,7 @@
 use super::*;
 
+const STOP: &str = "packmaster serve --stop --data /srv/data";
+
 fn at(process: Option<Process>) -> At {
     let (name, host) = ("n3".to_owned(), "host3".to_owned());
     At { name, host, peer: "host3:3972".to_owned(), process }
@@ -24,7 +26,7 @@ fn units_are_started_by_systemd_and_processes_directly() {
     let plain = at(Some(process("")));
     let start = r"packmaster node --config '/etc/pack master/it'\''s.toml' --set node=n3";
     assert_eq!(Advice::Start { at: plain.clone() }.command(), start);
-    assert_eq!(Advice::Restart { at: plain.clone() }.command(), format!("kill -9 4711; {start}"));
+    assert_eq!(Advice::Restart { at: plain.clone() }.command(), format!("{STOP}; {start}"));
     let verify = Advice::VerifyFile { at: plain, why: "x".to_owned() };
     assert_eq!(verify.command(), "packmaster shelf verify /srv/data/current.durus");
     let never = Advice::AskIt { at: at(None) };
@@ -38,7 +40,25 @@ fn a_node_that_its_playground_restarts_is_not_to_be_started_by_hand() {
         Advice::Start { at: at.clone() }.to_string(),
         "packmaster ctl status --watch  # n3 is not running, and the playground will start it again"
     );
-    assert_eq!(Advice::Restart { at }.command(), "kill -9 4711; packmaster ctl status --watch");
+    assert_eq!(Advice::Restart { at }.command(), format!("{STOP}; packmaster ctl status --watch"));
+}
+
+#[test]
+fn user_units_and_containers_are_restarted_by_their_managers() {
+    use packmaster_proto::control::Container;
+    use packmaster_proto::control::container::Manager;
+
+    let restart = |process| Advice::Restart { at: at(Some(process)) }.command();
+    let of_user = Process { unit_user: "ann".into(), ..process("db.service") };
+    assert_eq!(restart(of_user), "systemctl --user restart db.service");
+    for (manager, command) in [
+        (Manager::Docker, "docker restart db"),
+        (Manager::Podman, "podman restart db"),
+        (Manager::Kubernetes, "kubectl delete pod db"),
+    ] {
+        let container = Some(Box::new(Container { manager: manager.into(), name: "db".into() }));
+        assert_eq!(restart(Process { container, ..process("") }), command);
+    }
 }
 
 /// Anyone who can send as a node chooses these texts.

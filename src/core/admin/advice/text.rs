@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Advice, authority};
+use super::Advice;
 use crate::admin::certificate::expiry_text;
 use crate::admin::secrets::LEFT_OUT;
 use crate::admin::shell::{printable, quoted};
@@ -24,9 +24,7 @@ impl Advice {
             }
             Advice::Start { at } => at.start(),
             Advice::Restart { at } => at.restart(),
-            Advice::AskIt { at } | Advice::AskHowFar { at } => {
-                format!("packmaster ctl status --node {}", quoted(&at.peer))
-            }
+            Advice::AskIt { at } | Advice::AskHowFar { at } => at.ask(),
             Advice::Watch { .. } => "packmaster ctl status --watch".to_owned(),
             Advice::PutDirectoryBack { at } => at.stop(),
             Advice::ReplaceDisk { at } => {
@@ -49,7 +47,9 @@ impl Advice {
             Advice::InviteAgain { at, .. } => {
                 format!("packmaster invite --name {}", quoted(&at.name))
             }
-            Advice::CopyAuthority { at, to } => authority::copy_command(at, to),
+            Advice::CopyAuthority { to, .. } => {
+                format!("packmaster ctl authority --copy-to {}", quoted(&to.name))
+            }
             Advice::ReplaceAuthority { .. } => "packmaster ctl authority --replace".to_owned(),
             Advice::RenewProxyCertificate { name, .. } => {
                 format!("packmaster cert renew {}", quoted(name))
@@ -99,24 +99,29 @@ impl Advice {
             Advice::Start { at } if at.is_restarted_by_playground() => {
                 format!("{} is not running, and the playground will start it again", at.name)
             }
+            Advice::Start { at } if at.process.is_none() => format!(
+                "{at} does not answer. Run this there, in the node's directory unless it is a service: it says how to \
+                 start the node"
+            ),
             Advice::Start { at } => {
                 format!("{at} does not answer: its port refuses connections, so it is not running")
             }
             Advice::Restart { at } => {
                 format!(
-                    "{at} does not answer: it hangs, or its host or the network is down. If `packmaster ctl status --node {}` works \
+                    "{at} does not answer: it hangs, or its host or the network is down. If `{}` works \
                      there, check the network instead",
-                    quoted(&at.peer)
+                    at.ask()
                 )
             }
             Advice::AskIt { at } if at.process.is_some() => format!(
                 "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the network"
             ),
             Advice::AskIt { at } => {
-                format!("{at} does not answer and has never been seen: check whether it runs")
+                format!("{at} has not answered since the node that was asked has started: check whether it runs")
             }
+            Advice::AskHowFar { at } if at.is_enrolled() => format!("{at} is starting: shows how far it is"),
             Advice::AskHowFar { at } => format!("{} is starting: shows how far it is", at.name),
-Advice::Watch { at } => format!("{} recovers automatically", at.name),
+            Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::PutDirectoryBack { at } => format!(
                 "{at} has lost votes or promises; stop it, wait until its process has ended, restore its data directory \
                  exactly as it last was, and start it: {}",
@@ -151,11 +156,20 @@ Advice::Watch { at } => format!("{} recovers automatically", at.name),
             ),
             Advice::RenewAuthority { at, why } => format!("{at}: its certificate {why}. Renew that authority, or change to a new one: see guides/security.md"),
             Advice::InviteAgain { at, why } => format!(
-                "the certificate of {} {why}. Type this on another host, stop the node, and type the printed line on {} with --data {}",
-                at.name, at.host, at.data_dir().unwrap_or_else(|| "DIR".to_owned())
+                "the certificate of {} {why}. Run this on another member's host. Then run the printed command on {}{}",
+                at.name,
+                at.host,
+                match (&at.process, at.data_dir()) {
+                    (Some(process), Some(dir)) if !process.unit.is_empty() => format!(" with --data {dir} --service"),
+                    (_, Some(dir)) => format!(" with --data {dir}, after you have stopped the node"),
+                    _ => ", with --service if the node is a service".to_owned(),
+                }
             ),
-            Advice::CopyAuthority { at, .. } => format!("{at} alone has the key that invites and renews; this makes a second copy"),
-            Advice::ReplaceAuthority { why } => format!("{why}: this makes a new authority, while clients work"),
+            Advice::CopyAuthority { at, .. } => format!(
+                "{} alone has the key of the CA, which issues and renews certificates; this makes a second copy",
+                at.name
+            ),
+            Advice::ReplaceAuthority { why } => format!("{why}: this creates a new CA"),
             Advice::CheckConfiguration { at, why } => format!("{at}: {why}"),
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),

@@ -4,6 +4,7 @@
 //! store that hangs delays nothing else. Neither is waited for when it is no longer wanted: writers of one history need no lock.
 
 mod mount;
+mod service_hint;
 mod stored;
 mod upkeep;
 
@@ -192,6 +193,8 @@ impl Term {
     }
 
     fn fail(&self, why: &str) {
+        let why =
+            &format!("{}{why}", service_hint::for_archive(&self.orders.url).unwrap_or_default());
         if self.health.note_error(why) {
             warn!(self.log, "the archive can't be updated"; "url" => &self.orders.url, "why" => why);
         }

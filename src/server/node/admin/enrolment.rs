@@ -1,20 +1,26 @@
 //! The part of a node that `serve` or `join` has begun: it answers the `orders` of administrators and the `callers` of the
-//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`).
+//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`). `sharing` merges its
+//! ledger with those of the other members. `recovery` and `moving` bring it back when they refuse it or cannot find it.
 
 mod callers;
 mod duties;
 mod joining;
+mod moving;
 mod orders;
+mod recovery;
+mod sharing;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-pub(in crate::node) use callers::answer_caller;
+pub(in crate::node) use callers::{Call, Caller, answer_caller};
 pub(in crate::node) use duties::do_duties;
-pub(in crate::node) use joining::{ask_for_admission, is_joining};
+pub(in crate::node) use joining::{ask_for_admission, is_joining, why_not_admitted};
 pub(super) use orders::answer_administrator;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::authority::running_holders;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
 use slog::Logger;
@@ -39,8 +45,15 @@ pub(crate) struct Enrolment {
     /// Its peer port is on loopback, and accepts these users of its host without TLS as well.
     is_private: AtomicBool,
     pub(in crate::node) host_users: HostSocket,
-    /// The peer address that it has got since its start.
+    /// The peer address in its configuration, and the one that it has got since its start.
+    configured_peer: String,
     moved_to: Mutex<Option<String>>,
+    /// For each member's id: the hash of this node's ledger when the two were last merged.
+    shared: Mutex<BTreeMap<u64, String>>,
+    /// New addresses that members have announced while the cluster had no majority, by their ids.
+    announced: Mutex<BTreeMap<u64, String>>,
+    /// The addresses at which this node has reached nodes that join, by their names.
+    reached: Mutex<BTreeMap<String, String>>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
     /// Held while an order is carried out, and while a wrong token waits for its refusal.
     ordering: tokio::sync::Mutex<()>,
@@ -68,7 +81,11 @@ impl Enrolment {
             is_private: AtomicBool::new(home.note()?.is_private && is_on_loopback),
             home,
             host_users: config.ctl.clone(),
+            configured_peer: config.me().peer.clone(),
             moved_to: Mutex::default(),
+            shared: Mutex::default(),
+            announced: Mutex::default(),
+            reached: Mutex::default(),
             moves: (sender, receiver.into()),
             ordering: Default::default(),
             refusing: Default::default(),
@@ -82,6 +99,12 @@ impl Enrolment {
 
     pub(in crate::node) fn moved_to(&self) -> Option<String> {
         lock(&self.moved_to).clone()
+    }
+
+    /// The address at which this node listens for the others. The cluster may not have agreed on it yet.
+    fn own_peer(&self, status: &Status) -> String {
+        let agreed = status.own().filter(|own| own.in_step).map(|own| own.addresses.peer.clone());
+        self.moved_to().or(agreed).unwrap_or_else(|| self.configured_peer.clone())
     }
 
     /// For the task that accepts on the peer port. It can be cancelled.
@@ -116,17 +139,21 @@ async fn status(gateway: &AdminGateway) -> Result<Status> {
     parse_status(&json).map_err(|error| EnrolmentError::NotNow(error.to_string()))
 }
 
-/// The peer addresses of the other members that answer and have the authority's key.
-fn other_holders(status: &Status) -> Vec<String> {
-    let holders = status
-        .authority
-        .iter()
-        .flat_map(|authority| &authority.holders)
-        .filter_map(|name| status.node(name));
-    holders
-        .filter(|node| node.answering && node.name != status.answered_by)
-        .map(|node| node.addresses.peer.clone())
-        .collect()
+fn others(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| node.name != status.answered_by)
+}
+
+/// The other members that answer and have the CA key.
+fn other_holders(status: &Status) -> impl Iterator<Item = &NodeStatus> {
+    running_holders(status).filter(|node| node.name != status.answered_by)
+}
+
+/// The name in a member's certificate, which stays when the member is renamed.
+fn certified_name(node: &NodeStatus) -> &str {
+    node.certificate
+        .as_ref()
+        .and_then(|certificate| certificate.name.as_deref())
+        .unwrap_or(&node.name)
 }
 
 /// The peer addresses of all members, those with the key first.

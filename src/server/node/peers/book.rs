@@ -22,6 +22,8 @@ struct Others {
     members: Vec<Member>,
     /// For members that have moved: the address in the configuration, if it is another one.
     configured: BTreeMap<NodeId, String>,
+    /// Addresses that members have announced while no majority could agree on them.
+    announced: BTreeMap<NodeId, String>,
     /// The name that each member has reported. After `ctl member set --name`, that is its former one.
     reported_names: BTreeMap<NodeId, String>,
 }
@@ -78,6 +80,15 @@ impl Book {
     /// For a member that has moved: its address in this node's configuration, if that is another one.
     pub fn configured(&self, id: NodeId) -> Option<String> {
         self.all().configured.get(&id).cloned()
+    }
+
+    /// It counts until the members change.
+    pub(super) fn announce(&self, id: NodeId, address: &str) {
+        self.0.send_modify(|others| _ = others.announced.insert(id, address.to_owned()));
+    }
+
+    pub(super) fn announced(&self, id: NodeId) -> Option<String> {
+        self.all().announced.get(&id).cloned()
     }
 
     /// For other nodes, which may be behind and lack a member.

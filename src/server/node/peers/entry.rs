@@ -3,13 +3,13 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use packmaster_proto::entry::Request;
+use packmaster_proto::entry::{NodeRequest, Request};
 use tokio::time::timeout;
 
 use super::listener::{PeerPort, ProtocolError};
 use crate::net::HELLO_WITHIN;
 use crate::net::frame::{self, FrameError, FrameReader};
-use crate::node::admin::enrolment::answer_caller;
+use crate::node::admin::enrolment::{Call, Caller, answer_caller};
 use crate::security::Socket;
 use crate::security::issuing::Issued;
 
@@ -19,12 +19,22 @@ pub(super) async fn converse(
     first: Bytes,
     from: IpAddr,
 ) -> Result<(), ProtocolError> {
-    let request: Request = frame::decode("request", first)?;
+    let call = match frame::decode::<Request>("request", first.clone())?.kind {
+        Some(request) => Call::Request(request),
+        None => {
+            frame::decode::<NodeRequest>("request", first)?.kind.map_or(Call::Unknown, Call::Node)
+        }
+    };
     let caller = frames.stream().peer_certificate().own().map(Issued::of).transpose();
     let caller = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
     let is_stranger = caller.is_none();
     let enrolment = port.gateway.enrolment().ok_or(ProtocolError::UnknownKind)?;
-    let reply = answer_caller(enrolment, &port.gateway, request, caller, from).await;
+    let look_at = |node, address: &str| {
+        port.book.announce(node, address);
+        port.bells.heard(node);
+    };
+    let caller = Caller { certificate: caller, address: from, look_at: &look_at };
+    let reply = answer_caller(enrolment, &port.gateway, call, caller).await;
     timeout(HELLO_WITHIN, frame::send(frames.stream(), &reply))
         .await
         .map_err(|_| ProtocolError::Mute)?

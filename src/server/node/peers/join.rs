@@ -28,10 +28,11 @@ use super::book;
 use super::hello::{HelloError, Me};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
+use crate::enrolment::CANNOT_JOIN;
 use crate::enrolment::home::Home;
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
-use crate::node::admin::enrolment::is_joining;
+use crate::node::admin::enrolment::{is_joining, why_not_admitted};
 use crate::node::datadir::identity;
 use crate::node::datadir::identity::IdentityError;
 use crate::node::datadir::prepare::{PrepareError, make_private};
@@ -168,7 +169,10 @@ async fn wait_for_members(
             Ok(told) => {
                 members = told;
                 if is_joining(config) {
-                    startup::waiting("it was invited, and waits to be let in");
+                    let waits = "it was invited, and waits to be admitted".to_owned();
+                    startup::waiting(
+                        &why_not_admitted().map_or(waits, |why| format!("{CANNOT_JOIN}: {why}")),
+                    );
                     sleep(ASK_EVERY).await;
                     continue;
                 }

@@ -510,7 +510,7 @@ pub(in crate::node) async fn answer_admin(
         let mut request: AdminRequest = frame::decode("admin request", frame)?;
         request.asked_by = shown.asked_by(&request.asked_by);
         make_printable(&mut request);
-        let reply = match shown.refuse(&request) {
+        let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
             None if let (Some(Verb::OpenSession(_)), Some(durus)) =
                 (&request.verb, port.gateway.durus()) =>
             {

@@ -32,7 +32,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
             div.title {
                 h3 {
                     // Without a scheme, the link keeps http or https.
-                    @if is_own { (node.name) } @else { a href={ "//" (node.addresses.http) "/" } { (node.name) } }
+                    @if is_own || node.addresses.is_host_only(&node.addresses.http) { (node.name) } @else { a href={ "//" (node.addresses.http) "/" } { (node.name) } }
                     " " span.role { (node.role) }
                 }
                 span.note {
@@ -51,7 +51,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                     (fact("Clients", count(node.clients)))
                     (fact("File", bytes(node.disk.file_bytes)))
                     (fact("Free", bytes(node.disk.free_bytes)))
-                    (fact("Address", &node.addresses.durus))
+                    (fact("Address", node.addresses.for_people()))
                 }
             }
             @if let Some(certificate) = node.certificate.as_ref().filter(|it| (0..30).contains(&it.days_left)) {

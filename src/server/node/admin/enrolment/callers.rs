@@ -4,14 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use packmaster_core::admin::model::Status;
+use packmaster_core::types::NodeId;
 use packmaster_proto::admin::AddMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::request::Kind;
-use packmaster_proto::entry::{Reply, Request};
+use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
 use super::orders::carry_out_here;
-use super::{Enrolment, addresses, ask_core, status};
+use super::{Enrolment, addresses, ask_core, moving, recovery, sharing, status};
+use crate::enrolment::ledger::Ledger;
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
@@ -21,16 +24,30 @@ use crate::system::lock;
 
 /// Callers without a certificate get their refusals one after the other, with this pause. A right token does not wait.
 const REFUSE_EVERY: Duration = Duration::from_millis(200);
+const UNKNOWN: &str = "this request is not known, or is only for nodes";
+
+/// The two kinds of message that the port of entry takes.
+pub(in crate::node) enum Call {
+    Request(Kind),
+    Node(node_request::Kind),
+    Unknown,
+}
+
+pub(in crate::node) struct Caller<'a> {
+    pub certificate: Option<Issued>,
+    pub address: IpAddr,
+    /// Makes the links try another address for a member.
+    pub look_at: &'a (dyn Fn(NodeId, &str) + Sync),
+}
 
 pub(in crate::node) async fn answer_caller(
     this: &Arc<Enrolment>,
     gateway: &AdminGateway,
-    request: Request,
-    caller: Option<Issued>,
-    from: IpAddr,
+    call: Call,
+    caller: Caller<'_>,
 ) -> Reply {
-    let is_stranger = caller.is_none();
-    let error = match answer(this, gateway, request, caller, from).await {
+    let is_stranger = caller.certificate.is_none();
+    let error = match answer(this, gateway, call, caller).await {
         Ok(reply) => return reply,
         Err(error) => error,
     };
@@ -56,37 +73,74 @@ pub(in crate::node) async fn answer_caller(
 async fn answer(
     this: &Arc<Enrolment>,
     gateway: &AdminGateway,
-    request: Request,
-    caller: Option<Issued>,
-    from: IpAddr,
+    call: Call,
+    Caller { certificate, address, look_at }: Caller<'_>,
 ) -> Result<Reply> {
-    if let Some(Kind::Redeem(redeem)) = request.kind {
+    if let Call::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
-        info!(this.log, "an invitation was used"; "by" => %Issued::parse(&reply.certificate)?.identity, "from" => %from);
-        return Ok(Reply { nodes: addresses(&status(gateway).await?), ..reply });
+        info!(this.log, "an invitation was used"; "by" => %Issued::parse(&reply.certificate)?.identity, "from" => %address);
+        let status = status(gateway).await?;
+        let nodes = addresses(&status);
+        // Another member must be able to revoke this certificate, also if this node is lost right afterwards.
+        this.blocking(move |this| sharing::share(this, &status, false)).await?;
+        return Ok(Reply { nodes, ..reply });
+    }
+    if let Call::Node(node_request::Kind::Recover(recover)) = call {
+        let status = status(gateway).await?;
+        return this
+            .blocking(move |this| recovery::answer(this, &recover.certificate, &status))
+            .await;
     }
     let Some(caller) =
-        caller.filter(|caller| caller.identity.cluster == this.keys.get().identity.cluster)
+        certificate.filter(|caller| caller.identity.cluster == this.keys.get().identity.cluster)
     else {
         return refuse("this needs a certificate of this cluster");
     };
+    // It may not be on the revocation list yet, because that needs the CA key.
+    if this.blocking(|this| Ledger::read(&this.home)).await?.revoked.contains(&caller.serial) {
+        return refuse("this certificate was revoked");
+    }
     let (status, is_node) = (status(gateway).await?, caller.identity.role == Role::Node);
-    let nodes = addresses(&status);
+    match call {
+        Call::Request(request) => answer_with_key(this, gateway, request, caller, status).await,
+        Call::Node(node_request::Kind::MergeLedger(json)) if is_node => {
+            this.blocking(move |this| sharing::merge(this, &json)).await
+        }
+        Call::Node(node_request::Kind::CallBack(request)) if is_node => {
+            moving::call_back(this, gateway, (&caller, request), &status, look_at).await
+        }
+        Call::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
+            this.blocking(move |this| lock(&this.issuer).store_key(&key)).await?;
+            info!(this.log, "this node has been given the CA key"; "by" => &caller.identity.name);
+            Ok(Reply::default())
+        }
+        _ => refuse(UNKNOWN),
+    }
+}
+
+async fn answer_with_key(
+    this: &Arc<Enrolment>,
+    gateway: &AdminGateway,
+    request: Kind,
+    caller: Issued,
+    status: Status,
+) -> Result<Reply> {
+    let (nodes, is_node) = (addresses(&status), caller.identity.role == Role::Node);
     if !this.blocking(|this| Ok(lock(&this.issuer).has_key())).await? {
         return Ok(Reply { is_elsewhere: true, nodes, ..Reply::default() });
     }
-    let reply = match request.kind {
-        Some(Kind::Refresh(refresh)) => {
+    let reply = match request {
+        Kind::Refresh(refresh) => {
             this.blocking(move |this| lock(&this.issuer).refresh(&caller, &refresh.lists, &status))
                 .await?
         }
-        Some(Kind::Admit(_)) if is_node => admit(this, gateway, caller).await?,
-        Some(Kind::Order(order)) if is_node => {
+        Kind::Admit(_) if is_node => admit(this, gateway, caller).await?,
+        Kind::Order(order) if is_node => {
             let json = this.blocking(move |this| carry_out_here(this, &order, &status)).await?;
             Reply { json: json.to_string().into(), ..Reply::default() }
         }
-        _ => return refuse("this request is not known, or is only for nodes"),
+        _ => return refuse(UNKNOWN),
     };
     Ok(Reply { nodes, ..reply })
 }
@@ -97,11 +151,14 @@ async fn admit(this: &Arc<Enrolment>, gateway: &AdminGateway, caller: Issued) ->
         this.blocking(move |this| lock(&this.issuer).awaited_role(&invited)).await?
     {
         let (node, reason) = (caller.identity.name.clone(), "it was invited".to_owned());
+        // The leader may still remember the address of an earlier attempt.
+        let peer = lock(&this.reached).get(&node).cloned().unwrap_or_default();
         ask_core(
             gateway,
             &asked_by,
             Verb::AddMember(AddMember {
                 node,
+                peer,
                 role: role_name(role),
                 reason,
                 ..AddMember::default()

@@ -1,11 +1,11 @@
 //! What an enrolled node does regularly: it reports what it knows of the authority, keeps its certificate and its
-//! configuration current, and as a holder of the key revokes what removed members have.
+//! configuration current, shares its ledger, and as a holder of the key signs the revocations.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::ConfigSet;
 use packmaster_proto::admin::admin_request::Verb;
@@ -14,9 +14,10 @@ use slog::warn;
 use tokio::time::{Instant, sleep};
 
 use super::joining::Joining;
-use super::{Enrolment, ask_core, other_holders, status};
+use super::{Enrolment, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::keeper::{self, Failures, REFRESH_EVERY};
+use crate::enrolment::ledger::Ledger;
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::runtime::reactor::InputSender;
@@ -36,14 +37,17 @@ pub(in crate::node) async fn do_duties(
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
     let (mut joining, mut pack_bytes) = (note.is_joining.then(Joining::new), note.pack_bytes);
     let mut settings = note.settings;
-    let (mut reported, mut failures, mut refreshed) =
-        (EnrolmentReport::default(), Failures::default(), None::<(Instant, u64)>);
+    let (mut reported, mut failures) = (EnrolmentReport::default(), Failures::default());
+    let mut refreshed = None::<(Instant, _)>;
     loop {
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
         {
             if report.original_used != reported.original_used && !report.original_used.is_empty() {
                 warn!(this.log, "somebody still uses the imported file: what is written there does NOT reach the cluster. Stop that \
                     program. Renaming the file ends this warning"; "file" => &report.original_used);
+            }
+            if report.key_error != reported.key_error && !report.key_error.is_empty() {
+                warn!(this.log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
             }
             to_core.put(Input::Enrolment(report.clone()));
             reported = report;
@@ -68,17 +72,24 @@ pub(in crate::node) async fn do_duties(
         {
             pack_bytes = None;
         }
-        // A decision may have changed the members.
-        let is_due = refreshed.is_none_or(|(at, decisions)| {
-            at.elapsed() >= REFRESH_EVERY || decisions != status.decisions
-        });
-        if joining.is_none() && (is_due || reported.trusts_older) {
-            refreshed = Some((Instant::now(), status.decisions));
-            failures.tell(
-                this.blocking(move |this| refresh(this, &status).and(list_members(this, &status)))
-                    .await,
-                &this.log,
-            );
+        // A decision may have changed the members, and another member may have revoked a certificate.
+        let ledger = this.blocking(|this| Ledger::read(&this.home)).await.ok();
+        let seen =
+            (status.decisions, ledger, others(&status).filter(|node| node.answering).count());
+        let is_due = refreshed
+            .as_ref()
+            .is_none_or(|(at, before)| at.elapsed() >= REFRESH_EVERY || *before != seen);
+        if is_due || reported.trusts_older {
+            refreshed = Some((Instant::now(), seen));
+            let (is_member, to_core) = (joining.is_none(), to_core.clone());
+            let done = this.blocking(move |this| {
+                let reachable = stay_reachable(this, &status, &to_core);
+                if !is_member {
+                    return reachable;
+                }
+                reachable.and(refresh(this, &status)).and(list_members(this, &status))
+            });
+            failures.tell(done.await, &this.log);
         }
         sleep(if joining.is_some() { SOON } else { LOOK_EVERY }).await;
     }
@@ -87,10 +98,13 @@ pub(in crate::node) async fn do_duties(
 fn report(this: &Enrolment) -> Result<EnrolmentReport> {
     let (bundle, original) = (Bundle::read(&this.home.tls())?, this.home.note()?.original);
     let used = original.filter(|original| original.is_used());
+    let issuer = lock(&this.issuer);
+    let has_key = issuer.has_key();
     Ok(EnrolmentReport {
         authority: HEXLOWER.encode(&bundle.newest().fingerprint),
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
-        has_key: lock(&this.issuer).has_key(),
+        has_key,
+        key_error: if has_key { String::new() } else { issuer.key_error().unwrap_or_default() },
         is_certified: Issued::read(&this.home.files().cert)?.is_from(bundle.newest()),
         trusts_older: bundle.has_older(),
         original_used: used
@@ -116,13 +130,27 @@ async fn set_pack_bytes(this: &Arc<Enrolment>, gateway: &AdminGateway, bytes: u6
     this.blocking(|this| this.home.change_note(|note| note.pack_bytes = None)).await
 }
 
+/// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
+fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> Result<()> {
+    if lock(&this.issuer).renew_own()? {
+        keeper::use_files(&this.keys, true, &this.log)?;
+    }
+    let is_removed = recovery::ask(this, status);
+    if let Ok(true) = is_removed {
+        this.home.mark_removed()?;
+        to_core.put(Input::Stop);
+    }
+    moving::announce(this, status).and(is_removed.map(drop))
+}
+
 /// Asks all holders of the key, so that each learns what the others have revoked.
 fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
     let take = |reply| keeper::use_files(&this.keys, keeper::take(&this.home, &reply)?, &this.log);
-    let (has_key, others) = (lock(&this.issuer).has_key(), other_holders(status));
+    lock(&this.issuer).follow(status)?;
+    sharing::share(this, status, false)?;
+    let (has_key, others) = (lock(&this.issuer).has_key(), Vec::from_iter(other_holders(status)));
     if has_key {
-        let mut issuer = lock(&this.issuer);
-        issuer.follow(status)?;
+        let issuer = lock(&this.issuer);
         take(issuer.refresh(
             &Issued::read(&this.home.files().cert)?,
             &Bundle::read(&this.home.tls())?.lists(),
@@ -133,8 +161,8 @@ fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
             "no member that answers has the authority's key".to_owned(),
         ));
     }
-    let ask = |address: &String| {
-        let reply = keeper::ask(&this.home, address)?;
+    let ask = |node: &&NodeStatus| {
+        let reply = keeper::ask(&this.home, &node.addresses.peer)?;
         // `--replace` writes the same files.
         let _turn = lock(&this.issuer);
         if reply.is_elsewhere { Ok(()) } else { take(reply) }
@@ -144,8 +172,7 @@ fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
 
 /// Writes the other members into `join`. A node that lists only itself would begin a second cluster if it lost its Raft log.
 fn list_members(this: &Enrolment, status: &Status) -> Result<()> {
-    let others = status.nodes.iter().filter(|node| node.name != status.answered_by);
-    let others = Vec::from_iter(others.map(|node| node.addresses.peer.clone()));
+    let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
     if others.is_empty() || !status.own().is_some_and(|own| own.in_step) {
         return Ok(());
     }

@@ -1,27 +1,36 @@
 //! A node that was invited asks to be made a member, and shows how far it has come.
 
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::words::NodeRole;
-use packmaster_proto::entry::Admit;
 use packmaster_proto::entry::request::Kind;
+use packmaster_proto::entry::{Admit, CallBack, node_request};
 use slog::{Logger, warn};
 
 use crate::config::Config;
-use crate::enrolment::call::call;
+use crate::enrolment::call::{call, call_node};
 use crate::enrolment::home::Home;
 use crate::enrolment::{EnrolmentError, Result};
 use crate::outln;
 use crate::security::entry;
+use crate::system::lock;
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
 /// The first refusals only say that the cluster has not heard of this node yet.
-const QUIET: Duration = Duration::from_secs(5);
+const QUIET: Duration = Duration::from_secs(4);
 
 pub(in crate::node) fn is_joining(config: &Config) -> bool {
     Home::of_node(config).is_some_and(|home| home.note().is_ok_and(|note| note.is_joining))
+}
+
+/// Why the members have not admitted this node, once that has lasted for a while.
+static NOT_ADMITTED: Mutex<Option<String>> = Mutex::new(None);
+
+pub(in crate::node) fn why_not_admitted() -> Option<String> {
+    lock(&NOT_ADMITTED).clone()
 }
 
 /// Asks on a thread of its own, until the node is a member.
@@ -30,24 +39,35 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
     else {
         return Ok(());
     };
+    let peer = config.me().peer.clone();
     let keep_asking = move || {
-        let (began, mut logged) = (Instant::now(), String::new());
-        while let Err(error) = ask(&home) {
-            let why = error.to_string();
-            if began.elapsed() >= QUIET && why != logged {
-                warn!(log, "this node is not let in yet"; "why" => &why);
-                logged = why;
+        let began = Instant::now();
+        while let Err(error) = ask(&home, &peer) {
+            let why = Some(error.to_string());
+            if began.elapsed() >= QUIET && why != why_not_admitted() {
+                warn!(log, "this node cannot join yet"; "why" => %error);
+                *lock(&NOT_ADMITTED) = why;
             }
             std::thread::sleep(if began.elapsed() < QUIET { ASK_EVERY } else { ASK_EVERY * 5 });
         }
+        *lock(&NOT_ADMITTED) = None;
     };
     std::thread::Builder::new().name("joining".into()).spawn(keep_asking).map(drop)
 }
 
-fn ask(home: &Home) -> Result<()> {
+/// `peer` is this node's address. A member that the others cannot reach would count against the majority.
+fn ask(home: &Home, peer: &str) -> Result<()> {
     let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
     let mut failure = None;
-    for address in note.nodes.iter().filter(|_| note.is_joining) {
+    for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
+        let call_back = CallBack { peer: peer.to_owned(), is_joining: true };
+        // A member of 0.3.0 refuses this request, and is asked all the same.
+        if let Err(error @ EnrolmentError::NotNow(_)) =
+            call_node(address, &tls, None, node_request::Kind::CallBack(call_back))
+        {
+            failure.get_or_insert(error);
+            continue;
+        }
         match call(address, &tls, Kind::Admit(Admit {})) {
             Ok((reply, _)) if reply.is_elsewhere => {}
             Ok(_) => return Ok(()),

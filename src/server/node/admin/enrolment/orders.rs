@@ -1,24 +1,27 @@
-//! `packmaster invite` and `ctl authority --replace`. A node without the authority's key passes orders on to those with it.
+//! `packmaster invite` and `ctl authority`. A node without the CA key passes the orders that need it on to one that has it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::authority::{lacks_ledger, running_holders};
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome, SetMember};
 use packmaster_proto::control::MemberChange;
 use packmaster_proto::entry::order::Kind;
-use packmaster_proto::entry::{Order, request};
+use packmaster_proto::entry::{CaKey, Order, node_request, request};
 use serde_json::Value;
 use slog::info;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Enrolment, ask_core, other_holders, status};
+use super::{Enrolment, ask_core, certified_name, other_holders, others, sharing, status};
 use crate::config::host_and_port;
-use crate::enrolment::call::call;
+use crate::enrolment::call::{call, call_node};
+use crate::enrolment::ledger::{Ledger, now_s};
 use crate::enrolment::{EnrolmentError, Result, address, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
@@ -53,81 +56,147 @@ async fn carry_out(this: &Arc<Enrolment>, gateway: &AdminGateway, order: Order) 
     }
     let status = status(gateway).await?;
     this.blocking(move |this| {
-        if matches!(order.kind, Some(Kind::Replace(_))) {
-            lock(&this.issuer).replace(&status)?;
-            info!(this.log, "made a new authority"; "asked_by" => &order.asked_by);
-            return Ok(Value::Null);
-        }
-        let own = lock(&this.issuer).has_key().then_some(None);
-        let mut answers =
-            own.into_iter().chain(other_holders(&status).into_iter().map(Some)).map(|holder| {
-                match holder {
-                    None => carry_out_here(this, &order, &status),
-                    Some(address) => pass_on(this, &order, &address),
-                }
-            });
-        let first = answers.next().unwrap_or_else(|| no_holder(&status))?;
-        match &order.kind {
-            Some(Kind::List(_)) => {
-                let all = std::iter::once(Ok(first)).chain(answers).collect::<Result<Vec<_>>>()?;
-                let mut rows = Vec::new();
-                // A copy of the authority's directory has the same invitations.
-                for row in all.iter().filter_map(Value::as_array).flatten() {
-                    if !rows.contains(row) {
-                        rows.push(row.clone());
-                    }
-                }
-                Ok(rows.into())
-            }
-            Some(Kind::Withdraw(name)) => match answers
-                .try_fold(first == true, |found, answer| {
-                    answer.map(|answer| found || answer == true)
-                })? {
-                true => Ok(true.into()),
-                false => refuse(format!(
+        let needs_key =
+            matches!(order.kind, Some(Kind::Invite(_))) || !order.copy_key_to.is_empty();
+        if !needs_key || lock(&this.issuer).has_key() {
+            return match (carry_out_here(this, &order, &status)?, &order.kind) {
+                (Value::Bool(false), Some(Kind::Withdraw(name))) => refuse(format!(
                     "no invitation has the name {name:?}: see `packmaster invite --list`"
                 )),
-            },
-            _ => Ok(first),
+                (answer, _) => Ok(answer),
+            };
+        }
+        // A member of 0.3.0 knows fewer orders, and does not share its invitations.
+        match other_holders(&status).min_by_key(|node| lacks_ledger(node)) {
+            Some(holder) => pass_on(this, &order, holder),
+            None => no_holder(&status),
         }
     })
     .await
 }
 
-/// With the key of this node.
 pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -> Result<Value> {
-    let issuer = lock(&this.issuer);
+    let (log, asked_by) = (&this.log, &order.asked_by);
+    let old_holders = || other_holders(status).filter(|node| lacks_ledger(node));
     let json = match &order.kind {
         Some(Kind::Invite(invite)) => {
-            let Some(own) = status.own() else { return refuse("this node is no member") };
-            let invited = issuer.invite(invite, &order.asked_by, &own.addresses.peer, status)?;
-            info!(this.log, "made an invitation"; "name" => &invited.name, "role" => &invited.role, "asked_by" => &order.asked_by);
+            let invited = sharing::invite(this, invite, asked_by, status)?;
+            info!(log, "made an invitation"; "name" => &invited.name, "role" => &invited.role, "asked_by" => asked_by);
             serde_json::to_value(invited)
         }
-        Some(Kind::List(_)) => serde_json::to_value(issuer.list()?),
-        Some(Kind::Withdraw(name)) => Ok(issuer.withdraw(name)?.into()),
-        Some(Kind::Replace(_)) | None => return refuse("this node does not know that order"),
+        Some(Kind::List(_)) => {
+            sharing::share(this, status, true)?;
+            let mut rows = lock(&this.issuer).list()?;
+            for row in old_holders().flat_map(|node| sharing::list_of(this, node)).flatten() {
+                if !rows
+                    .iter()
+                    .any(|known| (&known.name, &known.expires) == (&row.name, &row.expires))
+                {
+                    rows.push(row);
+                }
+            }
+            serde_json::to_value(rows)
+        }
+        Some(Kind::Withdraw(name)) => {
+            sharing::share(this, status, true)?;
+            let mut is_known = lock(&this.issuer).withdraw(name)?;
+            sharing::share(this, status, false)?;
+            for node in old_holders() {
+                is_known |= pass_on(this, order, node)? == true;
+            }
+            Ok(is_known.into())
+        }
+        Some(Kind::Replace(_)) => {
+            let left_behind = lock(&this.issuer).replace(status, order.force)?;
+            this.keys.reload()?;
+            info!(log, "made a new authority"; "asked_by" => asked_by);
+            serde_json::to_value(left_behind)
+        }
+        None if !order.copy_key_to.is_empty() => {
+            copy_key(this, &order.copy_key_to, status)?;
+            info!(log, "copied the CA key"; "to" => printable(&order.copy_key_to), "asked_by" => asked_by);
+            Ok(Value::Null)
+        }
+        None if !order.revoke.is_empty() => {
+            revoke(this, &order.revoke, status)?;
+            info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
+            Ok(Value::Null)
+        }
+        None => return refuse("this node does not know that order"),
     };
     Ok(json.expect("texts are always representable"))
 }
 
-fn pass_on(this: &Enrolment, order: &Order, address: &str) -> Result<Value> {
-    let (reply, _) =
-        call(address, &entry::certified(&this.keys.get()), request::Kind::Order(order.clone()))?;
-    serde_json::from_slice(&reply.json)
-        .or_else(|_| refuse(format!("the node at {address} no longer has the authority's key")))
+fn copy_key(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
+    let node = match status.node(name) {
+        None => {
+            return refuse(format!(
+                "no member has the name {name:?}: see `packmaster ctl member list`"
+            ));
+        }
+        Some(node) if node.name == status.answered_by => return Ok(()),
+        Some(node) if !node.answering => {
+            return refuse(format!("{name} does not answer: start it first"));
+        }
+        Some(node) if !node.raft_voter => {
+            return refuse(format!("{name} is no voter, and only voters get the CA key"));
+        }
+        Some(node) if lacks_ledger(node) => {
+            return refuse(format!("{name} runs an older release: upgrade it first"));
+        }
+        Some(node) => node,
+    };
+    let request = node_request::Kind::StoreCaKey(CaKey { key: lock(&this.issuer).key()? });
+    let tls = entry::certified(&this.keys.get());
+    call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request).map(drop)
+}
+
+fn revoke(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
+    let name = status.node(name).map_or(name, certified_name);
+    if running_holders(status).next().is_some()
+        && running_holders(status).all(|node| certified_name(node) == name)
+    {
+        return refuse(format!(
+            "{name} alone has the CA key, so nobody could invite it again. First: packmaster ctl authority --copy-to NODE"
+        ));
+    }
+    sharing::share(this, status, true)?;
+    if !Ledger::change(&this.home, |ledger| Ok(ledger.revoke(name, now_s())))? {
+        return refuse(format!(
+            "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
+        ));
+    }
+    sharing::share(this, status, false)?;
+    lock(&this.issuer).follow(status)
+}
+
+pub(super) fn pass_on(this: &Enrolment, order: &Order, node: &NodeStatus) -> Result<Value> {
+    let (tls, request) = (entry::certified(&this.keys.get()), request::Kind::Order(order.clone()));
+    serde_json::from_slice(&call(&node.addresses.peer, &tls, request)?.0.json)
+        .or_else(|_| refuse(format!("{} no longer has the CA key", node.name)))
 }
 
 fn no_holder(status: &Status) -> Result<Value> {
-    match status.authority.as_ref().and_then(|authority| authority.holders.first()) {
-        Some(name) => refuse(format!(
-            "{name} has the authority's key, and does not answer. Start it; or if it is gone for good: packmaster ctl member \
-             remove {name} && packmaster ctl authority --replace"
-        )),
-        None => refuse(
-            "no member that answers has the authority's key. If it is gone for good, remove lost members, and then: packmaster ctl authority --replace",
-        ),
-    }
+    let holders = status.authority.as_ref().map_or(&[][..], |authority| &authority.holders);
+    let silent = Vec::from_iter(
+        others(status).filter(|node| !node.answering).map(|node| quoted(&node.name)),
+    );
+    let problem = match holders {
+        [] => "no running member has the CA key. Start the member that has it".to_owned(),
+        names => {
+            format!("the CA key is on {}, which does not answer. Start it", names.join(" and "))
+        }
+    };
+    let removal = match &silent[..] {
+        [name] if status.master.is_some() => {
+            format!("packmaster ctl member remove {name} --wait && ")
+        }
+        _ => String::new(),
+    };
+    let force = if removal.is_empty() && !silent.is_empty() { " --force" } else { "" };
+    refuse(format!(
+        "{problem}. Only if the key is lost: {removal}packmaster ctl authority --replace{force}"
+    ))
 }
 
 /// `invite` often follows `serve` or `service` at once. Gives up well before the administrator does.
@@ -172,7 +241,7 @@ async fn become_reachable(
             Ok(())
         } else {
             refuse(format!(
-                "the others know {name} at {present}, and --advertise is only for a single node: see \"Members\" in guides/operate.md"
+                "the others know {name} at {present}. To move it, repeat its `serve` or `join` command with --advertise"
             ))
         };
     }

@@ -2,7 +2,8 @@
 //!
 //! The replicated state says where each member is, and that counts. But if all hosts move at once, or move back, no majority can agree on
 //! the new addresses. So while a member that has moved before does not answer at its agreed address, the control lane also asks at the one
-//! in this node's configuration.
+//! in this node's configuration. A node made by `serve` or `join` lists no members there, and takes an address that the
+//! member has announced instead (`enrolment::moving`).
 //!
 //! A process there counts only if it knows that it was moved, or where the member is now. Otherwise it is the old host, which may still
 //! have the member's directory and start it. It gets no token, so it cannot send in the member's name.
@@ -23,6 +24,8 @@ pub(super) struct Routes {
     agreed: Route,
     /// For a member that has moved: its address in this node's configuration, if that is another one.
     configured: Option<Route>,
+    /// The address that has replaced that one.
+    announced: Option<String>,
     /// Whether the member was found there. All lanes follow the control lane.
     is_elsewhere: Arc<AtomicBool>,
     /// Since when the member does not answer at the agreed address.
@@ -36,7 +39,13 @@ impl Routes {
         is_elsewhere: Arc<AtomicBool>,
     ) -> Routes {
         let configured = configured.map(Route::new);
-        Routes { agreed: Route::new(agreed), configured, is_elsewhere, silent: None }
+        Routes {
+            agreed: Route::new(agreed),
+            configured,
+            announced: None,
+            is_elsewhere,
+            silent: None,
+        }
     }
 
     pub(super) fn present(&self) -> &Route {
@@ -54,6 +63,11 @@ impl Routes {
 impl Dialler {
     /// Called after each failed attempt to connect.
     pub(super) async fn look_elsewhere(&mut self) {
+        let announced = self.book.announced(self.peer.id);
+        if announced.is_some() && announced != self.routes.announced {
+            self.routes.configured = announced.as_deref().map(Route::new);
+            self.routes.announced = announced;
+        }
         let Some(configured) = &self.routes.configured else { return };
         if self.lane != Lane::Control || self.routes.is_elsewhere.swap(false, Ordering::AcqRel) {
             return;

@@ -1,0 +1,54 @@
+//! A node whose certificate the others refuse asks them without one: it may have expired, or the node may have been removed.
+
+use packmaster_core::admin::model::Status;
+use packmaster_proto::entry::node_request::Kind;
+use packmaster_proto::entry::{Recover, Reply};
+
+use super::{Enrolment, others};
+use crate::enrolment::call::call_node;
+use crate::enrolment::home::failed;
+use crate::enrolment::ledger::Ledger;
+use crate::enrolment::{EnrolmentError, Result, keeper, refuse};
+use crate::security::entry;
+use crate::security::issuing::Issued;
+use crate::system::lock;
+
+/// Asks the other members, if there is a reason. Returns whether one of them knows that this node was removed.
+pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
+    let file = this.home.files().cert;
+    let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
+    let is_valid = Issued::parse(&certificate)?.is_valid_now();
+    if is_valid && others(status).any(|node| node.answering) {
+        return Ok(false);
+    }
+    let tls = entry::anonymous(&this.keys.get()).or_else(|error| refuse(error.to_string()))?;
+    let mut refusal = None;
+    for node in others(status) {
+        let request = Kind::Recover(Recover { certificate: certificate.clone() });
+        match call_node(&node.addresses.peer, &tls, None, request) {
+            Ok(reply) if reply.is_removed => return Ok(true),
+            Ok(reply) if !reply.certificate.is_empty() => {
+                let _turn = lock(&this.issuer);
+                keeper::use_files(&this.keys, keeper::take(&this.home, &reply)?, &this.log)?;
+                return Ok(false);
+            }
+            Err(error @ EnrolmentError::Refused(_)) if !is_valid => refusal = Some(error),
+            _ => {}
+        }
+    }
+    refusal.map_or(Ok(false), Err)
+}
+
+/// The caller is not known. It learns nothing but what concerns the certificate that it has sent.
+pub(super) fn answer(this: &Enrolment, certificate: &str, status: &Status) -> Result<Reply> {
+    let Ok(issued) = Issued::parse(certificate) else { return refuse("this is no certificate") };
+    if Ledger::read(&this.home)?.removed.contains(&issued.serial) {
+        return Ok(Reply { is_removed: true, ..Reply::default() });
+    }
+    let issuer = lock(&this.issuer);
+    if issued.is_valid_now() || !issuer.has_key() {
+        return Ok(Reply::default());
+    }
+    let checked = Issued::check_ignoring_time(certificate, &this.keys.get());
+    issuer.renew_expired(&checked.or_else(|error| refuse(error.to_string()))?, status)
+}

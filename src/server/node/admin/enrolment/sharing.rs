@@ -1,0 +1,119 @@
+//! Merges this node's ledger with those of the other members, and invites under a name that none of them gives out.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use packmaster_core::admin::authority::lacks_ledger;
+use packmaster_core::admin::model::{NodeStatus, Status};
+use packmaster_core::admin::shell::quoted;
+use packmaster_proto::entry::node_request::Kind;
+use packmaster_proto::entry::{Invite, List, Order, Reply, order};
+
+use super::orders::pass_on;
+use super::{Enrolment, other_holders, others};
+use crate::enrolment::call::call_node;
+use crate::enrolment::issuer::{Invited, free_name};
+use crate::enrolment::ledger::{Ledger, Listed, hash, now_s};
+use crate::enrolment::names::has_asked_enough;
+use crate::enrolment::{Result, refuse, token};
+use crate::security::entry;
+use crate::system::lock;
+
+/// How often a name is chosen again because another member has chosen the same one at the same time.
+const ATTEMPTS: usize = 3;
+const PAUSE_MS_MAX: u64 = 200;
+
+/// Answers `merge_ledger`, and takes the reply to it.
+pub(super) fn merge(this: &Enrolment, json: &[u8]) -> Result<Reply> {
+    let theirs = serde_json::from_slice(json).or_else(|_| refuse("this ledger cannot be read"))?;
+    Ledger::change(&this.home, |ledger| {
+        ledger.merge(theirs, now_s());
+        Ok(Reply { json: ledger.shared().into(), ..Reply::default() })
+    })
+}
+
+fn exchange(this: &Enrolment, node: &NodeStatus, own: &[u8]) -> Result<()> {
+    let (tls, request) =
+        (entry::certified(&this.keys.get()), Kind::MergeLedger(own.to_vec().into()));
+    merge(this, &call_node(&node.addresses.peer, &tls, None, request)?.json)?;
+    lock(&this.shared).insert(node.id, hash(own));
+    Ok(())
+}
+
+/// Exchanges ledgers with the members that answer and may lack something; with `always`, with all that answer. Returns the
+/// names of those with which that has worked.
+pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<BTreeSet<String>> {
+    let own = Ledger::read(&this.home)?.shared();
+    let is_due =
+        |node: &&NodeStatus| always || lock(&this.shared).get(&node.id) != Some(&hash(&own));
+    let nodes = others(status).filter(|node| node.answering && !lacks_ledger(node)).filter(is_due);
+    Ok(std::thread::scope(|scope| {
+        let own = &own;
+        let start =
+            |node| scope.spawn(move || exchange(this, node, own).map(|()| node.name.clone()));
+        let threads = Vec::from_iter(nodes.map(start));
+        threads.into_iter().filter_map(|thread| thread.join().ok()?.ok()).collect()
+    }))
+}
+
+/// The invitations of a member of 0.3.0, which keeps them to itself.
+pub(super) fn list_of(this: &Enrolment, node: &NodeStatus) -> Result<Vec<Listed>> {
+    let order = Order { kind: Some(order::Kind::List(List {})), ..Order::default() };
+    Ok(serde_json::from_value(pass_on(this, &order, node)?).unwrap_or_default())
+}
+
+/// Learns the names that members of 0.3.0 have given out. Returns the names of those members.
+fn learn_from_old_releases(this: &Enrolment, status: &Status) -> Result<Vec<String>> {
+    let mut reached = Vec::new();
+    for node in other_holders(status).filter(|node| lacks_ledger(node)) {
+        let Ok(listed) = list_of(this, node) else { continue };
+        let taken = listed.into_iter().filter(|row| matches!(&row.state[..], "open" | "used"));
+        Ledger::change(&this.home, |ledger| {
+            ledger.names.extend(taken.map(|row| row.name));
+            Ok(())
+        })?;
+        reached.push(node.name.clone());
+    }
+    Ok(reached)
+}
+
+/// On a node with the CA key. The module `names` has the reasoning.
+pub(super) fn invite(
+    this: &Enrolment,
+    wanted: &Invite,
+    asked_by: &str,
+    status: &Status,
+) -> Result<Invited> {
+    let write = |invite: &Invite| {
+        lock(&this.issuer).invite(invite, asked_by, &this.own_peer(status), status)
+    };
+    let (is_chosen_here, old) = (wanted.name.is_empty(), learn_from_old_releases(this, status)?);
+    for _ in 0..ATTEMPTS {
+        let invited = write(wanted)?;
+        let secret = hash(&token::decode(&invited.token)?.secret);
+        let mut reached = share(this, status, true)?;
+        reached.extend(old.iter().cloned());
+        let is_contested = Ledger::read(&this.home)?.is_contested(&secret, is_chosen_here, now_s());
+        // A name that the administrator has chosen is not refused for a lack of answers: it may be needed to get them back.
+        if !is_contested && (!is_chosen_here || has_asked_enough(status, &reached)) {
+            return Ok(invited);
+        }
+        Ledger::change(&this.home, |ledger| {
+            ledger.cancel(&secret);
+            Ok(())
+        })?;
+        if !is_chosen_here {
+            let name = quoted(&wanted.name);
+            return refuse(format!(
+                "{name} is invited already. To take that back: packmaster invite --withdraw {name}"
+            ));
+        }
+        if !is_contested {
+            break;
+        }
+        std::thread::sleep(Duration::from_millis(fastrand::u64(..PAUSE_MS_MAX)));
+    }
+    let suffix = format!("-{}", status.answered_by);
+    let name = free_name(&Ledger::read(&this.home)?, wanted.role(), &suffix, status);
+    write(&Invite { name, ..wanted.clone() })
+}
