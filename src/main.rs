@@ -28,7 +28,7 @@ enum Command {
     Invite(ctl::InviteArgs),
     /// Join a cluster with a token of `packmaster invite`
     Join(setup::join::Args),
-    /// Let systemd run what `serve`, `join` or `proxy --join` has begun
+    /// Let systemd run what `serve` or `join` has begun, or remove that service
     Service(setup::service::Args),
     /// Stop, and write the database into a file for stock Durus
     Leave(setup::leave::Args),

@@ -10,19 +10,16 @@ use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::findable;
 use packmaster_server::enrolment::home::Home;
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::Client;
+use super::{Client, units};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(20);
 
 /// A node that runs, and answers this user.
 pub(crate) struct Running {
     pub client: Client,
     pub status: Status,
     pub home: Home,
-    pid: Pid,
 }
 
 /// To a path, or to an abstract name after an @.
@@ -35,23 +32,35 @@ pub(super) fn connect(address: &str) -> std::io::Result<UnixStream> {
 
 pub(crate) fn running() -> Vec<Running> {
     let ask = |address: String| {
-        let pid = rustix::net::sockopt::socket_peercred(connect(&address).ok()?).ok()?.pid;
         let client = Client::new(vec![address], TIMEOUT);
         let status = client.status().ok()?;
         let home = Home::new(Path::new(status.own()?.data_dir.as_ref()?)).ok()?;
-        Some(Running { client, status, home, pid })
+        Some(Running { client, status, home })
     };
     findable::all().into_iter().filter_map(|node| ask(node.address)).collect()
 }
 
 pub(crate) fn running_in(home: &Home) -> Option<Running> {
-    running()
-        .into_iter()
-        .find(|node| node.home.path().canonicalize().ok() == home.path().canonicalize().ok())
+    running().into_iter().find(|node| node.home.is_same(home))
 }
 
-/// The directory that was `given`; or the only one that fits, in the working directory or else among the running nodes.
-/// `option` is how it is given.
+/// The directories of nodes and proxies that fit: in the working directory, or else those that run or have a unit.
+pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
+    let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
+    let near = entries.chain([".".into()]).filter_map(|path| Home::new(&path).ok());
+    let mut found = Vec::from_iter(near.filter(&fits));
+    if found.is_empty() {
+        let units = units::installed().into_iter().map(|unit| unit.home);
+        for home in running().into_iter().map(|node| node.home).chain(units).filter(&fits) {
+            if !found.iter().any(|known| known.is_same(&home)) {
+                found.push(home);
+            }
+        }
+    }
+    found
+}
+
+/// The directory that was `given`, or the only one of `homes`. `option` is how it is given.
 pub(crate) fn home(
     given: Option<&Path>,
     fits: impl Fn(&Home) -> bool,
@@ -68,13 +77,11 @@ pub(crate) fn home(
         }
         return Ok(home);
     }
-    let entries = std::fs::read_dir(".")?.flatten().map(|entry| entry.path()).chain([".".into()]);
-    let mut found =
-        Vec::from_iter(entries.filter_map(|path| Home::new(&path).ok()).filter(is_home));
-    if found.is_empty() {
-        found.extend(running().into_iter().map(|node| node.home).filter(is_home));
-    }
-    match &found[..] {
+    only(&homes(is_home), option)
+}
+
+pub(crate) fn only(found: &[Home], option: &str) -> Result<Home> {
+    match found {
         [home] => Ok(home.clone()),
         [] => bail!(
             "nothing here was begun by `packmaster serve` or `join`: name its directory, as in {option}site.packmaster"
@@ -87,17 +94,5 @@ pub(crate) fn home(
                     .map(|home| format!("\n  {option}{}", quoted(&home.path().to_string_lossy())))
             )
         ),
-    }
-}
-
-impl Running {
-    /// Returns when it has given up its directory.
-    pub fn stop(&self) -> Result<()> {
-        kill_process(self.pid, Signal::TERM)?;
-        let disk = packmaster_server::disk::posix::PosixDisk::new(self.home.path());
-        while disk.lock().is_err() && test_kill_process(self.pid).is_ok() {
-            std::thread::sleep(POLL);
-        }
-        Ok(())
     }
 }

@@ -9,6 +9,8 @@ mod greeting;
 pub(crate) mod here;
 pub(crate) mod nearest;
 mod other_port;
+pub(crate) mod process;
+pub(crate) mod units;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, mpsc};

@@ -14,7 +14,8 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::directories_marked_in;
 
-use super::{greeting, here};
+use super::units::Unit;
+use super::{greeting, here, process};
 
 const HELLO_WITHIN: Duration = Duration::from_secs(1);
 
@@ -106,16 +107,47 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
         let candidate = |home: Home| Candidate { address: socket(&home), home: Some(home) };
         return of_one_cluster(hidden.into_iter().map(candidate).collect());
     }
-    for home in &stopped {
-        let Ok(raw) = home.read_node() else { continue };
-        errln!(
-            "{} of {} does not run. To start it: packmaster join --data {}",
-            printable(&raw.node),
-            printable(&raw.cluster),
-            quoted(&home.path().to_string_lossy())
-        );
-    }
+    stopped.iter().for_each(|home| errln!("{}", why_silent(home)));
     Ok(stopped.iter().map(socket).collect())
+}
+
+/// A sentence about a node or proxy that does not answer, with the command that helps.
+fn why_silent(home: &Home) -> String {
+    if let Some(notice) = home.removal_notice() {
+        return notice;
+    }
+    let (title, unit) = (printable(&home.title()), Unit::of(home));
+    let state = unit.as_ref().and_then(|unit| unit.state().ok());
+    let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
+    match unit {
+        _ if process::find(home).is_some() => {
+            format!("{title} runs, but does not answer yet. {reason}")
+        }
+        Some(_) if reason.starts_with("cannot start") => {
+            format!("{title} does not run. Its service {reason}")
+        }
+        Some(unit) => format!("{title} does not run. To start it: {}", unit.command("start")),
+        None => format!(
+            "{title} does not run. To start it: packmaster join --data {}",
+            quoted(&home.path().to_string_lossy())
+        ),
+    }
+}
+
+/// For a command that has reached no node: sentences about the services of this host, and a proxy of the working directory.
+pub(crate) fn stopped_here() -> Vec<String> {
+    let told = directories_here();
+    let is_told =
+        |home: &Home| home.is_node() && told.iter().any(|path| *path == real(home.path()));
+    let homes = here::homes(|home| home.has_note() && home.configuration().exists());
+    let is_silent = |home: &&Home| {
+        if home.is_node() {
+            here::running_in(home).is_none()
+        } else {
+            process::find(home).is_none()
+        }
+    };
+    homes.iter().filter(|home| !is_told(home)).filter(is_silent).map(why_silent).collect()
 }
 
 /// The sockets of all nodes that `serve` or `join` has started on this host.

@@ -1,57 +1,121 @@
-//! `ctl authority`: shows the cluster's own authority, and replaces it.
+//! `ctl authority`: shows the cluster's own certificate authority (CA), copies its key, revokes, and replaces it.
 
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::authority::AuthorityStatus;
-use packmaster_proto::entry::Replace;
+use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
+use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::order::Kind;
+use packmaster_proto::entry::{Order, Replace};
 use packmaster_server::errln;
 
-use super::invite::order;
+use super::invite::send;
 use super::{Answer, POLL};
-use crate::client::{Client, Failure, refused};
+use crate::client::{Client, Failure, refused, unknown};
 
 /// Each step takes about 15 s while all members run.
 const STEP_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "\
-`packmaster serve` makes an authority, whose key invites and renews certificates. If the key is lost, remove the lost members, \
-and replace the authority: in about 40 s all nodes and running proxies have new certificates, while clients work. Administrators \
-and stopped proxies need new invitations.
-Examples: packmaster ctl authority
+#[group(skip)]
+#[command(group = clap::ArgGroup::new("change"), after_help = "\
+`packmaster serve` creates a certificate authority (CA), whose key issues and renews certificates. Keep that key on two \
+members. If it is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while clients work. \
+Administrators and stopped proxies then need new invitations.
+Examples: packmaster ctl authority --copy-to n2
+          packmaster ctl authority --revoke ann
           packmaster ctl authority --replace")]
 pub struct Args {
-    /// Make a new authority on the node that is asked
-    #[arg(long)]
+    /// Copy the CA key to this voter, over the cluster's TLS
+    #[arg(long, group = "change", value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    copy_to: Option<String>,
+    /// Revoke all certificates and open invitations with this name
+    #[arg(long, group = "change", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    revoke: Option<String>,
+    /// Create a new CA on the node that is asked
+    #[arg(long, group = "change")]
     replace: bool,
+    /// With --replace: go on although members do not answer. They will need a new invitation
+    #[arg(long, requires = "replace")]
+    force: bool,
+}
+
+/// Also returns the members that need a new invitation. If there are none, it returns when the change is complete.
+fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>), Failure> {
+    let mut authority = read(client)?;
+    let answer =
+        send(client, Order { kind: Some(Kind::Replace(Replace {})), force, ..Order::default() })?;
+    let left_behind: Vec<String> = serde_json::from_value(answer).unwrap_or_default();
+    let (old, mut shown, mut since) =
+        (authority.fingerprint.clone(), String::new(), Instant::now());
+    let is_done = |authority: &AuthorityStatus| {
+        let is_certified = authority.not_certified.iter().all(|name| left_behind.contains(name));
+        authority.fingerprint != old
+            && if left_behind.is_empty() { !authority.changing } else { is_certified }
+    };
+    while !is_done(&authority) {
+        if since.elapsed() > STEP_MAX {
+            return Err(Failure::Unknown(format!(
+                "the change goes on when all members run: {shown}. See `packmaster ctl authority`"
+            )));
+        }
+        std::thread::sleep(POLL);
+        match read(client) {
+            Ok(now) => authority = now,
+            // The certificate of this administrator ends with the old authority.
+            Err(_) if authority.changing && authority.not_certified.is_empty() => {
+                authority.changing = false
+            }
+            Err(_) => {}
+        }
+        if authority.changing && left_behind.is_empty() && step(&authority) != shown {
+            (shown, since) = (step(&authority), Instant::now());
+            errln!("{shown}");
+        }
+    }
+    Ok((authority, left_behind))
+}
+
+fn copy(client: &Client, name: &String) -> Result<(), Failure> {
+    send(client, Order { copy_key_to: name.clone(), ..Order::default() })?;
+    let began = Instant::now();
+    while !read(client)?.holders.contains(name) {
+        if began.elapsed() > client.timeout() {
+            return Err(unknown(&format!("{name} has not reported the key yet")));
+        }
+        std::thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn revoke(client: &Client, name: &str) -> Result<Answer, Failure> {
+    let has_key = running_holders(&client.status()?).next().is_some();
+    send(client, Order { revoke: name.to_owned(), ..Order::default() })?;
+    let when =
+        if has_key { "within a minute" } else { "only when a member with the CA key runs again" };
+    let text =
+        format!("All certificates of {} are revoked. The nodes refuse them {when}.", quoted(name));
+    Ok(Answer { json: serde_json::json!({"outcome": "done", "message": text}), text, code: 0 })
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let mut authority = read(client)?;
+    if let Some(name) = &args.revoke {
+        return revoke(client, name);
+    }
+    if let Some(name) = &args.copy_to {
+        copy(client, name)?;
+        authority = read(client)?;
+    }
+    let mut next = String::new();
     if args.replace {
-        order(client, Kind::Replace(Replace {}))?;
-        let (old, mut shown, mut since) =
-            (authority.fingerprint.clone(), String::new(), Instant::now());
-        while authority.fingerprint == old || authority.changing {
-            if since.elapsed() > STEP_MAX {
-                return Err(Failure::Unknown(format!(
-                    "the change goes on when all members run: {shown}. See `packmaster ctl authority`"
-                )));
-            }
-            std::thread::sleep(POLL);
-            match read(client) {
-                Ok(now) => authority = now,
-                // The certificate of this administrator ends with the old authority.
-                Err(_) if authority.changing && authority.not_certified.is_empty() => {
-                    authority.changing = false
-                }
-                Err(_) => {}
-            }
-            if authority.changing && step(&authority) != shown {
-                (shown, since) = (step(&authority), Instant::now());
-                errln!("{shown}");
-            }
+        let left_behind;
+        (authority, left_behind) = replace(client, args.force)?;
+        for name in left_behind {
+            let name = quoted(&name);
+            next += &format!(
+                "\n{name} needs a new invitation: packmaster invite --name {name}\n  If it is lost, remove it once the \
+                 others are back: packmaster ctl member remove {name}"
+            );
         }
     }
     let holders = match &authority.holders[..] {
@@ -59,12 +123,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         [one] => format!("only {one} has its key"),
         several => format!("{} have its key", several.join(", ")),
     };
-    let change = if authority.changing {
+    let change = if authority.changing && next.is_empty() {
         format!("\nit replaces an older one: {}", step(&authority))
     } else {
         String::new()
     };
-    let text = format!("authority {}\n{holders}{change}", authority.fingerprint);
+    let text = format!("authority {}\n{holders}{change}{next}", authority.fingerprint);
     Ok(Answer { text, json: serde_json::to_value(authority).map_err(refused)?, code: 0 })
 }
 

@@ -9,6 +9,7 @@ use packmaster_proto::entry::order::Kind;
 use packmaster_proto::entry::{self, Invite, List, Order};
 use packmaster_server::enrolment::issuer::Invited;
 use packmaster_server::enrolment::ledger::Listed;
+use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::errln;
 use serde_json::{Value, json};
 
@@ -88,7 +89,11 @@ impl Args {
 }
 
 pub(super) fn order(client: &Client, kind: Kind) -> Result<Value, Failure> {
-    let reply = client.change(Verb::Enrol(Order { kind: Some(kind), ..Order::default() }))?;
+    send(client, Order { kind: Some(kind), ..Order::default() })
+}
+
+pub(super) fn send(client: &Client, order: Order) -> Result<Value, Failure> {
+    let reply = client.change(Verb::Enrol(order))?;
     serde_json::from_slice(&reply.json).map_err(refused)
 }
 
@@ -112,12 +117,14 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         serde_json::from_value(json.clone()).map_err(refused)?;
     let within = humantime::format_duration(args.expires_in);
     errln!(
-        "This invites {name} ({role}). Type it within {within}, on one host that reaches\n{address}:"
+        "This invites {name} ({role}). Run the command below within {within}, on one host\nthat reaches {address}.{}",
+        if certified_role(args.role()).is_administrator() {
+            ""
+        } else {
+            " Add --service to run it under systemd."
+        }
     );
-    let text = format!(
-        "packmaster {} {token}",
-        if args.role() == entry::Role::Proxy { "proxy --join" } else { "join" }
-    );
+    let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
     Ok(Answer { text, json, code: 0 })
 }

@@ -138,7 +138,7 @@ enum Verb {
     Member(member::Verb),
     /// Invite a node, a proxy or an administrator; the same as `packmaster invite`
     Invite(invite::Args),
-    /// Show who has the key of the cluster's own authority, or make a new one
+    /// Show or copy the key of the cluster's own CA, revoke a certificate, or create a new CA
     Authority(authority::Args),
     /// Begin a new cluster when a majority of the disks is lost for good
     #[command(subcommand, after_help = "Example: packmaster ctl rescue show db1:3972")]
@@ -181,6 +181,8 @@ pub fn run(args: Args) -> ExitCode {
         Ok(client) => (client, options.output),
         Err(error) => return fail("packmaster ctl", error),
     };
+    let is_for_people =
+        matches!(&verb, Verb::Status(args) if args.is_plain()) && output == Output::Table;
     let result = match verb {
         Verb::Status(args) => status::run(&client, &args, output),
         Verb::Probe(args) => probe::run(&client, &args),
@@ -209,6 +211,12 @@ pub fn run(args: Args) -> ExitCode {
         Verb::Drain(args) => drain::run(&client, &args),
         Verb::Pause(args) => pause::pause(&client, args),
         Verb::Resume(args) => pause::resume(&client, args),
+    };
+    let result = match result {
+        Err(Failure::Unreachable(why)) if options.names_no_node() => {
+            status::of_host(why, is_for_people)
+        }
+        other => other,
     };
     match result {
         Ok(answer) => {

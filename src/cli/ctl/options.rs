@@ -46,6 +46,11 @@ impl Options {
         Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
     }
 
+    /// Whether the command looks for a node on this host.
+    pub(super) fn names_no_node(&self) -> bool {
+        self.config.is_none() && peer_addresses(&self.node).is_empty()
+    }
+
     pub(super) fn nodes(&self) -> anyhow::Result<Vec<String>> {
         let given = match &self.config {
             Some(file) => addresses_in(file)?,

@@ -6,10 +6,11 @@ use std::time::Duration;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_server::config::Output;
+use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::Escaping;
 
 use super::Answer;
-use crate::client::{Client, Failure, understood};
+use crate::client::{Client, Failure, nearest, understood};
 use crate::tools::try_print;
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -29,6 +30,35 @@ pub struct Args {
     /// Show the details of a healthy cluster too: addresses, disks, verifications, and who would take over
     #[arg(long, conflicts_with = "check")]
     all: bool,
+}
+
+impl Args {
+    pub(super) fn is_plain(&self) -> bool {
+        !self.watch && !self.check
+    }
+}
+
+/// For a command that has found no node on this host: says what runs here instead, or should. `why` is its error.
+pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failure> {
+    let (stopped, proxies) = (nearest::stopped_here(), local_proxies());
+    if !stopped.is_empty() {
+        return Err(Failure::Unreachable(stopped.join("\n")));
+    }
+    if proxies.is_empty() {
+        return Err(Failure::Unreachable(why));
+    }
+    let note = "This host runs a proxy, but no node. To manage the cluster from here, run `packmaster invite --operator` \
+                on a node's host.";
+    if !shows_proxies {
+        return Err(Failure::Unreachable(note.to_owned()));
+    }
+    let text = String::from_iter(proxies.iter().map(|proxy| format!("{}\n", proxy.text))) + note;
+    let code = if proxies.iter().all(|proxy| proxy.is_ready) {
+        0
+    } else {
+        Failure::Unreachable(why).code()
+    };
+    Ok(Answer { text, code, ..Answer::silent() })
 }
 
 pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {

@@ -1,6 +1,8 @@
 //! The way without a configuration: `serve` begins a cluster, `join` adds a host, `service` hands either to systemd, and
-//! `leave` goes back to stock Durus. `serve` and `join` write a configuration, and then become `packmaster node`.
+//! `leave` goes back to stock Durus. `serve` and `join` write a configuration, and then become `packmaster node`, or
+//! start a service.
 
+mod addresses;
 mod imported;
 pub mod join;
 pub mod leave;
@@ -18,6 +20,8 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::system::fail;
 
 use super::error_text;
+use crate::client::process;
+use crate::client::units::Unit;
 
 fn exit(command: &str, result: Result<()>) -> ExitCode {
     result.map_or_else(
@@ -37,6 +41,29 @@ fn claim(home: &Home) -> Result<DirLock> {
         format!("cannot create {}: name another directory with --data", home.path().display())
     })?;
     Ok(PosixDisk::new(home.path()).private().lock()?)
+}
+
+/// For a start. With `as_service`, a node may run there: it is stopped only when everything else has worked.
+fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
+    match (process::find(home), Unit::of(home)) {
+        (Some(_), _) if as_service => Ok(None),
+        (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
+            anyhow::bail!(
+                "{} runs as a service already. To apply these options to it, add --service. To stop it: {}",
+                home.title(),
+                unit.command("stop")
+            )
+        }
+        _ => claim(home).map(Some),
+    }
+}
+
+fn refuse_if_removed(home: &Home) -> Result<()> {
+    refuse_if_left(home)?;
+    let notice = home.removal_notice();
+    notice.map_or(Ok(()), |notice| {
+        anyhow::bail!("{notice}\nTo move it away: {}", imported::move_away(home))
+    })
 }
 
 fn refuse_if_left(home: &Home) -> Result<()> {

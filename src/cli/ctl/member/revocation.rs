@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use packmaster_core::admin::authority::{AuthorityStatus, running_holders};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
 use packmaster_server::security::revoke_removed;
@@ -20,6 +21,9 @@ pub(super) fn revoke(
     may_revoke: bool,
 ) -> Option<String> {
     before.nodes.iter().find_map(|node| node.certificate.as_ref())?;
+    if let Some(authority) = &before.authority {
+        return Some(of_own_authority(member, before, authority));
+    }
     let name = before
         .node(member)
         .and_then(|node| node.certificate.as_ref()?.name.as_deref())
@@ -51,6 +55,23 @@ pub(super) fn revoke(
         "Its certificate is still valid{failure}. When it has left, revoke it where the authority's directory certs is:\n  packmaster cert revoke {}",
         quoted(name)
     ))
+}
+
+/// In a cluster of `serve` and `join`, the members with the CA key revoke it by themselves.
+fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
+    let member = before.node(member).map_or(member, |node| &node.name);
+    let mut text = if running_holders(before).any(|node| node.name != member) {
+        "Its certificate is revoked automatically.".to_owned()
+    } else {
+        "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster status`.".to_owned()
+    };
+    if authority.holders.iter().any(|name| name == member) {
+        text += &format!(
+            "\nWarning: {member} has a copy of the CA key, which can still issue certificates for this cluster. Delete \
+             the directory `authority` in its data directory. If you cannot: packmaster ctl authority --replace"
+        );
+    }
+    text
 }
 
 fn has_left(client: &Client, member: &str) -> bool {

@@ -3,24 +3,29 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use packmaster_core::storage::task::CURRENT;
-use packmaster_proto::entry::{Role, Token};
-use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
+use packmaster_proto::entry::Token;
+use packmaster_server::config::{DURUS_PORT, OneOrMore, RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{self, HTTP_PLUS, LOOPBACK, PEER_PLUS, joined};
 use packmaster_server::enrolment::home::Home;
-use packmaster_server::enrolment::redeem::{has_redeemed, redeem};
+use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
+use packmaster_server::security::Role as Certified;
 use packmaster_server::{outln, proxy};
 
-use super::{claim, exit, refuse_if_left, word, write_node};
+use super::addresses::Addresses;
+use super::{claim_to_start, exit, refuse_if_left, refuse_if_removed, service, word, write_node};
 use crate::client::here;
+use crate::client::units::Unit;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It makes its own key, gets a certificate, fetches the database, and then runs the node until Ctrl-C. The same command continues \
-after an interruption, and starts the node again later. Clients on other hosts connect through `packmaster proxy`.
-Examples: packmaster join TOKEN
+The token says whether this host becomes a node, a proxy or an administrator's. A node gets a certificate, fetches the \
+database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and starts the node again \
+later. Repeat it with another address to move the node.
+Examples: packmaster join TOKEN --service
+          packmaster join --advertise 10.0.0.7 --service
           ssh db1 packmaster invite | packmaster join -")]
 pub struct Args {
     /// What `packmaster invite` has printed, a file that has it, or - for standard input. A node that has joined needs none
@@ -42,6 +47,31 @@ pub struct Args {
     /// free one]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - HTTP_PLUS)))]
     port: Option<u16>,
+    /// Address for other nodes, proxies and `packmaster ctl` [default: the advertised host, port + 1000]
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: Option<String>,
+    /// Address for the status pages [default: 127.0.0.1, port + 2000]
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+    /// Install and start a systemd service, and return when the node is in sync or the proxy is ready
+    #[arg(long)]
+    service: bool,
+    /// For a proxy: where Durus clients connect, /PATH, @NAME or HOST:PORT; can be repeated
+    #[arg(long, value_name = "ADDRESS", num_args = 1.., conflicts_with_all = ["host", "port"])]
+    listen: Vec<String>,
+    /// For a proxy: as in `packmaster proxy`
+    #[arg(long = "set", value_name = "KEY=VALUE", hide = true, conflicts_with = "service")]
+    overrides: Vec<String>,
+}
+
+impl Args {
+    fn addresses(&self) -> Addresses<'_> {
+        Addresses {
+            advertise: self.advertise.as_deref(),
+            peer: self.peer.as_deref(),
+            http: self.http.as_deref(),
+        }
+    }
 }
 
 pub fn run(args: &Args) -> ExitCode {
@@ -49,34 +79,94 @@ pub fn run(args: &Args) -> ExitCode {
 }
 
 fn join(args: &Args) -> Result<()> {
+    args.addresses().check()?;
     let given = args.token_file.as_ref().or(args.token.as_ref()).filter(|given| !given.is_empty());
-    let Some(token) = given.map(|given| token::read(given)).transpose()? else {
-        args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
-        let home = here::home(args.data.as_deref(), Home::is_node, "--data ").map_err(|why| {
-            anyhow::anyhow!(
-                "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
-            )
-        })?;
-        return start_node(&home, None, args);
-    };
-    let home = |suffix: &str| {
-        Home::new(
-            &args
-                .data
-                .clone()
-                .unwrap_or_else(|| format!("{}-{}.{suffix}", token.cluster, token.name).into()),
-        )
-    };
-    match token.role() {
-        Role::Proxy => {
-            let listen =
-                args.port.map(|port| joined(args.host.as_deref().unwrap_or(LOOPBACK), port));
-            let Err(error) = proxy::join(&token, args.data.as_deref(), listen.as_slice(), &[]);
-            Err(error.into())
-        }
-        role if certified_role(role).is_administrator() => certify(&home("certificate")?, &token),
-        _ => start_node(&home("packmaster")?, Some(&token), args),
+    let token = given.map(|given| token::read(given)).transpose()?;
+    let is_administrator =
+        token.as_ref().is_some_and(|token| certified_role(token.role()).is_administrator());
+    if args.service {
+        ensure!(
+            !is_administrator,
+            "this token is for an administrator, who needs no service: leave out --service"
+        );
+        service::check_systemd()?;
     }
+    let home = match &token {
+        Some(token) => home_for(token, args)?,
+        None => {
+            args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
+            let runs =
+                |home: &Home| matches!(home.role(), Some(Certified::Node | Certified::Proxy));
+            let has_node = args.data.is_none() && !here::homes(Home::is_node).is_empty();
+            let found = here::home(
+                args.data.as_deref(),
+                |home| if has_node { home.is_node() } else { runs(home) },
+                "--data ",
+            );
+            found.map_err(|why| {
+                anyhow!(
+                    "a new node needs a token, which `packmaster invite` prints. Without one, {why}"
+                )
+            })?
+        }
+    };
+    let role = token.as_ref().map(|token| certified_role(token.role())).or(home.role());
+    let was_there = home.path().exists();
+    let started = match &token {
+        Some(token) if is_administrator => certify(&home, token),
+        _ if role == Some(Certified::Proxy) => start_proxy(&home, token.as_ref(), args),
+        _ => start_node(&home, token.as_ref(), args),
+    };
+    if started.is_err() && !was_there && !home.tls().exists() {
+        // The token was refused.
+        let _ = std::fs::remove_file(home.path().join("lock"));
+        let _ = std::fs::remove_dir(home.path());
+    }
+    started
+}
+
+/// The directory that is given; or one that this member or proxy has on this host already; or a new one.
+fn home_for(token: &Token, args: &Args) -> Result<Home> {
+    let role = certified_role(token.role());
+    let suffix = match role {
+        Certified::Node => "packmaster",
+        Certified::Proxy => "proxy",
+        _ => "certificate",
+    };
+    let usual = PathBuf::from(format!("{}-{}.{suffix}", token.cluster, token.name));
+    if args.data.is_some() || usual.exists() || role.is_administrator() {
+        return Ok(Home::new(args.data.as_ref().unwrap_or(&usual))?);
+    }
+    let is_its = |home: &Home| belongs_to(home, token);
+    let earlier = here::homes(|home| is_its(home) && home.removal_notice().is_none()).pop();
+    let packaged = || service::packaged_directory(role, is_its).filter(|_| args.service);
+    Ok(earlier.map_or_else(|| Home::new(&packaged().unwrap_or(usual)), Ok)?)
+}
+
+fn start_proxy(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
+    ensure!(args.peer.is_none(), "a proxy has no peer port: leave out --peer");
+    let mut listen = args.listen.clone();
+    if args.host.is_some() || args.port.is_some() {
+        listen.push(joined(
+            args.host.as_deref().unwrap_or(LOOPBACK),
+            args.port.unwrap_or(DURUS_PORT),
+        ));
+    }
+    let is_new = !home.configuration().exists();
+    if !args.service && Unit::of(home).is_some() {
+        claim_to_start(home, false)?;
+    }
+    proxy::set_up(home, token, &listen, args.http.as_deref())?;
+    if args.service {
+        return service::start(home, is_new);
+    }
+    outln!(
+        "The same command starts this proxy again. To run it under systemd: packmaster service {}",
+        word(home.path())
+    );
+    Err(home
+        .exec("proxy", &Vec::from_iter(args.overrides.iter().map(|given| format!("--set={given}"))))
+        .into())
 }
 
 fn certify(home: &Home, token: &Token) -> Result<()> {
@@ -95,19 +185,24 @@ fn certify(home: &Home, token: &Token) -> Result<()> {
 }
 
 fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
-    refuse_if_left(home)?;
+    ensure!(
+        args.listen.is_empty() && args.overrides.is_empty(),
+        "--listen and --set are for a proxy: give a node's address with --host and --port"
+    );
+    refuse_if_removed(home)?;
+    let is_new = !home.configuration().exists();
     let has_data = home.path().join(CURRENT).symlink_metadata().is_ok();
     ensure!(
         !has_data || home.has_note(),
         "{} has the data of a node that was configured by hand: name a new directory with --data",
         home.path().display()
     );
-    let lock = claim(home)?;
+    let lock = claim_to_start(home, args.service)?;
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         redeem(home, token)?;
     }
     let raw = match token {
-        Some(token) if !home.configuration().exists() => RawConfig {
+        Some(token) if is_new => RawConfig {
             cluster: token.cluster.clone(),
             node: token.name.clone(),
             join: Some(home.note()?.nodes),
@@ -117,46 +212,50 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
         },
         _ => home.read_node()?,
     };
-    let raw = with_addresses(raw, args)?;
-    outln!(
-        "{} of {} has its files in {}.\nTo run it under systemd: packmaster service {}",
-        raw.node,
-        raw.cluster,
-        home.path().display(),
-        word(home.path())
-    );
-    write_node(home, raw)?;
+    write_node(home, with_addresses(raw, args)?)?;
+    if args.advertise.is_some() {
+        home.change_note(|note| note.is_private = false)?;
+    }
+    outln!("{} has its files in {}.", home.title(), home.path().display());
     drop(lock);
+    if args.service {
+        return service::start(home, is_new);
+    }
+    outln!("To run it under systemd: packmaster service {}", word(home.path()));
     Err(home.exec("node", &[]).into())
 }
 
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.
 fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
-    let has_options = args.advertise.is_some() || args.host.is_some() || args.port.is_some();
-    if raw.join.is_none() || (raw.listen.peer.is_some() && !has_options) {
-        return Ok(raw);
+    let is_new = raw.join.is_some() && raw.listen.peer.is_none();
+    if raw.join.is_some() && (is_new || args.host.is_some() || args.port.is_some()) {
+        let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
+        let advertise = args
+            .advertise
+            .clone()
+            .or(raw.advertise.clone())
+            .context("name this host with --advertise")?;
+        let host =
+            args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
+        let addresses = |port: u16| {
+            [
+                joined(&host, port),
+                address::listening(&advertise, port.saturating_add(PEER_PLUS)),
+                joined(LOOPBACK, port.saturating_add(HTTP_PLUS)),
+            ]
+        };
+        let present_port = present.map(|(_, port)| port);
+        let port = args.port.or(present_port);
+        let port = port.unwrap_or_else(|| {
+            address::free_port(address::NODE_PORTS, |port| addresses(port).into())
+        });
+        let [durus, peer, http] = addresses(port);
+        raw.listen.durus = Some(OneOrMore(vec![durus]));
+        if is_new || Some(port) != present_port {
+            (raw.listen.peer, raw.listen.http) = (Some(peer), Some(http));
+        }
+        raw.advertise = Some(advertise);
     }
-    let present = raw.listen.durus.as_ref().and_then(|all| host_and_port(all.0.first()?));
-    let advertise = args
-        .advertise
-        .clone()
-        .or(raw.advertise.clone())
-        .context("name this host with --advertise")?;
-    let host =
-        args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
-    let addresses = |port: u16| {
-        [
-            joined(&host, port),
-            address::listening(&advertise, port.saturating_add(PEER_PLUS)),
-            joined(LOOPBACK, port.saturating_add(HTTP_PLUS)),
-        ]
-    };
-    let port = args
-        .port
-        .or(present.map(|(_, port)| port))
-        .unwrap_or_else(|| address::free_port(address::NODE_PORTS, |port| addresses(port).into()));
-    let [durus, peer, http] = addresses(port);
-    (raw.listen.durus, raw.listen.peer, raw.listen.http) =
-        (Some(OneOrMore(vec![durus])), Some(peer), Some(http));
-    Ok(RawConfig { advertise: Some(advertise), ..raw })
+    args.addresses().apply(&mut raw)?;
+    Ok(raw)
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use indicatif::HumanBytes;
 use packmaster_core::admin::model::NodeStatus;
+use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
@@ -22,8 +23,10 @@ use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
-use super::{claim, exit, refuse_if_left, word};
+use super::{claim, exit, refuse_if_left, service, word};
 use crate::client::here::{self, Running};
+use crate::client::process;
+use crate::client::units::Unit;
 use crate::tools::destination::check_new_file;
 use crate::tools::shelf::past::{self, At};
 use crate::tools::shelf::{export, verify};
@@ -63,11 +66,13 @@ fn leave(args: &Args) -> Result<()> {
     check_new_file(&file)?;
     tempfile::tempfile_in(place(&file)?.0)
         .with_context(|| format!("cannot write {}: name another file", file.display()))?;
+    let mut leftovers = Vec::new();
     if let Some(node) = here::running_in(&home) {
         check_others(&node, args.yes)?;
         try_writing(&home, &file)?;
+        leftovers = elsewhere(&node);
         remove_others(&node)?;
-        node.stop()?;
+        process::stop(&home)?;
     }
     let _lock = claim(&home)?;
     let state = known_state(&PosixDisk::read_only(home.path()))?;
@@ -89,7 +94,45 @@ fn leave(args: &Args) -> Result<()> {
         file.display(),
         word(&file)
     );
+    if let Some(unit) = Unit::of(&home) {
+        let command = service::removal_command(&unit);
+        leftovers
+            .insert(0, format!("{command}  # on this host: the service, which no longer starts"));
+    }
+    if !leftovers.is_empty() {
+        outln!(
+            "\nData directories stay until you delete them. To clean up the rest:\n  {}",
+            leftovers.join("\n  ")
+        );
+    }
     Ok(())
+}
+
+/// A line for each other member and each proxy, with the command that removes its service.
+fn elsewhere(node: &Running) -> Vec<String> {
+    let member = |other: &NodeStatus| {
+        let directory =
+            other.data_dir.as_deref().map(|directory| format!(" {}", quoted(directory)));
+        format!(
+            "packmaster service --remove{}  # on {}: {}{}",
+            directory.unwrap_or_default(),
+            printable(other.addresses.host()),
+            other.name,
+            if other.answering {
+                ""
+            } else {
+                ", which did not answer and may not know that it was removed"
+            }
+        )
+    };
+    let proxies = node.status.proxies.connected.iter();
+    let proxies = proxies.map(|proxy| {
+        format!(
+            "packmaster service --remove  # on {}: a proxy, which still runs",
+            printable(&proxy.name)
+        )
+    });
+    others(node).into_iter().map(member).chain(proxies).collect()
 }
 
 fn others(node: &Running) -> Vec<&NodeStatus> {

@@ -1,6 +1,6 @@
 //! `packmaster serve`: one node in place of `durus -s`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -16,12 +16,15 @@ use packmaster_server::enrolment::original::Original;
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
 use packmaster_server::node::datadir::prepare::check_import;
+use packmaster_server::node::init::import_now;
 use packmaster_server::outln;
+use packmaster_server::security::Role;
 use packmaster_server::system::normalised;
 
+use super::addresses::Addresses;
 use super::restore::Restore;
-use super::{claim, exit, imported, refuse_if_left, word, write_node};
-use crate::client::here;
+use super::{claim_to_start, exit, imported, refuse_if_removed, service, word, write_node};
+use crate::client::{here, process};
 use crate::tools::place;
 use crate::tools::shelf::{past, serve, verify};
 
@@ -32,15 +35,25 @@ const OTHER_PORTS: u16 = 20;
 #[command(
     infer_long_args = true,
     mut_arg("file", |file| file.required(false).required_unless_present_any(["stop", "restore"])),
+    mut_arg("peer", |peer| peer.help("Address for other nodes, proxies and `packmaster ctl` [default: 127.0.0.1, port + 1000]")),
+    // `durus -s` takes abbreviated options, and these would have become ambiguous.
+    mut_arg("address", |address| address.alias("ad")),
     after_help = "\
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` writes a \
 current one. The same command starts the node again, and Ctrl-C stops it.
 Examples: packmaster serve --file site.durus --port 2972
+          packmaster serve --file site.durus --service
           packmaster serve --restore s3://bucket/site --at-time 2h"
 )]
 pub struct Args {
     #[command(flatten)]
     single: Single,
+    /// The name or address at which other hosts reach this one [default: chosen at the first `packmaster invite`]
+    #[arg(long, value_name = "HOST", value_parser = address::advertised_host, conflicts_with_all = ["readonly", "stop"])]
+    advertise: Option<String>,
+    /// Install and start a systemd service, and return when the node is in sync
+    #[arg(long, conflicts_with_all = ["readonly", "stop"])]
+    service: bool,
     /// Pack when this much was committed since the last pack; it becomes the setting pack.bytes
     #[arg(long, value_name = "BYTES", value_parser = typed::bytes)]
     gcbytes: Option<u64>,
@@ -50,7 +63,7 @@ pub struct Args {
     /// Serve the file as it is, without a node, and refuse commits
     #[arg(long, conflicts_with_all = ["address", "stop"])]
     readonly: bool,
-    /// Stop the node of this file, or the one at this port or address
+    /// Stop the node of this file or directory, or the one at this port or address; after 30 s it is killed
     #[arg(long)]
     stop: bool,
     /// Only durus.file_storage.FileStorage is served
@@ -58,10 +71,16 @@ pub struct Args {
     storage_class: Option<String>,
     #[command(flatten)]
     restore: Restore,
+    #[arg(skip)]
+    names_directory: bool,
 }
 
 pub fn run(mut args: Args) -> ExitCode {
     args.single.file = args.single.file.or_else(|| args.restore.default_file());
+    args.names_directory = args.single.data.is_some();
+    if let (true, None, Some(file)) = (args.service, &args.single.data, &args.single.file) {
+        args.single.data = packaged_directory(file);
+    }
     exit(
         "serve",
         match args.single.file.as_deref() {
@@ -72,7 +91,26 @@ pub fn run(mut args: Args) -> ExitCode {
     )
 }
 
+/// The directory of the Debian package, unless this file has one already or another node has that.
+fn packaged_directory(file: &Path) -> Option<PathBuf> {
+    let is_of_file = |home: &Home| {
+        let original = home.note().ok().and_then(|note| note.original);
+        original.is_some_and(|original| Some(original.path) == normalised(file).ok())
+    };
+    service::packaged_directory(Role::Node, is_of_file)
+        .filter(|_| !file.with_extension("packmaster").exists())
+}
+
 fn start(args: &Args, file: &Path) -> Result<()> {
+    let addresses = Addresses {
+        advertise: args.advertise.as_deref(),
+        peer: args.single.peer.as_deref(),
+        http: args.single.http.as_deref(),
+    };
+    addresses.check()?;
+    if args.service {
+        service::check_systemd()?;
+    }
     if let Some(class) = args
         .storage_class
         .as_ref()
@@ -101,26 +139,30 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         "{} is in no directory that exists",
         file.display()
     );
-    refuse_if_left(&home)?;
+    refuse_if_removed(&home)?;
     let is_new = home.path().join(CURRENT).symlink_metadata().is_err();
     let is_first = !home.configuration().exists();
     if is_new && (is_first || home.read_node()?.join.is_none()) {
         check_import(&config)?;
-        imported::check_earlier(&file, Some(&home), args.single.data.is_some())?;
+        imported::check_earlier(&file, Some(&home), args.names_directory)?;
         config.import.iter().try_for_each(|file| check_kind(file))?;
     }
-    let lock = claim(&home)?;
+    let lock = claim_to_start(&home, args.service)?;
     if !is_new && !is_first {
         imported::check_unused_copy(&file, &home)?;
     }
-    choose_ports(&args.single, &mut given, &home);
-    let raw = if is_first { begin(&home, given)? } else { resume(&home, given, &file)? };
+    choose_ports(&args.single, &mut given, &home, lock.is_none());
+    let mut raw = if is_first { begin(&home, given)? } else { resume(&home, given, &file)? };
+    if args.advertise.is_some() || !home.note()?.is_private {
+        addresses.apply(&mut raw)?;
+    }
     let imports = is_new && raw.join.is_none();
     home.change_note(|note| {
         if imports || note.original.is_none() {
             note.original = Some(Original::of(&file).unwrap_or_else(|| Original::missing(&file)));
         }
         note.pack_bytes = args.gcbytes;
+        note.is_private &= args.advertise.is_none();
         note.settings.extend(settings.iter().cloned());
     })?;
     if let Some((_, url)) = settings.iter().find(|(name, _)| name == ARCHIVE_URL) {
@@ -137,12 +179,18 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
     }
     drop(lock);
-    Err(home.exec("node", &[]).into())
+    if !args.service {
+        return Err(home.exec("node", &[]).into());
+    }
+    if imports {
+        import_now(&home.read_node()?.check()?)?;
+    }
+    service::start(&home, is_first)
 }
 
 /// Another server on this host may have the default ports for `ctl` and the pages. A node keeps those that it has chosen
 /// instead, so that a script does not reach the other database after a restart.
-fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home) {
+fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home, is_running: bool) {
     let Some(member) = given.member.first_mut() else { return };
     let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
     let before = before.filter(|before| before.durus == member.durus).unwrap_or_default();
@@ -155,9 +203,10 @@ fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home) {
             .map(|port| address::joined(address::LOOPBACK, port));
         let mut all = Vec::from_iter(all);
         all.sort_by_key(|address| address != before);
-        if let Some(free) =
-            all.into_iter().find(|address| std::net::TcpListener::bind(address).is_ok())
-        {
+        let is_free = |address: &String| {
+            (is_running && address == before) || std::net::TcpListener::bind(address).is_ok()
+        };
+        if let Some(free) = all.into_iter().find(is_free) {
             *wanted = free;
         }
     }
@@ -188,7 +237,7 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
     Ok(raw)
 }
 
-/// The options replace what they describe. The peer port stays once others know it.
+/// The options replace what they describe. Once others know the peer address, only `Addresses` changes it.
 fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {
@@ -230,15 +279,14 @@ fn stop(single: &Single) -> Result<()> {
                 |given| single::socket(given).is_ok_and(|given| given == address),
             )
         };
-    let node = match directory {
-        Some(directory) => here::running_in(&Home::new(&directory)?),
-        None => here::running().into_iter().find(listens),
+    let home = match directory {
+        Some(directory) => Some(Home::new(&directory)?),
+        None => here::running().into_iter().find(listens).map(|node| node.home),
     };
-    let node = node.context(
-        "no such node runs on this host, or it is still starting, or belongs to another user",
-    )?;
-    node.stop()?;
-    outln!("{} of {} has stopped", node.status.answered_by, node.status.cluster);
+    match home {
+        Some(home) if process::stop(&home)? => outln!("{} has stopped", home.title()),
+        _ => bail!("no such node runs on this host, or it belongs to another user"),
+    }
     Ok(())
 }
 

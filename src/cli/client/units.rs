@@ -1,0 +1,154 @@
+//! The systemd units of this host that `packmaster service` has written.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use packmaster_core::admin::authority::CONFIGURATION;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::system::{Account, user_name};
+use rustix::process::geteuid;
+
+pub(crate) const SYSTEM_UNITS: &str = "/etc/systemd/system";
+/// The name of the file that adapts a unit of the Debian package. It sorts before that of `systemctl edit`.
+pub(crate) const DROP_IN: &str = "10-packmaster.conf";
+/// Each unit has this setting with the path of its configuration, since 0.3.0.
+pub(crate) const CONDITION: &str = "ConditionPathExists=";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Unit {
+    /// With the suffix `.service`.
+    pub name: String,
+    /// The unit file, or the drop-in of a packaged unit.
+    pub file: PathBuf,
+    /// None for a unit of the system.
+    pub user: Option<String>,
+    pub home: Home,
+}
+
+/// Where the units of the user who runs this command are.
+pub(crate) fn own_user_units() -> Option<PathBuf> {
+    let given = std::env::var_os("XDG_CONFIG_HOME").filter(|given| !given.is_empty());
+    Some(
+        given
+            .map(PathBuf::from)
+            .or_else(|| Some(std::env::home_dir()?.join(".config")))?
+            .join("systemd/user"),
+    )
+}
+
+fn units_in(directory: &Path, user: Option<String>) -> Vec<Unit> {
+    let unit = |entry: std::fs::DirEntry| {
+        let name =
+            entry.file_name().into_string().ok().filter(|name| name.starts_with("packmaster"))?;
+        let (name, file) = match name.strip_suffix(".d") {
+            Some(name) => (name.to_owned(), entry.path().join(DROP_IN)),
+            // A link is another name of a packaged unit.
+            None => (name, Some(entry.path()).filter(|path| !path.is_symlink())?),
+        };
+        let text = std::fs::read_to_string(&file).ok().filter(|_| name.ends_with(".service"))?;
+        let config = text.lines().find_map(|line| line.strip_prefix(CONDITION))?.replace("%%", "%");
+        let home = Home::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
+        Some(Unit { name, file, user: user.clone(), home })
+    };
+    std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(unit).collect()
+}
+
+/// Those of the system, and those of the user who runs this command.
+pub(crate) fn installed() -> Vec<Unit> {
+    let mut all = units_in(Path::new(SYSTEM_UNITS), None);
+    all.extend(
+        own_user_units().iter().flat_map(|own| units_in(own, Some(user_name(geteuid().as_raw())))),
+    );
+    all
+}
+
+impl Unit {
+    /// It may also be a unit of the user who owns the directory.
+    pub fn of(home: &Home) -> Option<Unit> {
+        let owner =
+            home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
+        let theirs =
+            owner.map(|owner| units_in(&owner.home.join(".config/systemd/user"), Some(owner.name)));
+        installed()
+            .into_iter()
+            .chain(theirs.into_iter().flatten())
+            .find(|unit| unit.home.is_same(home))
+    }
+
+    pub fn is_packaged(&self) -> bool {
+        self.file.ends_with(DROP_IN)
+    }
+
+    /// Whether it belongs to another user's instance of systemd.
+    pub fn is_foreign(&self) -> bool {
+        self.user.as_ref().is_some_and(|user| *user != user_name(geteuid().as_raw()))
+    }
+
+    /// The user whose instance of systemd has this unit, unless that is the one who runs this command.
+    fn other_user(&self) -> Option<Account> {
+        Account::named(self.user.as_ref().filter(|_| self.is_foreign())?)
+    }
+
+    /// The command for people.
+    pub fn command(&self, verb: &str) -> String {
+        let prefix = match (&self.user, self.other_user()) {
+            (_, Some(user)) => {
+                format!(
+                    "runuser -u {} -- env XDG_RUNTIME_DIR=/run/user/{} systemctl --user",
+                    user.name, user.uid
+                )
+            }
+            (Some(_), None) => "systemctl --user".to_owned(),
+            (None, _) if geteuid().is_root() || verb == "status" => "systemctl".to_owned(),
+            (None, _) => "sudo systemctl".to_owned(),
+        };
+        format!("{prefix} {verb} {}", self.name)
+    }
+
+    /// Runs systemctl for the manager of this unit, and returns its output.
+    pub fn systemctl(&self, arguments: &[&str]) -> Result<String> {
+        let mut command = Command::new("systemctl");
+        command.arg("--no-ask-password").args(self.user.as_ref().map(|_| "--user"));
+        if let Some(user) = self.other_user() {
+            command.uid(user.uid).gid(user.gid).env_remove("DBUS_SESSION_BUS_ADDRESS");
+            command.env("XDG_RUNTIME_DIR", format!("/run/user/{}", user.uid));
+        }
+        let done = command.args(arguments).output().context("cannot run systemctl")?;
+        let error = String::from_utf8_lossy(&done.stderr);
+        ensure!(
+            done.status.success(),
+            "`systemctl {}` has failed: {}",
+            arguments.join(" "),
+            error.trim()
+        );
+        Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+    }
+
+    pub fn state(&self) -> Result<UnitState> {
+        let shown = self.systemctl(&[
+            "show",
+            "--property=SubState,MainPID,StatusText,NRestarts",
+            &self.name,
+        ])?;
+        let values = BTreeMap::from_iter(shown.lines().filter_map(|line| line.split_once('=')));
+        let value = |name| values.get(name).copied().unwrap_or_default();
+        Ok(UnitState {
+            is_running: matches!(value("SubState"), "start" | "running" | "reload"),
+            pid: value("MainPID").parse().unwrap_or(0),
+            restarts: value("NRestarts").parse().unwrap_or(0),
+            text: value("StatusText").to_owned(),
+        })
+    }
+}
+
+pub(crate) struct UnitState {
+    pub is_running: bool,
+    pub pid: u32,
+    pub restarts: u32,
+    /// What the process has told systemd.
+    pub text: String,
+}

@@ -1,0 +1,75 @@
+//! The options `--advertise`, `--peer` and `--http`, which `serve` and `join` have in common.
+
+use std::net::IpAddr;
+
+use anyhow::{Context, Result, ensure};
+use packmaster_server::config::{RawConfig, host_and_port};
+use packmaster_server::enrolment::address::{joined, listening};
+
+/// The values on the command line. Without one, a node keeps the address that it has.
+pub(super) struct Addresses<'a> {
+    pub advertise: Option<&'a str>,
+    pub peer: Option<&'a str>,
+    pub http: Option<&'a str>,
+}
+
+fn split<'a>(option: &str, address: &'a str) -> Result<(&'a str, u16)> {
+    host_and_port(address)
+        .with_context(|| format!("{option} takes HOST:PORT, such as 0.0.0.0:4000, not {address:?}"))
+}
+
+fn is_ip(host: &str, test: fn(&IpAddr) -> bool) -> bool {
+    host.parse().is_ok_and(|ip| test(&ip))
+}
+
+impl Addresses<'_> {
+    /// For the time before anything is created.
+    pub fn check(&self) -> Result<()> {
+        self.http.map(|http| split("--http", http)).transpose()?;
+        if let Some(((host, port), advertise)) =
+            self.peer.map(|peer| split("--peer", peer)).transpose()?.zip(self.advertise)
+        {
+            ensure!(
+                host == advertise
+                    || is_ip(host, IpAddr::is_unspecified)
+                    || is_ip(host, IpAddr::is_loopback),
+                "--peer and --advertise name different hosts. To listen on all addresses: --peer 0.0.0.0:{port}"
+            );
+        }
+        Ok(())
+    }
+
+    /// `raw` has a peer address already. It lists this node as its only member, or has `join`.
+    pub fn apply(&self, raw: &mut RawConfig) -> Result<()> {
+        if let Some(http) = self.http {
+            raw.listen.http = Some(http.to_owned());
+            raw.member.iter_mut().for_each(|member| http.clone_into(&mut member.http));
+        }
+        if self.advertise.is_none() && self.peer.is_none() {
+            return Ok(());
+        }
+        let present = raw.member.first().map(|member| &member.peer).or(raw.listen.peer.as_ref());
+        let present = present.cloned().unwrap_or_default();
+        let (listening_host, present_port) = split("listen.peer", &present)?;
+        let advertised =
+            raw.advertise.clone().filter(|_| is_ip(listening_host, IpAddr::is_unspecified));
+        let present_host = advertised.as_deref().unwrap_or(listening_host);
+        let (given_host, port) = match self.peer.map(|peer| split("--peer", peer)).transpose()? {
+            // The first invitation has moved such a port to the network, and the same command must not move it back.
+            Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
+                (None, port)
+            }
+            Some((host, port)) => (Some(host), port),
+            None => (None, present_port),
+        };
+        let specific = given_host.filter(|host| !is_ip(host, IpAddr::is_unspecified));
+        let host = self.advertise.or(specific).unwrap_or(present_host);
+        raw.listen.peer =
+            Some(given_host.map_or_else(|| listening(host, port), |given| joined(given, port)));
+        match raw.member.first_mut() {
+            Some(member) => member.peer = joined(host, port),
+            None => raw.advertise = Some(host.to_owned()),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! The environment file of a service, which has the keys for an archive in S3.
+
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use crate::client::units::Unit;
+
+const HEAD: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
+                    # After a change, run `packmaster service`.\n";
+
+/// It is outside the data directory, so that the user of a system's service cannot make systemd read other files.
+pub(super) fn file(unit: &Unit) -> PathBuf {
+    // A unit of a user is in CONFIG/systemd/user.
+    let config = unit.user.as_ref().and_then(|_| unit.file.ancestors().nth(3));
+    config
+        .unwrap_or(Path::new("/etc"))
+        .join("packmaster")
+        .join(Path::new(&unit.name).with_extension("env"))
+}
+
+/// Adds the variables `AWS_*` of this command, and keeps all others.
+pub(super) fn update(file: &Path) -> Result<()> {
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let present = std::fs::read_to_string(file).unwrap_or_else(|_| HEAD.to_owned());
+    store(file, &merged(&present, variables), 0o600)
+}
+
+fn merged(present: &str, variables: impl Iterator<Item = (String, String)>) -> String {
+    let mut lines = Vec::from_iter(present.lines().map(str::to_owned));
+    for (name, value) in
+        variables.filter(|(name, value)| name.starts_with("AWS_") && !value.contains('\n'))
+    {
+        // systemd.exec(5): in double quotes, a backslash protects these characters.
+        let escape = |c: char| "\"\\`$".contains(c).then_some('\\').into_iter().chain([c]);
+        let line = format!("{name}=\"{}\"", String::from_iter(value.chars().flat_map(escape)));
+        match lines
+            .iter_mut()
+            .rfind(|old| old.split('=').next().is_some_and(|old| old.trim() == name))
+        {
+            Some(old) => *old = line,
+            None => lines.push(line),
+        }
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The files that variables name, such as `AWS_CA_BUNDLE`.
+pub(super) fn named_files(file: &Path) -> Vec<PathBuf> {
+    let text = std::fs::read_to_string(file).unwrap_or_default();
+    let values = text
+        .lines()
+        .filter_map(|line| Some(line.split_once('=')?.1.trim().trim_matches(['"', '\''])));
+    values.map(PathBuf::from).filter(|path| path.is_absolute() && path.exists()).collect()
+}
+
+/// Replaces the file as a whole, so that a power cut leaves no half of a unit.
+pub(super) fn store(file: &Path, text: &str, mode: u32) -> Result<()> {
+    let write = || {
+        let directory = file.parent().unwrap_or(Path::new("/"));
+        std::fs::create_dir_all(directory)?;
+        let mut new = tempfile::NamedTempFile::new_in(directory)?;
+        new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
+        new.write_all(text.as_bytes())?;
+        new.as_file().sync_all()?;
+        new.persist(file)?;
+        packmaster_server::disk::private::sync_dir(directory)
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_variables_are_quoted_and_replace_only_their_own_lines() {
+        let given = [("AWS_SECRET_ACCESS_KEY", "a\"$b\\"), ("AWS_REGION", "eu"), ("HOME", "/root")];
+        let given = given.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+        assert_eq!(
+            merged("# mine\r\nAWS_REGION = us\nHTTPS_PROXY=p", given),
+            "# mine\nAWS_REGION=\"eu\"\nHTTPS_PROXY=p\nAWS_SECRET_ACCESS_KEY=\"a\\\"\\$b\\\\\"\n"
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Chooses the unit of a node or a proxy, and the user as whom it runs.
+
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::security::Role;
+use packmaster_server::system::{Account, user_name};
+use rustix::process::geteuid;
+use sha1::{Digest, Sha1};
+
+use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, Unit};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct ServiceUser {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+/// In the Debian package, this is the name of the unit, of its user, and of its directory in /var/lib.
+pub(super) fn packaged_name(role: Role) -> &'static str {
+    if role == Role::Proxy { "packmaster-proxy" } else { "packmaster" }
+}
+
+pub(super) fn has_packaged(unit: &str) -> bool {
+    ["/usr/lib/systemd/system", "/lib/systemd/system"]
+        .iter()
+        .any(|units| Path::new(units).join(unit).exists())
+}
+
+/// The drop-in for the packaged unit, if this is the packaged program and that unit was not configured by hand.
+fn packaged_drop_in(role: Role) -> Option<(String, PathBuf)> {
+    let name = format!("{}.service", packaged_name(role));
+    let by_hand = if role == Role::Proxy {
+        "/etc/packmaster/proxy.toml"
+    } else {
+        "/etc/packmaster/packmaster.toml"
+    };
+    let is_usable = geteuid().is_root()
+        && std::env::current_exe().is_ok_and(|program| program == Path::new("/usr/bin/packmaster"))
+        && has_packaged(&name)
+        && !Path::new(by_hand).exists();
+    is_usable.then(|| (name.clone(), Path::new(SYSTEM_UNITS).join(name + ".d").join(DROP_IN)))
+}
+
+/// The package's directory, if it is unused, or if it `is_own` to the node or proxy that is being started.
+pub(in crate::tools::setup) fn packaged_directory(
+    role: Role,
+    is_own: impl Fn(&Home) -> bool,
+) -> Option<PathBuf> {
+    let (_, drop_in) = packaged_drop_in(role)?;
+    let home = Home::new(&Path::new("/var/lib").join(packaged_name(role))).ok()?;
+    let has_data =
+        home.path().join(packmaster_core::storage::task::CURRENT).symlink_metadata().is_ok();
+    let is_unused = !drop_in.exists() && !home.has_note() && !has_data;
+    (is_unused || is_own(&home)).then(|| home.path().to_owned())
+}
+
+/// The name of a unit that is not packaged, without its suffix.
+pub(super) fn usual_name(home: &Home) -> Result<String> {
+    let identity = home.identity()?;
+    Ok(format!("packmaster-{}-{}", identity.cluster, identity.name).replace('@', "_"))
+}
+
+/// The unit that this directory has, or else a new one.
+pub(super) fn unit(home: &Home) -> Result<Unit> {
+    if let Some(unit) = Unit::of(home) {
+        return Ok(unit);
+    }
+    let (usual, role) = (usual_name(home)?, home.identity()?.role);
+    if let Some((name, file)) = packaged_drop_in(role).filter(|(_, file)| !file.exists()) {
+        return Ok(Unit { name, file, user: None, home: home.clone() });
+    }
+    let user = (!geteuid().is_root()).then(|| user_name(geteuid().as_raw()));
+    let directory = match user {
+        Some(_) => units::own_user_units().context("this user has no home directory")?,
+        None => SYSTEM_UNITS.into(),
+    };
+    let mut name = format!("{usual}.service");
+    // Two clusters may have the same name.
+    if directory.join(&name).symlink_metadata().is_ok() {
+        let hash = Sha1::digest(home.path().as_os_str().as_bytes());
+        name = format!("{usual}-{:02x}{:02x}{:02x}.service", hash[0], hash[1], hash[2]);
+    }
+    Ok(Unit { file: directory.join(&name), name, user, home: home.clone() })
+}
+
+fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {
+    path.metadata().map(|file| ServiceUser { uid: file.uid(), gid: file.gid() })
+}
+
+pub(super) fn present_user(home: &Home) -> Result<ServiceUser> {
+    Ok(owner_of(home.path())?)
+}
+
+/// For a directory that root has just made: the package's user, or else the owner of the imported file, who has run the
+/// stock server, or else the user who has called sudo. Root stays if none of them can reach the program and the directory.
+pub(super) fn new_user(unit: &Unit) -> Result<ServiceUser> {
+    let (home, present) = (&unit.home, present_user(&unit.home)?);
+    if present.uid != 0 || !geteuid().is_root() {
+        return Ok(present);
+    }
+    let packaged =
+        Account::named(packaged_name(home.identity()?.role)).filter(|_| unit.is_packaged());
+    let of_file = home
+        .note()?
+        .original
+        .and_then(|original| Account::with_uid(owner_of(&original.path).ok()?.uid));
+    let of_sudo =
+        std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
+    let program = std::env::current_exe()?;
+    let can_run = |user: &ServiceUser| {
+        let mut trial = Command::new(&program);
+        trial
+            .arg("--version")
+            .uid(user.uid)
+            .gid(user.gid)
+            .current_dir(home.path().parent().unwrap_or(home.path()));
+        user.uid != 0 && trial.stdout(Stdio::null()).status().is_ok_and(|status| status.success())
+    };
+    let accounts = [packaged, of_file, of_sudo].into_iter().flatten();
+    Ok(accounts
+        .map(|account| ServiceUser { uid: account.uid, gid: account.gid })
+        .find(can_run)
+        .unwrap_or(present))
+}
+
+/// Gives the service's user what root has written below `path`. Links are not followed.
+pub(super) fn hand_over(path: &Path, user: ServiceUser) -> std::io::Result<()> {
+    let mut waiting =
+        Vec::from_iter(Some(path.to_owned()).filter(|_| user.uid != 0 && geteuid().is_root()));
+    while let Some(path) = waiting.pop() {
+        // A node that runs may have removed it.
+        let Ok(file) = path.symlink_metadata() else { continue };
+        if file.uid() == 0 && (file.is_dir() || file.nlink() == 1) {
+            lchown(&path, Some(user.uid), Some(user.gid))?;
+        }
+        if file.is_dir() {
+            waiting.extend(std::fs::read_dir(&path)?.flatten().map(|entry| entry.path()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,310 @@
+//! The text of a unit: the sandbox of the packaged one, opened for what this node or proxy uses.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use packmaster_core::admin::config::Shown;
+use packmaster_core::control::ARCHIVE_URL;
+use packmaster_core::datadir::rescue::known_state;
+use packmaster_proto::admin::ConfigShow;
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_server::config::{
+    DurusAddress, HookAction, Listener, RawProxy, UnixSockets, host_and_port,
+};
+use packmaster_server::disk::posix::PosixDisk;
+use packmaster_server::enrolment::ENVIRONMENT_FILE;
+use packmaster_server::enrolment::home::Home;
+use packmaster_server::security::Role;
+use packmaster_server::system::user_name;
+
+use super::environment;
+use super::place::{ServiceUser, packaged_name, usual_name};
+use crate::client::here;
+use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, Unit};
+
+/// The settings of deploy/systemd/packmaster.service that a user's instance of systemd can apply too.
+const FOR_ALL: &str = "\
+Type=notify
+TimeoutStartSec=infinity
+TimeoutStopSec=30
+WatchdogSec=60
+RestartSec=2
+UMask=0077
+LimitCORE=0
+NoNewPrivileges=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallFilter=~@privileged @resources
+SystemCallFilter=setpriority
+SystemCallErrorNumber=EPERM
+";
+/// Those that need privileges, without the ones that depend on the paths.
+const FOR_SYSTEM: &str = "\
+LimitNOFILE=65536
+OOMScoreAdjust=-500
+CapabilityBoundingSet=
+ProtectSystem=strict
+PrivateDevices=yes
+PrivateMounts=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectProc=invisible
+";
+/// An archive's directory is usually a mount below one of these, and is usually chosen after the services run.
+const MOUNTS: [&str; 2] = ["/mnt", "/media"];
+
+/// What a unit is made from.
+pub(super) struct Plan {
+    pub unit: Unit,
+    pub user: ServiceUser,
+    pub program: PathBuf,
+    /// The configuration, without what the process changes by itself.
+    pub settings: String,
+    role: Role,
+    clients: Vec<DurusAddress>,
+    /// The TCP addresses that it listens on.
+    ports: Vec<String>,
+    readable: BTreeSet<PathBuf>,
+    writable: BTreeSet<PathBuf>,
+    changes_owner: bool,
+    /// It looks in /proc/locks for a stock server that has the imported file open.
+    watches_file: bool,
+}
+
+impl Plan {
+    pub fn new(unit: Unit, user: ServiceUser) -> Result<Plan> {
+        let (home, program) = (unit.home.clone(), std::env::current_exe()?);
+        let mut plan = Plan {
+            readable: BTreeSet::from_iter(environment::named_files(&environment::file(&unit))),
+            writable: BTreeSet::from([home.path().to_owned()]),
+            role: home.identity()?.role,
+            settings: String::new(),
+            clients: Vec::new(),
+            ports: Vec::new(),
+            changes_owner: false,
+            watches_file: false,
+            unit,
+            user,
+            program,
+        };
+        plan.readable.insert(plan.program.clone());
+        if plan.role == Role::Proxy {
+            plan.add_proxy(&home)?
+        } else {
+            plan.add_node(&home)?
+        }
+        Ok(plan)
+    }
+
+    fn add_proxy(&mut self, home: &Home) -> Result<()> {
+        let config = RawProxy::load(Some(&home.configuration()), &[])?.check()?;
+        self.add_clients(&config.durus, &config.listeners, &config.unix);
+        self.ports.extend(config.http.iter().map(|(address, _)| address.clone()));
+        self.add_parent_of(config.log.file.as_deref());
+        let text = std::fs::read_to_string(home.configuration())?;
+        self.settings =
+            String::from_iter(text.lines().filter(|line| !line.starts_with("nodes = ")));
+        Ok(())
+    }
+
+    fn add_node(&mut self, home: &Home) -> Result<()> {
+        let mut config = home.read_node()?.check()?;
+        self.add_clients(&config.listen.durus, &config.listeners, &config.listen.unix);
+        self.ports.extend([config.listen.peer.clone(), config.listen.http.clone()]);
+        self.add_parent_of(config.log.file.as_deref());
+        self.add_parent_of(config.ctl.path.as_deref());
+        for hook in &config.hooks {
+            if let HookAction::Run { program, arguments } = &hook.action {
+                self.readable.extend([program].into_iter().chain(arguments).map(PathBuf::from));
+            }
+        }
+        let original = home.note()?.original.map(|original| original.path);
+        self.watches_file = original.is_some();
+        self.readable.extend(original);
+        self.writable.extend(MOUNTS.map(PathBuf::from).into_iter().chain(archive_directory(home)));
+        let peer = config.me().peer.clone();
+        (config.members, config.join, config.import) = (Vec::new(), None, None);
+        self.settings = format!("{config:?} {peer} {:?}", home.note()?.pack_bytes);
+        Ok(())
+    }
+
+    fn add_parent_of(&mut self, file: Option<&Path>) {
+        self.writable.extend(
+            file.and_then(Path::parent).filter(|parent| parent.is_absolute()).map(Path::to_owned),
+        );
+    }
+
+    fn add_clients(&mut self, plain: &[DurusAddress], listeners: &[Listener], unix: &UnixSockets) {
+        self.clients = plain.to_vec();
+        self.changes_owner = unix.owner.is_some() || unix.group.is_some();
+        for address in plain.iter().chain(listeners.iter().map(|listener| &listener.address)) {
+            match address {
+                DurusAddress::Tcp(address) => self.ports.push(address.clone()),
+                DurusAddress::Path(socket) => self.add_parent_of(Some(socket)),
+                DurusAddress::Abstract(_) => {}
+            }
+        }
+    }
+
+    /// The whole unit, or the drop-in that adapts the packaged one.
+    pub fn text(&self) -> Result<String> {
+        let (unit, role) = (&self.unit, self.role.name());
+        let (program, config) = (plain(&self.program)?, plain(&unit.home.configuration())?);
+        let (directory, variables) = (plain(unit.home.path())?, plain(&environment::file(unit))?);
+        let mut text = format!(
+            "# Written by `packmaster service`, which overwrites it. Change it with `systemctl edit`.\n\
+             [Unit]\nDescription=packmaster {role} {}\nRequiresMountsFor=\"{directory}\"\n",
+            unit.home.title()
+        );
+        text += if unit.is_packaged() {
+            "AssertPathExists=\n"
+        } else {
+            "After=network-online.target\nWants=network-online.target\nStartLimitIntervalSec=0\n"
+        };
+        // After `packmaster leave` the configuration is gone.
+        writeln!(text, "{CONDITION}{config}\n\n[Service]")?;
+        if unit.is_packaged() {
+            text += "EnvironmentFile=\nExecStart=\n";
+        } else if let (Role::Proxy, Some(address)) = (self.role, self.clients.first()) {
+            let address = plain(Path::new(&address.to_string()))?;
+            write!(text, "{FOR_ALL}ExecReload=\"{program}\" proxy reload \"{address}\"\n")?;
+        } else {
+            write!(text, "{FOR_ALL}ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'\n")?;
+        }
+        write!(
+            text,
+            "ExecStart=\"{program}\" {role} --config \"{config}\"\n\
+             EnvironmentFile=-{variables}\nEnvironment=\"{ENVIRONMENT_FILE}={variables}\"\n\
+             # A removed node ends with status 0, and stays stopped.\nRestart=on-failure\n"
+        )?;
+        if self.role == Role::Node {
+            text += "# To list the addresses of this host.\nRestrictAddressFamilies=AF_NETLINK\n";
+        }
+        if self.changes_owner {
+            text += "SystemCallFilter=@chown\n";
+        }
+        if unit.user.is_none() {
+            text += &self.system_settings()?;
+        }
+        match &unit.user {
+            _ if unit.is_packaged() => {
+                write!(text, "\n[Install]\nAlias={}.service\n", usual_name(&unit.home)?)?
+            }
+            None => text += "\n[Install]\nWantedBy=multi-user.target\n",
+            Some(_) => text += "\n[Install]\nWantedBy=default.target\n",
+        }
+        Ok(text)
+    }
+
+    fn system_settings(&self) -> Result<String> {
+        let ServiceUser { uid, gid } = self.user;
+        let is_packaged_user =
+            self.unit.is_packaged() && user_name(uid) == packaged_name(self.role);
+        let mut text = String::from(if self.unit.is_packaged() { "" } else { FOR_SYSTEM });
+        if !is_packaged_user {
+            // This user may have other processes, and must not become the owner of the package's directories.
+            write!(
+                text,
+                "User={uid}\nGroup={gid}\nRemoveIPC=no\nStateDirectory=\nLogsDirectory=\n"
+            )?;
+        }
+        // A path may be a link into one of these directories.
+        let paths = self.readable.iter().chain(&self.writable);
+        let paths = Vec::from_iter(
+            paths.flat_map(|path| [Some(path.clone()), path.canonicalize().ok()]).flatten(),
+        );
+        let uses =
+            |tops: &[&str]| paths.iter().any(|path| tops.iter().any(|top| path.starts_with(top)));
+        writeln!(
+            text,
+            "ProtectHome={}",
+            if uses(&["/home", "/root", "/run/user"]) { "read-only" } else { "yes" }
+        )?;
+        writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
+        writeln!(text, "ProcSubset={}", if self.watches_file { "all" } else { "pid" })?;
+        for path in &self.writable {
+            writeln!(text, "ReadWritePaths=\"-{}\"", plain(path)?)?;
+        }
+        let has_low_port = self
+            .ports
+            .iter()
+            .any(|address| host_and_port(address).is_some_and(|(_, port)| port < 1024));
+        let needs = [
+            (self.changes_owner, "CAP_CHOWN"),
+            (has_low_port, "CAP_NET_BIND_SERVICE"),
+            (uid == 0, "CAP_DAC_OVERRIDE"),
+        ];
+        for (_, capability) in needs.iter().filter(|(is_needed, _)| *is_needed) {
+            writeln!(text, "CapabilityBoundingSet={capability}\nAmbientCapabilities={capability}")?;
+        }
+        Ok(text)
+    }
+
+    /// The path and the text of the drop-in that adds a packaged proxy's addresses to its socket unit.
+    pub fn socket(&self) -> Result<Option<(PathBuf, String)>> {
+        let mut text =
+            "# Written by `packmaster service`, which overwrites it.\n[Socket]\nFreeBind=yes\n"
+                .to_owned();
+        for address in &self.clients {
+            let address =
+                plain(Path::new(&address.to_string().replace("localhost:", "127.0.0.1:")))?;
+            writeln!(text, "ListenStream={address}")?;
+        }
+        Ok(socket_drop_in(&self.unit).map(|file| (file, text)))
+    }
+}
+
+/// The socket unit that a packaged proxy needs.
+pub(super) fn socket_unit(unit: &Unit) -> Option<String> {
+    let name = packaged_name(Role::Proxy);
+    (unit.name == format!("{name}.service")).then(|| format!("{name}.socket"))
+}
+
+pub(super) fn socket_drop_in(unit: &Unit) -> Option<PathBuf> {
+    Some(Path::new(SYSTEM_UNITS).join(socket_unit(unit)? + ".d").join(DROP_IN))
+}
+
+/// The setting `archive.url` if it is a directory. One that does not exist yet needs its parent.
+fn archive_directory(home: &Home) -> Option<PathBuf> {
+    let url = match here::running_in(home)
+        .map(|node| node.client.read::<Shown>(Verb::ConfigShow(ConfigShow {})))
+    {
+        Some(Ok(shown)) => {
+            shown.settings.into_iter().find(|setting| setting.name == ARCHIVE_URL)?.value
+        }
+        _ => {
+            known_state(&PosixDisk::read_only(home.path())).ok()??.setting(ARCHIVE_URL)?.to_owned()
+        }
+    };
+    let path =
+        Some(Path::new(url.trim_start_matches("file://"))).filter(|path| path.is_absolute())?;
+    let is_open = MOUNTS.iter().any(|top| path.starts_with(top));
+    let existing =
+        path.ancestors().find(|directory| directory.exists() && directory.parent().is_some());
+    (!is_open).then(|| existing.unwrap_or(path).to_owned())
+}
+
+/// A path with its specifiers escaped (systemd.unit(5)).
+fn plain(path: &Path) -> Result<String> {
+    let text = path
+        .to_str()
+        .filter(|text| !text.contains(|c: char| c.is_control() || "\"'\\$".contains(c)));
+    let why = || {
+        format!(
+            "a unit cannot have the path {path:?}: move it to one without quotes, $ and backslashes"
+        )
+    };
+    Ok(text.with_context(why)?.replace('%', "%%"))
+}

@@ -1,0 +1,91 @@
+//! Follows the start of a service until its node is in sync, or its proxy is ready.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use indicatif::{HumanBytes, ProgressBar};
+use packmaster_core::admin::shell::printable;
+use packmaster_server::enrolment::CANNOT_JOIN;
+use packmaster_server::proxy::local_proxies;
+
+use crate::client::here;
+use crate::client::units::{Unit, UnitState};
+
+const POLL: Duration = Duration::from_millis(200);
+/// A start may take any time, as long as it makes progress.
+const STALLED_MAX: Duration = Duration::from_secs(60);
+/// A node says after about 5 s that it cannot join. The reason may still end by itself.
+const REFUSED_MAX: Duration = Duration::from_secs(6);
+/// systemd shows the unit as stopped until it has begun the start.
+const QUEUED_MAX: Duration = Duration::from_secs(10);
+
+/// None when it is ready; otherwise how far it is.
+fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
+    if !unit.home.is_node() {
+        let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
+        let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
+        return (!is_ready).then(|| "the proxy reaches no master".to_owned());
+    }
+    let Some(node) = here::running_in(&unit.home) else { return Some(state.text.clone()) };
+    match node.status.own() {
+        Some(own) if own.has_its_role() && node.status.master.is_some() => None,
+        Some(own) => {
+            let bytes = own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes);
+            Some(format!("{}, with {}", own.state, HumanBytes(bytes)))
+        }
+        None => Some(state.text.clone()),
+    }
+}
+
+pub(super) fn until_ready(unit: &Unit) -> Result<()> {
+    let (spinner, began) = (ProgressBar::new_spinner(), Instant::now());
+    let (mut last, mut since, mut first) = (String::new(), began, None);
+    let problem = loop {
+        let state = unit.state()?;
+        let restarts = *first.get_or_insert(state.restarts);
+        let has_begun = !state.text.is_empty() || began.elapsed() > QUEUED_MAX;
+        if state.restarts > restarts
+            || (!state.is_running && has_begun && began.elapsed() > POLL * 5)
+        {
+            break format!("has stopped: {}", reason(unit, &state));
+        }
+        let Some(stage) = stage(unit, &state) else {
+            spinner.finish_and_clear();
+            return Ok(());
+        };
+        if stage != last {
+            spinner.set_message(printable(&stage));
+            (last, since) = (stage, Instant::now());
+        }
+        if last.starts_with(CANNOT_JOIN) && since.elapsed() > REFUSED_MAX {
+            break last;
+        }
+        if since.elapsed() > STALLED_MAX {
+            break format!("makes no progress ({last}): see `packmaster status`");
+        }
+        spinner.tick();
+        std::thread::sleep(POLL);
+    };
+    spinner.finish_and_clear();
+    bail!(
+        "{} {}\nThe service stays installed. Its log: {}\nTo remove it: {}",
+        unit.home.title(),
+        printable(&problem),
+        unit.command("status"),
+        super::removal_command(unit)
+    )
+}
+
+/// What the process has told systemd, or else the last line that it has printed.
+fn reason(unit: &Unit, state: &UnitState) -> String {
+    if state.text.starts_with("cannot start") {
+        return state.text.clone();
+    }
+    let option = if unit.user.is_some() { "--user-unit" } else { "--unit" };
+    let mut journal = std::process::Command::new("journalctl");
+    let printed = journal.args([option, &unit.name, "--output=cat", "--lines=5"]).output();
+    let text = printed
+        .map(|printed| String::from_utf8_lossy(&printed.stdout).into_owned())
+        .unwrap_or_default();
+    Vec::from_iter(text.lines()).join("; ")
+}
