@@ -7,7 +7,8 @@
     hosts.py lose DIR HOST           cuts the power, and boots a blank host with the same name and address
     hosts.py down DIR                ends the hosts and removes DIR
 
-Root logs in with ssh from any host to any other. Nothing else can be reached, not even a mirror of Debian.
+All hosts have DIR/shared at /mnt/archive and /srv/shared. Root logs in with ssh from any host to any other.
+Nothing else can be reached, not even a mirror of Debian.
 Needs root, and the Debian packages debootstrap, systemd-container and iproute2. The first `up` makes the root file system, in
 $DEPLOYMENT_DIR (default: target/deployment) and from $DEBIAN_MIRROR (default: the one that apt uses).
 """
@@ -23,7 +24,7 @@ from pathlib import Path
 ADDRESSES = {'db1': '10.0.0.1', 'db2': '10.0.0.2', 'db3': '10.0.0.3', 'app': '10.0.0.100'}
 SUITE = 'bookworm'
 # Beside Debian's minimum: what an administrator expects on any server.
-PACKAGES = 'systemd-sysv,dbus,iproute2,procps,logrotate,sudo,openssh-server'
+PACKAGES = 'systemd-sysv,libpam-systemd,dbus,iproute2,procps,logrotate,sudo,openssh-server'
 ENVIRONMENT = ['PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin', 'HOME=/root', 'LANG=C.UTF-8']
 PATIENCE_S = 120
 
@@ -35,7 +36,7 @@ mount -t tmpfs tmpfs /run/systemd/nspawn
 mount -t overlay -o "lowerdir=$IMAGE,upperdir=changes,workdir=work" overlay root
 echo $NAME >root/etc/hostname
 exec systemd-nspawn --quiet --boot --directory=root --machine=$NAME --register=no --keep-unit --private-network \
-    --console=passive --link-journal=no --resolv-conf=off --timezone=off
+    --bind="$SHARED:/mnt/archive" --bind="$SHARED:/srv/shared" --console=passive --link-journal=no --resolv-conf=off --timezone=off
 """
 
 
@@ -138,6 +139,7 @@ class Host:
         """Returns when systemd answers. The host has no network yet."""
         self.home.mkdir(exist_ok=True)
         variables = {'NAME': self.name, 'IMAGE': os.readlink(self.lan.home / 'image'), 'CGROUPS': ' '.join(map(str, self.cgroups))}
+        variables['SHARED'] = str(self.lan.home / 'shared')
         self.nspawn.start('unshare', '--mount', 'sh', '-ec', BOOT, cwd=self.home, env=os.environ | variables)
         wait_for(f'systemd on {self.name}', lambda: self.init() or not self.nspawn.pid())
         self.within()
@@ -186,6 +188,8 @@ class Lan:
         root = image()
         self.home.mkdir(parents=True)
         (self.home / 'image').symlink_to(root)
+        (self.home / 'shared').mkdir()
+        (self.home / 'shared').chmod(0o777)
         self.holder.start('unshare', '--net', 'sleep', 'infinity')
         wait_for('the network', lambda: os.readlink(f'/proc/{self.holder.pid()}/ns/net') != os.readlink('/proc/self/ns/net'))
         call(*self.within(), 'sh', '-ec', """

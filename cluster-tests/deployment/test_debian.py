@@ -307,37 +307,30 @@ def join_without_package(site):
 
 
 def with_tokens(site):
-    """A wheel's program in a user's directory, the package, and a proxy become services, and come back after a power cut."""
+    """With the package, `--service` uses its units, users and directories."""
     db1, db2, db3 = site.nodes
     for host in site.nodes:
-        sh(host, 'systemctl disable --now packmaster packmaster-backup.timer; rm -r /var/lib/packmaster/* /var/backups/packmaster')
-        sh(host, 'systemd-tmpfiles --create packmaster.conf')
-
-    def as_service(host, line, says, service):
-        sh(host, f'{line} >/tmp/terminal 2>&1 </dev/null &')
-        wait_for(says, lambda: says in sh(host, 'cat /tmp/terminal'))
-        unit = re.search(r'status (\S+)', sh(host, service))[1]
-        sh(host, f'kill $(pgrep -x packmaster | grep -vx $(systemctl show --value -p MainPID {unit}) | head -n 1)')
-        wait_for(unit, lambda: show(host, 'SubState', unit) == 'running')
-        return unit
-
-    sh(db1, "useradd -m ann && chown ann /srv && install -D /usr/bin/packmaster '/home/ann/my 100% venv/packmaster'")
-    program = "PATH='/home/ann/my 100% venv':$PATH"
-    serve = advised('install.md', '## From stock Durus').strip()
-    unit = as_service(db1, f'runuser -u ann -- env {program} {serve}', 'serving as master', f"{program}; {advised('install.md', '## As a service')}")
-    assert '/home/ann/my 100% venv/packmaster' in show(db1, 'ExecStart', unit) and sh(db1, 'ps -o user= -C packmaster').split() == ['ann']
-    for host in db2, db3:
-        join, service = advised('install.md', 'has a user and a directory for this').splitlines()
-        as_service(host, join.replace('TOKEN', sh(db1, 'packmaster invite').split()[-1]), 'has joined', service)
-    sh(site.app, 'systemctl disable --now packmaster')
-    as_service(site.app, sh(db1, 'packmaster invite --proxy').strip() + ' --listen 0.0.0.0:2972', 'following a node', 'packmaster service')
-    writers = site.writers([f'{site.app.address}:2972'], 'invited')
+        sh(host, 'systemctl disable --now packmaster packmaster-backup.timer; rm -rf /var/lib/packmaster/* /var/backups/packmaster')
+        sh(host, 'rm -r /etc/packmaster && systemd-tmpfiles --create packmaster.conf')
+    sh(db1, 'packmaster serve --file /root/shop.durus --service')
+    sh(db2, sh(db1, 'packmaster invite').strip() + ' --service')
+    sh(db3, sh(db1, 'packmaster invite --proxy').strip() + ' --service --host 0.0.0.0')
+    for host, unit in (db1, 'packmaster'), (db2, 'packmaster'), (db3, 'packmaster-proxy'):
+        assert sh(host, 'ps -o user:20= -C packmaster').split() == [unit]
+        assert f'/var/lib/{unit}/packmaster.toml' in show(host, 'ExecStart', unit)
+    writers = site.writers([f'{db3.address}:2972'], 'invited')
     sh(db2, 'systemctl start packmaster-backup && ls /var/backups/packmaster/backup-*.durus')
-    db1.power_off()
+    sh(db3, 'systemctl reload packmaster-proxy')
+    db2.power_off()
+    db2.boot()
     writers.wait_for_progress()
-    db1.boot()
-    wait_for('three voters', lambda: json.loads(sh(db1, 'packmaster status --json'))['survives_failures'] == 1)
-    assert writers.check(f'{site.app.address}:2972')['reconnects'] == 0
+    assert writers.check(f'{db3.address}:2972')['reconnects'] == 0
+    sh(db1, 'packmaster ctl member remove n2 --wait --force --reason test')
+    wait_for('the end of n2', lambda: show(db2, 'ActiveState', 'packmaster-shop-n2') == 'inactive')
+    assert show(db2, 'NRestarts') == '0'
+    for host in db2, db3:
+        sh(host, 'packmaster service --remove')
+        assert fails(host, 'pgrep packmaster') and sh(host, "find /etc -name '10-packmaster.conf' -o -name 'packmaster*.env'") == ''
 
 
 def main():

@@ -50,13 +50,9 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.launch_typed(slave, &start);
     cluster.wait_healthy();
 
-    let pid = cluster.nodes[slave].pid().unwrap().as_raw_nonzero();
     cluster.stop(slave);
     let restart = line(&cluster, master, &format!("{name} does not answer: it hangs"));
-    assert!(
-        restart.starts_with(&format!("kill -9 {pid}; packmaster node --config /")),
-        "{restart}"
-    );
+    assert!(restart.starts_with("packmaster serve --stop --data /"), "{restart}");
     cluster.launch_typed(slave, &restart);
     cluster.wait_healthy();
 
@@ -64,7 +60,7 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.kill(other);
     cluster.launch(other);
     // Until the new process has connected to the master, it says the same about that node.
-    let ask = line(&cluster, other, &format!("{name} does not answer and has never been seen"));
+    let ask = line(&cluster, other, &format!("{name} has not answered since"));
     let peer = cluster.nodes[slave].peer.to_string();
     assert!(ask.starts_with(&format!("packmaster ctl status --node {peer}  #")), "{ask}");
     let answer = cluster.type_line(&ask);

@@ -1,5 +1,6 @@
 //! Certificates renew themselves and are revoked, and the authority outlives its host.
 
+use std::collections::BTreeSet;
 use std::fs;
 
 use packmaster::admin::model::Status;
@@ -56,7 +57,7 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
     let Some(mut hosts) = Hosts::new() else { return };
     let [first, _second, _third] = hosts.three_nodes();
     let copy = hosts.advice(0, "alone has the key");
-    hosts.type_in(0, &format!("scp() {{ cp -rp \"$3\" \"${{4#*:}}\"; }}; {copy}"));
+    hosts.type_in(2, &copy);
     hosts.wait_until(0, "the copy", |status| status.next.is_empty());
     let serial = certificate(&hosts.wait_healthy(0, 3), "n1").unwrap().0;
 
@@ -65,7 +66,8 @@ fn long_run_a_copy_of_the_authority_outlives_the_first_host() {
         status.master.as_ref().is_some_and(|master| master != "n1")
     });
     let _fourth = hosts.join(2, APP);
-    hosts.type_in(2, "packmaster ctl member remove n1 --wait");
+    let removed = hosts.type_in(2, "packmaster ctl member remove n1 --wait");
+    assert!(removed.contains("can still issue certificates"), "{removed}");
     hosts.wait_healthy(APP, 3);
     let listed = format!(
         "openssl crl -in site-n4.packmaster/tls/crl.pem -noout -text | grep -i {}",
@@ -85,9 +87,11 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
     drop(first);
     hosts.wait_until(1, "the loss", |status| !status.nodes[0].answering && status.master.is_some());
     hosts.refuses(1, "packmaster ctl authority --replace", "member remove n1");
-    hosts.refuses(1, "packmaster invite", "authority --replace");
-    hosts.type_in(1, "packmaster ctl member remove n1 --wait");
-    hosts.type_in(1, &hosts.advice(1, "authority --replace"));
+    hosts.wait_until(1, "the warning", |status| {
+        status.summary.contains("No running member has the CA key")
+    });
+    let refusal = hosts.refuses(1, "packmaster invite", "Only if the key is lost: ");
+    hosts.type_in(1, refusal.split_once("is lost: ").unwrap().1);
 
     let refusal = hosts.attempt(0, &format!("{exports}; packmaster status")).unwrap_err();
     assert!(refusal.contains("trusted authority"), "{refusal}");
@@ -108,19 +112,69 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
 }
 
 #[test]
-fn the_holder_of_the_key_starts_after_a_year_and_after_a_wrong_clock() {
+fn two_holders_share_names_and_revoke_what_the_other_has_issued() {
     let Some(mut hosts) = Hosts::new() else { return };
-    let Some(library) = crate::wrong_clocks::library() else { return };
-    hosts.serve().stop();
-    // The certificate of the first start has expired. The one that replaces it must be valid at the true time too.
-    for (days, is_renewed) in [(400, true), (0, false)] {
-        let clock = format!(
-            "LD_PRELOAD={} FAKETIME=+{days}d FAKETIME_DONT_FAKE_MONOTONIC=1",
-            library.display()
+    let [first, _second, third] = hosts.three_nodes();
+    hosts.refuses(2, "packmaster ctl authority --copy-to n9", "no member has the name");
+    hosts.refuses(0, "packmaster ctl authority --revoke n1", "alone has the CA key");
+    assert!(
+        hosts.type_in(0, "packmaster ctl authority --copy-to n2").contains("n1, n2 have its key")
+    );
+    let invite = |host| {
+        let json = hosts.type_in(host, "packmaster invite --proxy --json");
+        serde_json::from_str::<serde_json::Value>(&json).unwrap()["name"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let names = std::thread::scope(|scope| {
+        let threads = [0, 1, 0, 1, 0, 1].map(|host| scope.spawn(move || invite(host)));
+        BTreeSet::from(threads.map(|thread| thread.join().unwrap()))
+    });
+    assert_eq!(names.len(), 6, "{names:?}");
+    let shells = ["ann", "bob"].map(|name| {
+        let exports = hosts.type_in(
+            APP,
+            &hosts.type_in(0, &format!("packmaster invite --role admin --name {name}")),
         );
-        let node = hosts.start(0, &format!("env {clock} {}", super::hosts::SERVE));
-        node.wait_for_text("serving as master");
-        assert_eq!(node.text().contains("has been renewed"), is_renewed, "{}", node.text());
-        node.stop();
+        format!("{exports}; packmaster status")
+    });
+    shells.iter().for_each(|status| _ = hosts.type_in(APP, status));
+
+    // Neither revoking nor inviting needs a majority.
+    drop((first, third));
+    hosts.wait_until(1, "the loss", |status| {
+        status.nodes.iter().filter(|node| node.answering).count() == 1
+    });
+    assert!(hosts.type_in(1, "packmaster invite --list").contains("bob"));
+    assert_eq!(invite(1), "proxy1-n2", "n1 may be giving out the next plain name");
+    hosts.type_in(1, "packmaster invite --name n3; packmaster ctl authority --revoke ann");
+    hosts.type_in(1, "packmaster cert --dir site-n2.packmaster/authority revoke bob");
+    for status in &shells {
+        wait_for("the revocation", || match hosts.attempt(APP, status) {
+            Err(refusal) if refusal.contains("was revoked") => Ok(()),
+            Ok(printed) | Err(printed) => Err(printed),
+        });
     }
+}
+
+#[test]
+fn a_copy_of_the_key_that_cannot_be_used_is_named_and_replaced() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    let copy = hosts.path(1, "site-n2.packmaster/authority");
+    hosts.type_in(
+        0,
+        &format!(
+            "cp -r site.packmaster/authority new; chmod 644 new/ca.key; mv new '{}'",
+            copy.display()
+        ),
+    );
+    hosts.wait_until(0, "the reason", |status| {
+        status.summary.contains("can be read by other users")
+    });
+    hosts.type_in(0, &hosts.advice(0, "alone has the key"));
+    hosts.wait_until(0, "no warning", |status| {
+        status.next.is_empty() && !status.summary.contains("CA key")
+    });
 }

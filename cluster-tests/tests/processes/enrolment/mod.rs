@@ -1,10 +1,13 @@
 //! `serve`, `invite`, `join` and `leave`, on hosts with a network between them.
 
+mod addresses;
 mod authority;
+mod expiry;
 mod hosts;
 mod right_database;
 mod serve;
 mod tokens;
+mod upgrade;
 
 use std::fs;
 

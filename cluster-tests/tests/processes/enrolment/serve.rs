@@ -152,13 +152,21 @@ fn leaving_ends_the_cluster_and_keeps_every_commit() {
     let (mut nodes, _proxy) = (hosts.three_nodes(), hosts.proxy(0));
     let writers = hosts.writers(APP, "w");
     let printed = hosts.refuses(1, "packmaster leave", "removes n1, n3");
-    hosts.type_in(1, printed.split_once("To do that: ").unwrap().1);
+    let left = hosts.type_in(1, printed.split_once("To do that: ").unwrap().1);
+    assert_eq!(left.matches("packmaster service --remove").count(), 3, "{left}");
     for node in &mut nodes {
         assert!(node.wait_ended().success());
     }
     drop(_proxy);
     hosts.check(writers, 1, &format!("--file={}", hosts.path(1, "site-stock.durus").display()));
     hosts.refuses(1, "packmaster join --data site-n2.packmaster", "`packmaster leave` has written");
+    let again = hosts
+        .type_in(2, "timeout 60 packmaster node --config site-n3.packmaster/packmaster.toml 2>&1");
+    assert!(
+        again.contains("was removed from its cluster") && !again.contains("node is up"),
+        "{again}"
+    );
+    hosts.refuses(2, "packmaster status", "was removed from its cluster");
     // A removed member lacks what came after its removal.
     hosts.refuses(0, "packmaster leave", "others may have newer commits");
     assert!(!fs::exists(hosts.path(0, "site-stock.durus")).unwrap());

@@ -46,6 +46,7 @@ fn wrong_used_expired_and_withdrawn_tokens_are_refused() {
     let second = hosts.start(1, "packmaster join - <token");
     second.wait_for_text("has joined");
     hosts.refuses(2, &line, "was used already");
+    assert!(!hosts.path(2, "site-n2.packmaster").exists());
     hosts.refuses(1, "packmaster invite --withdraw n2", "member remove n2");
 
     let withdrawn = hosts.type_in(1, "packmaster invite --learner");
@@ -60,7 +61,7 @@ fn wrong_used_expired_and_withdrawn_tokens_are_refused() {
     let refusal = hosts.attempt(APP, &format!("{exports}; packmaster invite")).unwrap_err();
     assert!(refusal.contains("needs the role admin"), "{refusal}");
 
-    let told = hosts.type_in(0, "packmaster status --json; packmaster ctl history; packmaster invite --list; cat site.packmaster/authority/*.json");
+    let told = hosts.type_in(0, "packmaster status --json; packmaster ctl history; packmaster invite --list; cat site.packmaster/tls/*.json");
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", second.pid())).unwrap();
     assert!(![told, arguments, first.text(), second.text()].concat().contains("pm1_"));
     hosts.type_in(0, "! grep -r 'PRIVATE KEY' site.packmaster/authority --exclude=ca.key");

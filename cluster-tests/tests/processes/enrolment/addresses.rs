@@ -1,0 +1,64 @@
+//! Hosts that move, or that join with a wrong address.
+
+use super::hosts::{APP, Hosts, SERVE};
+
+#[test]
+fn each_of_two_voters_moves_although_the_other_has_no_majority() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let peer = |hosts: &Hosts, host, port: u16| format!("{}:{port}", hosts.net.address(host));
+    let first = hosts.start(0, &format!("{SERVE} --advertise {}", hosts.net.address(0)));
+    hosts.wait_until(0, "its address", |status| {
+        status.nodes[0].addresses.peer == peer(&hosts, 0, 3972)
+    });
+    let second = hosts.join(0, 1);
+    let writers = hosts.writers(0, "w");
+
+    second.stop();
+    let _second = hosts.start(1, "packmaster join --peer 0.0.0.0:5000 --http 0.0.0.0:5001");
+    hosts.wait_until(0, "the move", |status| {
+        status.nodes[1].addresses.peer == peer(&hosts, 1, 5000)
+    });
+    writers.wait_for_commits();
+    first.stop();
+    let _first = hosts.start(0, &format!("{SERVE} --peer {}", peer(&hosts, 0, 5000)));
+    hosts.wait_until(1, "the move", |status| {
+        status.nodes[0].addresses.peer == peer(&hosts, 0, 5000)
+    });
+    writers.wait_for_commits();
+    hosts.check(writers, 1, "--port=2972");
+
+    let shown = hosts.type_in(0, "packmaster status --all");
+    assert!(shown.contains(&format!("127.0.0.1:2972 on {}", hosts.net.address(1))), "{shown}");
+    let page = hosts.type_in(
+        1,
+        "exec 3<>/dev/tcp/127.0.0.1/5001; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3",
+    );
+    assert!(page.contains(" on ") && !page.contains("href=\"//127.0.0.1"), "{page}");
+}
+
+#[test]
+fn a_host_that_cannot_be_reached_is_not_admitted_until_it_corrects_its_address() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let _first = hosts.serve();
+    let line = hosts.type_in(0, "packmaster invite");
+    hosts.refuses(1, &format!("{line} --advertise db2 --peer 10.1.1.1:1"), "name different hosts");
+    let wrong = hosts.start(1, &format!("{line} --advertise {}", hosts.net.address(APP)));
+    wrong.wait_for_text("repeat the command with --advertise");
+    assert_eq!(hosts.wait_healthy(0, 1).nodes.len(), 1);
+    wrong.stop();
+    let right = hosts.start(1, &format!("{line} --advertise {}", hosts.net.address(1)));
+    right.wait_for_text("has joined");
+}
+
+#[test]
+fn status_beside_a_proxy_shows_the_proxy() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let (_first, proxy) = (hosts.serve(), hosts.proxy(0));
+    let shown = super::hosts::wait_for("a ready proxy", || hosts.attempt(APP, "packmaster status"));
+    assert!(shown.starts_with("Ready: "), "{shown}");
+    proxy.stop();
+    let advice = hosts.refuses(APP, "packmaster status", "proxy1 of site does not run");
+    hosts
+        .start(APP, advice.split_once("To start it: ").unwrap().1)
+        .wait_for_text("following a node");
+}

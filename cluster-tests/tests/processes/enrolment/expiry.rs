@@ -1,0 +1,80 @@
+//! Hosts that were off until their certificates expired, and clocks that were wrong.
+
+use super::hosts::{APP, Hosts, SERVE, Terminal};
+
+const JOIN: &str = "packmaster join";
+
+/// What to put before a command, so that its clock is ahead. None without libfaketime.
+fn clock(days: i32) -> Option<String> {
+    let library = crate::wrong_clocks::library()?;
+    Some(format!(
+        "env LD_PRELOAD={} FAKETIME={days:+}d FAKETIME_DONT_FAKE_MONOTONIC=1",
+        library.display()
+    ))
+}
+
+#[test]
+fn the_holder_of_the_key_starts_after_a_year_and_after_a_wrong_clock() {
+    let Some((mut hosts, _)) = Hosts::new().zip(clock(0)) else { return };
+    // The CA is created under a clock that is ahead.
+    for (days, is_renewed) in [(30, false), (0, false), (430, true), (0, false), (-400, false)] {
+        let node = hosts.start(0, &format!("{} {SERVE}", clock(days).unwrap()));
+        node.wait_for_text("serving as master");
+        assert_eq!(node.text().contains("has been renewed"), is_renewed, "{}", node.text());
+        node.stop();
+    }
+    let _nodes = (hosts.serve(), hosts.join(0, 1));
+    let replace = hosts.start(1, "packmaster ctl authority --replace");
+    replace.wait_for_text("step 2 of 3");
+}
+
+#[test]
+fn a_cluster_comes_back_after_a_year_without_the_member_that_was_removed() {
+    let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
+    let nodes = hosts.three_nodes();
+    let fourth = hosts.join(0, APP);
+    hosts.wait_healthy(0, 4);
+    drop(fourth);
+    hosts.type_in(0, "packmaster ctl member remove n4 --wait");
+    super::hosts::wait_for("the revocation", || {
+        hosts.attempt(1, "test -e site-n2.packmaster/tls/crl.pem")
+    });
+    nodes.into_iter().for_each(Terminal::stop);
+
+    let _others = [1, 2].map(|host| hosts.start(host, &format!("{later} {JOIN}")));
+    let advice = hosts.advice(1, "no running member has the CA key");
+    assert!(advice.contains("Start the member that has the key"), "{advice}");
+    let mut removed = hosts.start(APP, &format!("{later} {JOIN}"));
+    let _first = hosts.start(0, &format!("{later} {SERVE}"));
+    let status = hosts.wait_healthy(1, 3);
+    assert!(status.nodes.iter().all(|node| node.certificate.is_some()));
+    assert!(
+        removed.wait_ended().success() && removed.text().contains("was removed from its cluster")
+    );
+    hosts.refuses(APP, JOIN, "was removed from its cluster");
+}
+
+/// The procedure of the guide.
+#[test]
+fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
+    let Some((mut hosts, later)) = Hosts::new().zip(clock(400)) else { return };
+    let nodes = hosts.three_nodes();
+    let writers = hosts.writers(1, "w");
+    drop(nodes);
+    let [_second, third] = [1, 2].map(|host| hosts.start(host, &format!("{later} {JOIN}")));
+    let guide = crate::guides::block("deploy/guides/security.md", "### The CA key is lost");
+    let lines = Vec::from_iter(guide.lines().map(|line| line.split("  #").next().unwrap().trim()));
+    let [replace, invite, join, remove] = lines[..] else { panic!("{guide}") };
+
+    assert!(hosts.advice(1, "no running member has the CA key").starts_with(replace));
+    assert!(hosts.type_in(1, replace).contains(invite));
+    hosts.advice(1, invite);
+    let token = hosts.type_in(1, invite).rsplit(' ').next().unwrap().to_owned();
+    third.stop();
+    let _third = hosts
+        .start(2, &format!("{later} {}", join.replace("TOKEN", &token).replace(" --service", "")));
+    writers.wait_for_commits();
+    hosts.type_in(1, remove);
+    hosts.wait_healthy(1, 2);
+    hosts.check(writers, 2, "--port=2972");
+}

@@ -1,0 +1,55 @@
+//! A cluster that `serve` and `join` of the previous release have made.
+
+use cluster_tests::binary::{PREVIOUS, release};
+use cluster_tests::fixture::print;
+
+use super::hosts::{APP, Hosts, SERVE, wait_for};
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_cluster_of_serve_and_join_is_upgraded_in_place() {
+    let Some(old) = release(PREVIOUS) else {
+        return print("SKIPPED: upgrade: this checkout lacks the commit of the previous release");
+    };
+    let Some(mut hosts) = Hosts::new() else { return };
+    let new = std::mem::replace(&mut hosts.bin, old.parent().unwrap().to_owned());
+    let ([first, second, third], _proxy) = (hosts.three_nodes(), hosts.proxy(0));
+    let writers = hosts.writers(APP, "w");
+    hosts.type_in(
+        0,
+        &format!(
+            "cp -rp site.packmaster/authority '{}'",
+            hosts.path(1, "site-n2.packmaster").display()
+        ),
+    );
+    hosts.wait_until(0, "the copy", |status| status.next.is_empty());
+    let ann = hosts.type_in(APP, &hosts.type_in(0, "packmaster invite --role admin --name ann"));
+    let open = hosts.type_in(0, "packmaster invite --operator --name bob");
+    hosts.type_in(1, "packmaster invite --learner");
+
+    hosts.bin = new;
+    first.stop();
+    let _first = hosts.start(0, SERVE);
+    hosts.wait_healthy(0, 3);
+    hosts.type_in(APP, &open);
+    assert!(hosts.type_in(0, "packmaster invite --json").contains("\"n5\""), "n2 has invited n4");
+    let listed = hosts.type_in(0, "packmaster invite --list");
+    assert!(["ann", "n4", "n5"].iter().all(|name| listed.matches(name).count() == 1), "{listed}");
+    hosts.type_in(0, "packmaster invite --withdraw n4");
+    hosts.refuses(0, "packmaster ctl authority --copy-to n3", "upgrade it first");
+
+    let mut upgraded = Vec::new();
+    for (host, node) in [(1, second), (2, third)] {
+        node.stop();
+        upgraded.push(hosts.start(host, "packmaster join"));
+        hosts.wait_until(0, "the new version", |status| status.nodes[host].version != PREVIOUS.0);
+        hosts.wait_healthy(0, 3);
+    }
+    hosts.type_in(2, "packmaster ctl authority --revoke ann");
+    wait_for("the revocation", || match hosts.attempt(APP, &format!("{ann}; packmaster status")) {
+        Err(refusal) if refusal.contains("was revoked") => Ok(()),
+        Ok(printed) | Err(printed) => Err(printed),
+    });
+    writers.wait_for_commits();
+    hosts.check_undisturbed(writers, 0);
+}
