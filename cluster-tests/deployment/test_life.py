@@ -250,7 +250,7 @@ def unit_of_previous_release(life):
     life.pip_install(host, old)
     life.sh(host, 'packmaster serve --file /srv/old.durus >log 2>&1 & until grep -q "serving as master" log; do sleep 0.1; done')
     life.sh(host, f'packmaster serve --stop; {SUDO} service /srv/old.packmaster')
-    for program, command in (None, 'true'), (BINARY, 'systemctl restart packmaster-old-n1'), (None, 'packmaster service'):
+    for program, command in (None, 'true'), (BINARY, 'systemctl restart packmaster-old-n1'), (None, 'packmaster service /srv/old.packmaster'):
         if program:
             life.pip_install(host, program)
         life.as_installer(host, command)

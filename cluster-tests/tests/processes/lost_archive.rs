@@ -73,6 +73,8 @@ fn no_node_begins_a_second_archive_while_the_directory_is_away_also_after_a_rest
 #[test]
 fn the_loss_of_the_oldest_folder_is_a_fault_until_it_is_back_or_accepted() {
     let (cluster, standby) = start(1);
+    // So the folder is usually back before the writer has seen that it was gone.
+    set(&cluster, "archive.every", "4s");
     let before =
         wait_archive(&cluster, "its reach", |archive| archive["reaches_back_to"].is_string());
     cluster.ctl(&["pack", "--wait"]).done();

@@ -51,6 +51,8 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use packmaster_core::admin::authority::AuthorityStatus;
     use packmaster_core::admin::{status, testing};
 
@@ -60,7 +62,7 @@ mod tests {
     type Rule = fn(&Status, &BTreeSet<String>) -> bool;
 
     /// The members 0 and 1 invite under one name. An exchange has two steps: the other member merges, and the reply arrives.
-    #[derive(Clone, Default)]
+    #[derive(Clone, Debug, Default)]
     struct Model {
         ledgers: [Ledger; VOTERS],
         has_written: [bool; 2],
@@ -121,20 +123,30 @@ mod tests {
             } else {
                 next.ledgers[me].cancel(&secret);
             }
+            (next.asked[me], next.reached[me], next.replies[me]) = Default::default();
             next.has_decided[me] = true;
             steps.push(next);
             steps
         }
 
         /// How often the name is given out at most, in any order of the steps.
-        fn most_given(&self, statuses: &[Status; 2], rule: Rule) -> usize {
+        fn most_given(
+            &self,
+            statuses: &[Status; 2],
+            rule: Rule,
+            seen: &mut HashSet<String>,
+        ) -> usize {
+            if !seen.insert(format!("{self:?}")) {
+                return 0;
+            }
             let steps = (0..2).flat_map(|me| self.steps_of(me, &statuses[me], rule));
-            steps.map(|next| next.most_given(statuses, rule)).max().unwrap_or(self.given)
+            steps.map(|next| next.most_given(statuses, rule, seen)).max().unwrap_or(self.given)
         }
     }
 
     fn most_given(has_key: bool, is_old: bool, rule: Rule) -> usize {
-        Model::default().most_given(&[0, 1].map(|member| status_at(member, has_key, is_old)), rule)
+        let statuses = [0, 1].map(|member| status_at(member, has_key, is_old));
+        Model::default().most_given(&statuses, rule, &mut HashSet::new())
     }
 
     #[test]

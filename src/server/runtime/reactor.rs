@@ -450,7 +450,8 @@ mod tests {
             client
         });
         let (mut heard, mut stops) = (Vec::new(), 0);
-        while stops < 3 {
+        // The queue may overtake a socket that is read a few bytes at a time.
+        while stops < 3 || heard.len() < 30 {
             let mut out = Vec::new();
             assert!(reactor.poll_inputs(2 * LONG, &mut out));
             heard.extend(received_bytes(&out));

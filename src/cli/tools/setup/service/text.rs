@@ -179,9 +179,9 @@ impl Plan {
             text += "EnvironmentFile=\nExecStart=\n";
         } else if let (Role::Proxy, Some(address)) = (self.role, self.clients.first()) {
             let address = plain(Path::new(&address.to_string()))?;
-            write!(text, "{FOR_ALL}ExecReload=\"{program}\" proxy reload \"{address}\"\n")?;
+            writeln!(text, "{FOR_ALL}ExecReload=\"{program}\" proxy reload \"{address}\"")?;
         } else {
-            write!(text, "{FOR_ALL}ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'\n")?;
+            writeln!(text, "{FOR_ALL}ExecReload=/bin/sh -c 'kill -HUP $$MAINPID'")?;
         }
         write!(
             text,
