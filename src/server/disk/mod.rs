@@ -3,6 +3,7 @@
 pub mod destination;
 mod hash_behind;
 pub mod last;
+mod owner;
 pub mod posix;
 pub mod private;
 pub(crate) mod release;

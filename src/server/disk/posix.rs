@@ -73,6 +73,7 @@ enum Rules {
 #[derive(Default)]
 struct Shared {
     root: PathBuf,
+    owner: super::owner::Owner,
     table: Mutex<Table>,
     /// Signals that a file in the table was closed.
     closed: Condvar,
@@ -186,8 +187,13 @@ impl PosixDisk {
 
     /// Creates the directory again if it was removed while this process runs, since open files must get names again.
     fn keep_root(&self) -> io::Result<()> {
-        if self.root.is_dir() {
-            return Ok(());
+        if let Some(directory) = self.root.metadata().ok().filter(|root| root.is_dir()) {
+            let is_of_node = self.rules == Rules::Private;
+            return if is_of_node {
+                self.shared.owner.check(&self.root, &directory)
+            } else {
+                Ok(())
+            };
         }
         if self.rules == Rules::Copies {
             let why = format!("{} is not a directory: mount or create it", self.root.display());

@@ -1,0 +1,37 @@
+//! Keeps a running node from writing into another node's directory that has appeared under its path.
+//!
+//! That happens when a disk is mounted late, over a directory in which an empty node has started. The node would take
+//! the real files for damage, and replace them with its own.
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Mutex;
+
+use packmaster_core::datadir::identity;
+
+use crate::system::lock;
+
+/// The device and inode of the directory, and the id of the disk in its identity, as they were last seen.
+#[derive(Default)]
+pub(super) struct Owner(Mutex<Option<((u64, u64), String)>>);
+
+impl Owner {
+    /// To be called before each change of a name in the directory `root`.
+    pub fn check(&self, root: &Path, directory: &Metadata) -> io::Result<()> {
+        let text = std::fs::read_to_string(root.join(identity::NAME)).unwrap_or_default();
+        let Some(disk) = text.lines().find(|line| line.starts_with("disk")) else {
+            return Ok(());
+        };
+        let (id, mut seen) = ((directory.dev(), directory.ino()), lock(&self.0));
+        if seen.as_ref().is_some_and(|(own_id, own_disk)| *own_id != id && own_disk != disk) {
+            return Err(io::Error::other(
+                "another node's directory has appeared at this path, as when a disk is mounted late. It is left as \
+                 it is: start this node again to serve it",
+            ));
+        }
+        *seen = Some((id, disk.to_owned()));
+        Ok(())
+    }
+}
