@@ -34,8 +34,9 @@ pub struct Args {
     /// Create a new CA on the node that is asked
     #[arg(long, group = "change")]
     replace: bool,
-    /// With --replace: go on although members do not answer. They will need a new invitation
-    #[arg(long, requires = "replace")]
+    /// With --replace: also if members do not answer; they will need a new invitation. With --revoke: also if commits
+    /// stop
+    #[arg(long, requires = "change", conflicts_with = "copy_to")]
     force: bool,
 }
 
@@ -87,9 +88,9 @@ fn copy(client: &Client, name: &String) -> Result<(), Failure> {
     Ok(())
 }
 
-fn revoke(client: &Client, name: &str) -> Result<Answer, Failure> {
+fn revoke(client: &Client, name: &str, force: bool) -> Result<Answer, Failure> {
     let has_key = running_holders(&client.status()?).next().is_some();
-    send(client, Order { revoke: name.to_owned(), ..Order::default() })?;
+    send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
     let when =
         if has_key { "within a minute" } else { "only when a member with the CA key runs again" };
     let text =
@@ -100,7 +101,7 @@ fn revoke(client: &Client, name: &str) -> Result<Answer, Failure> {
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let mut authority = read(client)?;
     if let Some(name) = &args.revoke {
-        return revoke(client, name);
+        return revoke(client, name, args.force);
     }
     if let Some(name) = &args.copy_to {
         copy(client, name)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render;
 use packmaster_server::config::Output;
+use packmaster_server::errln;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::Escaping;
 
@@ -41,13 +42,14 @@ impl Args {
 /// For a command that has found no node on this host: says what runs here instead, or should. `why` is its error.
 pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failure> {
     let (stopped, proxies) = (nearest::stopped_here(), local_proxies());
-    if !stopped.is_empty() {
+    if !stopped.is_empty() && proxies.is_empty() {
         return Err(Failure::Unreachable(stopped.join("\n")));
     }
     if proxies.is_empty() {
         return Err(Failure::Unreachable(why));
     }
-    let note = "This host runs a proxy, but no node. To manage the cluster from here, run `packmaster invite --operator` \
+    stopped.iter().for_each(|sentence| errln!("{sentence}"));
+    let note = "This host runs a proxy, and no node answers here. To manage the cluster from here, run `packmaster invite --operator` \
                 on a node's host.";
     if !shows_proxies {
         return Err(Failure::Unreachable(note.to_owned()));

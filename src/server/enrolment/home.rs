@@ -160,6 +160,11 @@ impl Home {
         own.zip(theirs).is_some_and(|(own, theirs)| own.shares_root(&theirs))
     }
 
+    /// Whether both belong to the same node or proxy of the same cluster.
+    pub fn is_copy_of(&self, other: &Home) -> bool {
+        self.shares_authority(other) && self.identity().ok() == other.identity().ok()
+    }
+
     pub fn has_note(&self) -> bool {
         self.tls().join(NOTE).exists()
     }

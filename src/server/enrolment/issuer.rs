@@ -83,8 +83,8 @@ pub(crate) fn free_name(
     status: &Status,
 ) -> String {
     let prefix = if certified_role(role) == Role::Node { "n".to_owned() } else { role_name(role) };
-    let names = (1..).map(|nth| format!("{prefix}{nth}{suffix}"));
-    ledger.free_name(names, status, now_s()).unwrap_or_default()
+    let free = |name: String| ledger.free_name(once(name), status, now_s());
+    (1..).find_map(|nth| free(free(format!("{prefix}{nth}"))? + suffix)).unwrap_or_default()
 }
 
 /// The member that this certificate names.
@@ -323,8 +323,8 @@ impl Issuer {
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
-    /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who sends
-    /// it, since the new certificate is useless without the member's private key.
+    /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who
+    /// sends it, since the new certificate is useless without the member's private key.
     pub(crate) fn renew_expired(&self, old: &Issued, status: &Status) -> Result<Reply> {
         let ((authority, bundle), ledger) = (self.open()?, Ledger::read(&self.home)?);
         let is_current =
@@ -339,8 +339,8 @@ impl Issuer {
         Ok(Reply { certificate: authority.renew_once(old)?, ..reply_with(&bundle) })
     }
 
-    /// Follows the members in the ledger. With the CA key, it also signs the revocations, and takes the steps of a change
-    /// of the CA.
+    /// Follows the members in the ledger. With the CA key, it also signs the revocations, and takes the steps of a
+    /// change of the CA.
     pub(crate) fn follow(&mut self, status: &Status) -> Result<()> {
         let opened = self.open().ok();
         let issued = opened.iter().map(|(authority, _)| authority.issued()).next().transpose()?;
@@ -352,7 +352,7 @@ impl Issuer {
         })?;
         let Some((authority, bundle)) = opened else { return Ok(()) };
         authority.store_names(&ledger.issued)?;
-        authority.revoke_all(&Vec::from_iter(ledger.revoked))?;
+        authority.revoke_all(&Vec::from_iter(ledger.revoked.iter().cloned()))?;
         let fingerprint = HEXLOWER.encode(&bundle.newest().fingerprint);
         let ours = status
             .authority
@@ -362,31 +362,43 @@ impl Issuer {
             ours.filter(|told| is_done(told)).map(|_| before.unwrap_or_else(Instant::now))
         };
         let is_left = |name: &String| ledger.left_behind.contains(name);
-        self.trusted = since(self.trusted, &|told| told.not_trusting.iter().all(is_left));
-        self.certified = since(self.certified, &|told| told.not_certified.is_empty());
+        // The old CA may be the only thing that still lets a revoked member in.
+        let is_revoked =
+            |name: &String| status.node(name).is_some_and(|node| ledger.has_revoked(node));
+        let is_awaited = |name: &String| !is_left(name) && !is_revoked(name);
+        self.trusted = since(self.trusted, &|told| !told.not_trusting.iter().any(is_awaited));
+        self.certified = since(self.certified, &|told| told.not_certified.iter().all(is_revoked));
         if self.certified.is_some_and(|since| since.elapsed() >= STEP) {
             bundle.without_older().write(&self.home.tls())?;
         }
         Ok(())
     }
 
-    /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a new
-    /// invitation. Without `force`, it refuses to leave members behind that might only be stopped.
+    /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a
+    /// new invitation. Without `force`, it refuses to leave members behind that might only be stopped.
     pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
         let (files, trusted) = (self.home.files(), Bundle::read(&self.home.tls())?);
         let own = Issued::read(&files.cert)?;
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|it| it.days_left < 0);
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
-        if let Some(away) = others().find(|node| !node.answering && !force && own.is_valid_now()) {
+        if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(
-                "{0} does not answer, and would be locked out. Start it. If it is lost: packmaster ctl member remove \
-                 {0} --wait. To go on, and invite it again later, add --force",
+                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, and \
+                 the cluster has a majority: packmaster ctl member remove {0} --wait. To go on now, and invite it again \
+                 later: packmaster ctl authority --replace --force",
                 quoted(&away.name)
             ));
         }
-        let is_left =
-            |node: &&NodeStatus| !own.is_valid_now() || !node.answering || has_expired(node);
+        let ledger = Ledger::read(&self.home)?;
+        if ledger.revoked.contains(&own.serial) {
+            return refuse(
+                "the certificate of this node was revoked: run this on another member's host",
+            );
+        }
+        let is_left = |node: &&NodeStatus| {
+            !own.is_valid_now() || !node.answering || has_expired(node) || ledger.has_revoked(node)
+        };
         let left = BTreeSet::from_iter(others().filter(is_left).map(|node| node.name.clone()));
         if let Some(told) = status.authority.as_ref().filter(|told| !told.changing)
             && let Some(name) = told.not_trusting.iter().find(|name| !left.contains(*name))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 use data_encoding::HEXLOWER;
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,8 @@ const KEPT_S: u64 = 7 * 86_400;
 #[serde(default)]
 pub(crate) struct Ledger {
     pub invitations: Vec<Invitation>,
-    /// Of all members that there have been, and of all that have used an invitation. They are not given again by default.
+    /// Of all members that there have been, and of all that have used an invitation. They are not given again by
+    /// default.
     pub names: BTreeSet<String>,
     /// The owner's name for the serial number of each certificate. Serial numbers are hexadecimal.
     pub issued: BTreeMap<String, String>,
@@ -186,6 +187,12 @@ impl Ledger {
         let is_known = self.withdraw(name, now_s) || !serials.is_empty();
         self.revoked.extend(serials);
         is_known
+    }
+
+    /// Whether the certificate that this member is last known to have used is revoked.
+    pub fn has_revoked(&self, node: &NodeStatus) -> bool {
+        let current = self.members.get(&node.id).and_then(|member| member.current.as_ref());
+        current.is_some_and(|serial| self.revoked.contains(serial))
     }
 
     /// Whether this is the certificate that the member with this id is last known to have used.

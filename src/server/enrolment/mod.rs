@@ -1,9 +1,9 @@
 //! Clusters that `packmaster serve`, `invite` and `join` set up, with an authority of their own.
 //!
-//! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) makes invitations, and
-//! all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder `call`
-//! that node and `redeem` it. From then on its `keeper` fetches revocation lists and new certificates. `address` chooses
-//! addresses, `findable` lets commands find the nodes of their host, and `original` watches an imported file.
+//! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) makes invitations,
+//! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
+//! `call` that node and `redeem` it. From then on its `keeper` fetches revocation lists and new certificates. `address`
+//! chooses addresses, `findable` lets commands find the nodes of their host, and `original` watches an imported file.
 //!
 //! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
 //! travels is the CA's, when an administrator has it copied.

@@ -1,9 +1,9 @@
 //! Keeps two members with the CA key from giving out one name.
 //!
-//! A member first writes its invitation into its own ledger, and then merges that with the ledgers of the members that it
-//! reaches. Of two members that do so with the same name, at least one finds the other's invitation, provided that they
-//! have a ledger in common. They do if each has reached a majority of the voters, or all members that may have the key.
-//! A member that reaches neither adds its own name to the new one, which no other member does.
+//! A member first writes its invitation into its own ledger, and then merges that with the ledgers of the members that
+//! it reaches. Of two members that do so with the same name, at least one finds the other's invitation, provided that
+//! they have a ledger in common. They do if each has reached a majority of the voters, or all members that may have the
+//! key. A member that reaches neither adds its own name to the new one, which no other member does.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,8 @@ mod tests {
     const VOTERS: usize = 3;
     type Rule = fn(&Status, &BTreeSet<String>) -> bool;
 
-    /// The members 0 and 1 invite under one name. An exchange has two steps: the other member merges, and the reply arrives.
+    /// The members 0 and 1 invite under one name. An exchange has two steps: the other member merges, and the reply
+    /// arrives.
     #[derive(Clone, Debug, Default)]
     struct Model {
         ledgers: [Ledger; VOTERS],

@@ -86,7 +86,8 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
         role == identity.role || (role.is_administrator() && identity.role.is_administrator());
     if identity.cluster == token.cluster && !is_same_cluster(home, token)? {
         return refuse(format!(
-            "{path} has the keys of another cluster that is also named {}: name a new directory with --data",
+            "{path} has the keys of another cluster that is also named {}, or of a CA that was replaced: name a \
+             new directory with --data",
             token.cluster
         ));
     }

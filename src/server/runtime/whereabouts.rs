@@ -5,7 +5,7 @@ use std::path::Path;
 use packmaster_core::admin::secrets::public_override;
 use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Container, Process};
-use rustix::process::{geteuid, getpid, getppid, getsid};
+use rustix::process::{geteuid, getpid, getppid};
 
 use crate::system::user_name;
 
@@ -22,7 +22,7 @@ pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> P
     };
     let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     // Before version 248, systemd does not name the main process. It makes it the leader of a session.
-    let is_leader = getsid(None).is_ok_and(|leader| leader == getpid());
+    let is_leader = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
     let is_notifying = is_leader && std::env::var_os("NOTIFY_SOCKET").is_some();
     let guess = if is_notifying { std::process::id().to_string() } else { String::new() };
     let main = std::env::var("SYSTEMD_EXEC_PID").unwrap_or(guess);

@@ -46,8 +46,8 @@ impl Authority {
         Authority::create_after(directory, cluster, 0)
     }
 
-    /// The same, but its validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes tell the
-    /// newer of two authorities by that.
+    /// The same, but its validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes tell
+    /// the newer of two authorities by that.
     pub(crate) fn create_after(
         directory: &Path,
         cluster: &str,

@@ -21,8 +21,8 @@ use super::pem::{self, certificates};
 
 /// All certificates that the authority has made, in its directory.
 pub const ISSUED: &str = "issued.pem";
-/// In the authority's directory of a node that `serve` or `join` has made: a line with the serial number and the owner's
-/// name for each certificate of the cluster, also for those that other nodes have issued.
+/// In the authority's directory of a node that `serve` or `join` has made: a line with the serial number and the
+/// owner's name for each certificate of the cluster, also for those that other nodes have issued.
 pub(super) const NAMES: &str = "names.txt";
 
 /// Whether a node keeps this directory, and hands its revocation list to the others.

@@ -68,7 +68,7 @@ fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) 
     if authority.holders.iter().any(|name| name == member) {
         text += &format!(
             "\nWarning: {member} has a copy of the CA key, which can still issue certificates for this cluster. Delete \
-             the directory `authority` in its data directory. If you cannot: packmaster ctl authority --replace"
+             the directories `authority*` in its data directory. If you cannot: packmaster ctl authority --replace"
         );
     }
     text

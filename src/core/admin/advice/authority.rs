@@ -1,13 +1,16 @@
 //! Advice for a cluster with its own certificate authority (CA), whose certificates are not made by hand.
 
 use super::{Advice, At};
-use crate::admin::authority::{AuthorityStatus, report, running_holders};
+use crate::admin::authority::{AuthorityStatus, lacks_ledger, report, running_holders};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
 /// How a node reports that another one has ended the handshake.
 const REFUSED: &str = "it refuses this side's certificate";
+
+/// How it reports that it has ended the handshake itself.
+const REVOKED: &str = "its certificate was revoked";
 
 /// Replaces the advice that assumes certificates made by hand, and adds what only such a cluster needs.
 pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Advice>) {
@@ -19,7 +22,8 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
         let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
         let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
         given.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
-        let why = "is from the CA that was replaced (if the node is lost, remove it instead)";
+        let why = "is from the CA that was replaced. If the node is lost, remove it instead. If the others work without \
+                   this host, run `packmaster invite` for this one there instead";
         given.splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
         given.extend(second_copy(view, status, authority));
@@ -30,7 +34,7 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
             status.answered_by
         );
         given.retain(|advice| !matches!(advice, Advice::ReplaceAuthority { .. }));
-        given.insert(0, Advice::ReplaceAuthority { why });
+        given.push(Advice::ReplaceAuthority { why });
     } else if authority.not_trusting.is_empty() && status.nodes.iter().all(|node| node.answering) {
         let why = "no member has the CA key, which issues and renews certificates".to_owned();
         given.push(Advice::ReplaceAuthority { why });
@@ -68,6 +72,15 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
             let at = at(view, own).filter(|_| !has_expired(own))?;
             Advice::InviteAgain { at, why: format!("is refused by the others{reason}") }
         }
+        Advice::CheckConfiguration { at, why }
+            if why.ends_with(REVOKED) && enrolled(&at).is_some() =>
+        {
+            Advice::InviteAgain { at, why: "was revoked".to_owned() }
+        }
+        // An invited node is admitted as soon as a member can connect to it, and says why not.
+        Advice::AddMember { .. } if status.nodes.iter().all(|node| is_enrolled(&node)) => {
+            return None;
+        }
         // Its peer port takes no request without a certificate.
         Advice::AskIt { at } if at.process.is_none() => Advice::Start { at },
         other => other,
@@ -90,13 +103,14 @@ fn is_left_behind(status: &Status, authority: &AuthorityStatus, node: &NodeStatu
 
 fn second_copy(view: &ClusterView, status: &Status, authority: &AuthorityStatus) -> Option<Advice> {
     let [holder] = &authority.holders[..] else { return None };
+    let from = status.node(holder).filter(|node| !lacks_ledger(node))?;
     let can_take = |node: &&NodeStatus| {
         node.name != *holder
             && node.answering
             && node.is_data_voter()
             && !authority.not_trusting.contains(&node.name)
-            && !crate::admin::authority::lacks_ledger(node)
+            && !lacks_ledger(node)
     };
     let to = at(view, status.nodes.iter().find(can_take)?)?;
-    Some(Advice::CopyAuthority { at: at(view, status.node(holder)?)?, to })
+    Some(Advice::CopyAuthority { at: at(view, from)?, to })
 }

@@ -117,7 +117,7 @@ impl Advice {
                 "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the network"
             ),
             Advice::AskIt { at } => {
-                format!("{at} has not answered since the node that was asked has started: check whether it runs")
+                format!("{at} does not answer, and has not answered since the node that was asked started: check whether it runs")
             }
             Advice::AskHowFar { at } if at.is_enrolled() => format!("{at} is starting: shows how far it is"),
             Advice::AskHowFar { at } => format!("{} is starting: shows how far it is", at.name),
@@ -156,7 +156,7 @@ impl Advice {
             ),
             Advice::RenewAuthority { at, why } => format!("{at}: its certificate {why}. Renew that authority, or change to a new one: see guides/security.md"),
             Advice::InviteAgain { at, why } => format!(
-                "the certificate of {} {why}. Run this on another member's host. Then run the printed command on {}{}",
+                "the certificate of {} {why}. Run this command on another member's host. Then run the printed command on {}{}",
                 at.name,
                 at.host,
                 match (&at.process, at.data_dir()) {

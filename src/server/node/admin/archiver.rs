@@ -201,6 +201,10 @@ impl Term {
     }
 
     fn open(&self) -> Result<Arc<dyn Store>> {
+        ensure!(
+            !service_hint::is_in_private_tmp(&self.orders.url),
+            "this service has a private /tmp, which is deleted when it stops"
+        );
         let keys = Keys::for_recipients(&self.settings.archive_recipients);
         let keys = keys.map_err(|why| anyhow!("archive.recipient: {why}"))?;
         Ok(archive::open(&self.orders.url, true, keys)?)

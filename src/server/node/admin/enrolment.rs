@@ -1,6 +1,7 @@
 //! The part of a node that `serve` or `join` has begun: it answers the `orders` of administrators and the `callers` of the
-//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`). `sharing` merges its
-//! ledger with those of the other members. `recovery` and `moving` bring it back when they refuse it or cannot find it.
+//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`). `sharing` merges
+//! its ledger with those of the other members. `recovery` and `moving` bring it back when they refuse it or cannot find
+//! it.
 
 mod callers;
 mod duties;
@@ -10,7 +11,7 @@ mod orders;
 mod recovery;
 mod sharing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -52,6 +53,8 @@ pub(crate) struct Enrolment {
     shared: Mutex<BTreeMap<u64, String>>,
     /// New addresses that members have announced while the cluster had no majority, by their ids.
     announced: Mutex<BTreeMap<u64, String>>,
+    /// The ids and addresses of processes that have announced themselves while their member answered elsewhere.
+    copies: Mutex<BTreeSet<(u64, String)>>,
     /// The addresses at which this node has reached nodes that join, by their names.
     reached: Mutex<BTreeMap<String, String>>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
@@ -85,6 +88,7 @@ impl Enrolment {
             moved_to: Mutex::default(),
             shared: Mutex::default(),
             announced: Mutex::default(),
+            copies: Mutex::default(),
             reached: Mutex::default(),
             moves: (sender, receiver.into()),
             ordering: Default::default(),

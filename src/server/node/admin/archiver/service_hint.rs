@@ -24,9 +24,21 @@ pub(super) fn for_archive(url: &str) -> Option<String> {
         .filter(|_| environment.starts_with("/etc/"))?;
     let nearest = path.ancestors().find(|directory| directory.exists())?;
     let is_hidden = ["/home", "/root"].iter().any(|top| path.starts_with(top) && !path.exists());
-    (is_hidden || access(nearest, Access::WRITE_OK) == Err(Errno::ROFS)).then(|| {
+    (is_hidden || is_in_private_tmp(url) || access(nearest, Access::WRITE_OK) == Err(Errno::ROFS)).then(|| {
         "the service's sandbox does not include this directory. To add it, run this on each node's host: \
          `sudo packmaster service`. The error is: "
             .to_owned()
     })
+}
+
+/// Whether the archive would be written to the service's own /tmp, which systemd deletes when the service stops.
+pub(super) fn is_in_private_tmp(url: &str) -> bool {
+    let path = Path::new(url.trim_start_matches("file://"));
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let is_private = |top: &&str| {
+        mounts
+            .lines()
+            .any(|line| line.contains("/systemd-private-") && line.split(' ').nth(4) == Some(*top))
+    };
+    ["/tmp", "/var/tmp"].iter().filter(|top| path.starts_with(top)).any(is_private)
 }

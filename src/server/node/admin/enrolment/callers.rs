@@ -105,7 +105,12 @@ async fn answer(
     match call {
         Call::Request(request) => answer_with_key(this, gateway, request, caller, status).await,
         Call::Node(node_request::Kind::MergeLedger(json)) if is_node => {
-            this.blocking(move |this| sharing::merge(this, &json)).await
+            // A revocation is signed before the caller goes on.
+            this.blocking(move |this| {
+                let reply = sharing::merge(this, &json)?;
+                lock(&this.issuer).follow(&status).map(|()| reply)
+            })
+            .await
         }
         Call::Node(node_request::Kind::CallBack(request)) if is_node => {
             moving::call_back(this, gateway, (&caller, request), &status, look_at).await

@@ -144,7 +144,7 @@ fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> R
 }
 
 /// Asks all holders of the key, so that each learns what the others have revoked.
-fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
+pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
     let take = |reply| keeper::use_files(&this.keys, keeper::take(&this.home, &reply)?, &this.log);
     lock(&this.issuer).follow(status)?;
     sharing::share(this, status, false)?;

@@ -1,18 +1,19 @@
 //! A node that joins or has moved asks a member to connect to it, and so learns whether its address works.
 //!
-//! With a majority, the cluster learns a new address from the node's own connections (`peers`). Without one, as with two
-//! voters, the member that was asked looks for the node there until the cluster has agreed on the address.
+//! With a majority, that member has the cluster agree on the address. Without one, as with two voters, it looks for the
+//! node there until the cluster has agreed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use packmaster_core::admin::model::Status;
+use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::SetMember;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::control::MemberChange;
+use packmaster_proto::control::{MemberChange, OddityKind};
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{CallBack, Reply};
+use slog::warn;
 
 use super::{Enrolment, ask_core, others};
 use crate::config::host_and_port;
@@ -27,17 +28,27 @@ use crate::system::lock;
 /// Tells the others where this node is, if they may be looking for it elsewhere.
 pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
     let peer = this.own_peer(status);
-    if status.own().is_none_or(|own| own.addresses.peer == peer) || status.raft_leader.is_some() {
-        return Ok(());
+    let mut addresses = BTreeSet::new();
+    let Some(own) = status.own() else { return Ok(()) };
+    if status.raft_leader.is_none() && own.addresses.peer != peer {
+        addresses.extend(others(status).map(|node| node.addresses.peer.clone()));
+        // The others may have moved too.
+        addresses.extend(lock(&this.announced).values().cloned());
+        addresses.extend(
+            this.home.read_node()?.join.into_iter().flatten().filter(|address| *address != peer),
+        );
+    } else if own.in_step {
+        // Such a member may have been off while this node moved. An old copy of this node is never in sync.
+        let refuses = |node: &&NodeStatus| {
+            !node.answering
+                && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))
+        };
+        addresses.extend(others(status).filter(refuses).map(|node| node.addresses.peer.clone()));
     }
-    let mut addresses = BTreeSet::from_iter(others(status).map(|node| node.addresses.peer.clone()));
-    // The others may have moved too.
-    addresses.extend(lock(&this.announced).values().cloned());
-    addresses.extend(this.home.note()?.nodes.into_iter().filter(|address| *address != peer));
     let tls = entry::certified(&this.keys.get());
     for address in addresses {
         let request = Kind::CallBack(CallBack { peer: peer.clone(), is_joining: false });
-        // It is repeated while the cluster has no leader.
+        // It is repeated while the reason lasts.
         let _ = call_node(&address, &tls, None, request);
     }
     Ok(())
@@ -69,22 +80,29 @@ pub(super) async fn call_back(
     if is_joining {
         lock(&this.reached).insert(caller.identity.name.clone(), peer.clone());
     }
-    let moved =
-        member_of(status, caller).filter(|node| !node.answering && node.addresses.peer != peer);
-    match moved {
-        Some(node) if status.raft_leader.is_none() => {
-            look_at(NodeId(node.id), &peer);
-            lock(&this.announced).insert(node.id, peer);
-        }
-        // It has never had the cluster's state, so it cannot know that its address has changed.
-        Some(node) if is_joining => {
-            let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
-            let reason = "it has corrected its address while it joins".to_owned();
-            let set =
-                SetMember { node: node.name.clone(), dry_run: false, force: true, reason, change };
-            ask_core(gateway, "automatic", Verb::SetMember(set)).await?;
-        }
-        _ => {}
+    let Some(node) = member_of(status, caller).filter(|node| node.addresses.peer != peer) else {
+        return Ok(Reply::default());
+    };
+    // A copy of a member's directory that has run beside the member must not take its place when that restarts.
+    let process = (node.id, peer.clone());
+    if node.answering && !is_joining {
+        lock(&this.copies).insert(process.clone());
     }
+    if node.answering || lock(&this.copies).contains(&process) {
+        if !is_joining {
+            warn!(this.log, "a copy of a member has announced itself, and is ignored. If the member has moved there, \
+                use `packmaster ctl member set --peer`"; "member" => &node.name, "address" => &peer);
+        }
+        return Ok(Reply::default());
+    }
+    if status.raft_leader.is_none() {
+        look_at(NodeId(node.id), &peer);
+        lock(&this.announced).insert(node.id, peer);
+        return Ok(Reply::default());
+    }
+    let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
+    let reason = "it answers at this address, and has its certificate".to_owned();
+    let set = SetMember { node: node.name.clone(), dry_run: false, force: true, reason, change };
+    ask_core(gateway, "automatic", Verb::SetMember(set)).await?;
     Ok(Reply::default())
 }

@@ -1,4 +1,5 @@
-//! `packmaster invite` and `ctl authority`. A node without the CA key passes the orders that need it on to one that has it.
+//! `packmaster invite` and `ctl authority`. A node without the CA key passes the orders that need it on to one that has
+//! it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use slog::info;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Enrolment, ask_core, certified_name, other_holders, others, sharing, status};
+use super::{Enrolment, ask_core, certified_name, duties, other_holders, others, sharing, status};
 use crate::config::host_and_port;
 use crate::enrolment::call::{call, call_node};
 use crate::enrolment::ledger::{Ledger, now_s};
@@ -68,6 +69,10 @@ async fn carry_out(this: &Arc<Enrolment>, gateway: &AdminGateway, order: Order) 
         }
         // A member of 0.3.0 knows fewer orders, and does not share its invitations.
         match other_holders(&status).min_by_key(|node| lacks_ledger(node)) {
+            Some(holder) if lacks_ledger(holder) && order.kind.is_none() => refuse(format!(
+                "{} has the CA key, and runs an older release: upgrade it first",
+                holder.name
+            )),
             Some(holder) => pass_on(this, &order, holder),
             None => no_holder(&status),
         }
@@ -107,6 +112,9 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
             Ok(is_known.into())
         }
         Some(Kind::Replace(_)) => {
+            // Afterwards nobody fetches the old CA's revocation list. Its key may be lost, so this may fail.
+            sharing::share(this, status, true)?;
+            let _ = duties::refresh(this, status);
             let left_behind = lock(&this.issuer).replace(status, order.force)?;
             this.keys.reload()?;
             info!(log, "made a new authority"; "asked_by" => asked_by);
@@ -118,7 +126,7 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
             Ok(Value::Null)
         }
         None if !order.revoke.is_empty() => {
-            revoke(this, &order.revoke, status)?;
+            revoke(this, &order.revoke, order.force, status)?;
             info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
             Ok(Value::Null)
         }
@@ -151,7 +159,14 @@ fn copy_key(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
     call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request).map(drop)
 }
 
-fn revoke(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
+fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<()> {
+    let is_needed = status.node(name).is_some_and(|node| node.answering && node.raft_voter);
+    if is_needed && status.survives_failures == 0 && !force {
+        return refuse(format!(
+            "commits would stop without {name}, until it has joined again with `packmaster invite --name {name}`. To \
+             revoke it all the same, add --force"
+        ));
+    }
     let name = status.node(name).map_or(name, certified_name);
     if running_holders(status).next().is_some()
         && running_holders(status).all(|node| certified_name(node) == name)
@@ -166,8 +181,9 @@ fn revoke(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));
     }
-    sharing::share(this, status, false)?;
-    lock(&this.issuer).follow(status)
+    // It is repeated until a member with the CA key answers.
+    let _ = duties::refresh(this, status);
+    Ok(())
 }
 
 pub(super) fn pass_on(this: &Enrolment, order: &Order, node: &NodeStatus) -> Result<Value> {
@@ -182,9 +198,9 @@ fn no_holder(status: &Status) -> Result<Value> {
         others(status).filter(|node| !node.answering).map(|node| quoted(&node.name)),
     );
     let problem = match holders {
-        [] => "no running member has the CA key. Start the member that has it".to_owned(),
+        [] => "no member that answers here has the CA key. Start the member that has it, or run this there".to_owned(),
         names => {
-            format!("the CA key is on {}, which does not answer. Start it", names.join(" and "))
+            format!("the CA key is on {}, which does not answer here. Start it, or run this there", names.join(" and "))
         }
     };
     let removal = match &silent[..] {

@@ -1,4 +1,5 @@
-//! A node whose certificate the others refuse asks them without one: it may have expired, or the node may have been removed.
+//! A node whose certificate the others refuse asks them without one: it may have expired, or the node may have been
+//! removed.
 
 use packmaster_core::admin::model::Status;
 use packmaster_proto::entry::node_request::Kind;

@@ -40,8 +40,8 @@ fn exchange(this: &Enrolment, node: &NodeStatus, own: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Exchanges ledgers with the members that answer and may lack something; with `always`, with all that answer. Returns the
-/// names of those with which that has worked.
+/// Exchanges ledgers with the members that answer and may lack something; with `always`, with all that answer. Returns
+/// the names of those with which that has worked.
 pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<BTreeSet<String>> {
     let own = Ledger::read(&this.home)?.shared();
     let is_due =
@@ -94,7 +94,8 @@ pub(super) fn invite(
         let mut reached = share(this, status, true)?;
         reached.extend(old.iter().cloned());
         let is_contested = Ledger::read(&this.home)?.is_contested(&secret, is_chosen_here, now_s());
-        // A name that the administrator has chosen is not refused for a lack of answers: it may be needed to get them back.
+        // A name that the administrator has chosen is not refused for a lack of answers: it may be needed to get them
+        // back.
         if !is_contested && (!is_chosen_here || has_asked_enough(status, &reached)) {
             return Ok(invited);
         }

@@ -86,7 +86,8 @@ impl Dialler {
             () = self.stop.seen() => return,
         };
         self.routes.silent = None;
-        if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, &self.peer.peer)) {
+        let address = self.routes.announced.as_ref().unwrap_or(&self.peer.peer);
+        if answered.is_ok_and(|(_, answer)| knows_of_move(&answer, address)) {
             self.tell("found at the address in the configuration", "");
             self.routes.is_elsewhere.store(true, Ordering::Release);
             self.gate.dial_now.notify_one();
@@ -94,7 +95,7 @@ impl Dialler {
     }
 }
 
-/// `agreed` is the member's address in the replicated state.
+/// `agreed` is the member's address in the replicated state, or the one that it has announced.
 fn knows_of_move(answer: &Hello, agreed: &str) -> bool {
     answer.moved || answer.member.as_ref().is_some_and(|member| member.peer == agreed)
 }
