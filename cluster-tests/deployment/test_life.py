@@ -235,10 +235,35 @@ def leave(life, writers):
     wait_for('the reason', lambda: 'was removed' in life.fails(life.db3, 'packmaster status'))
     places = {'this host': life.db2, life.db1.address: life.db1, MOVED: life.db3, 'app': life.app}
     for command, place in re.findall(r'^  (.*--remove.*?)  # on (this host|[\w.]+)', said, re.MULTILINE):
-        life.as_installer(places.pop(place), command)
+        life.as_installer(places.pop('app' if place == 'other' else place), command)
     assert not places, said
     for host in life.hosts:
         assert root(host, "! pgrep packmaster && find /etc /home -name 'packmaster-*.service' -o -name 'packmaster-*.env'") == ''
+
+
+def mistakes(life):
+    """On a host without services."""
+    host, serve = life.db3, f'{SUDO} serve --file /srv/other.durus --service'
+    run('install', '-o', '1000', '-g', '1000', life.scene.home / 'shop.durus', host.path('/srv/other.durus'))
+    assert 'has other files' in life.fails(host, f'{serve} --data /etc/ssh')
+    assert 'No service was installed' in life.fails(host, f'{serve} --host 0.0.0.0 --port 22')
+    serve += ' --address /run/durus/socket --owner www-data --umask 007'
+    life.sh(host, serve)
+    root(host, 'systemctl start user@1000')
+    config = root(host, 'cat /srv/other.packmaster/packmaster.toml')
+    assert 'run this as root' in life.fails(host, 'packmaster serve --file /srv/other.durus --service')
+    assert root(host, 'cat /srv/other.packmaster/packmaster.toml') == config
+    life.sh(host, 'mkdir /srv/copy && cp -a /srv/other.* /srv/copy 2>/dev/null || true')
+    assert 'Two copies' in life.fails(host, serve.replace('/srv/', '/srv/copy/'))
+    assert 'is a copy' in life.fails(host, 'cd /srv/copy; packmaster leave')
+    life.sh(host, 'packmaster ctl config set archive.url /tmp/archive')
+    wait_for('the refusal', lambda: 'private /tmp' in (life.status(host)['backups']['archive']['error'] or ''))
+    host.power_off()
+    host.boot()
+    wait_for('the socket', lambda: root(host, 'stat -c %U /run/durus/socket') == 'www-data\n')
+    life.sh(host, 'packmaster serve --stop --file /srv/other.durus; mkdir /srv/unmounted; mv /srv/other.* /srv/unmounted')
+    assert 'Mount its disk' in life.fails(host, 'cd /; packmaster status')
+    life.sh(host, after('gone for good:', life.fails(host, serve)).replace('packmaster', SUDO, 1))
 
 
 def unit_of_previous_release(life):
@@ -283,10 +308,12 @@ def live(is_system):
         step('leave')
         leave(life, late)
         if is_system:
-            step('unit_of_previous_release')
             life.clock = []
-            root(life.app, 'rm -r /etc/systemd/system/packmaster-.service.d')
-            unit_of_previous_release(life)
+            for host in life.app, life.db3:
+                root(host, 'rm -r /etc/systemd/system/packmaster-.service.d')
+            for part in mistakes, unit_of_previous_release:
+                step(part.__name__)
+                part(life)
 
 
 need('debootstrap', 'systemd-nspawn', 'ip', 'faketime')

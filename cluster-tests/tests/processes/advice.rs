@@ -60,7 +60,7 @@ fn advice_starts_a_node_that_does_not_answer() {
     cluster.kill(other);
     cluster.launch(other);
     // Until the new process has connected to the master, it says the same about that node.
-    let ask = line(&cluster, other, &format!("{name} has not answered since"));
+    let ask = line(&cluster, other, &format!("{name} does not answer, and has not"));
     let peer = cluster.nodes[slave].peer.to_string();
     assert!(ask.starts_with(&format!("packmaster ctl status --node {peer}  #")), "{ask}");
     let answer = cluster.type_line(&ask);

@@ -14,7 +14,7 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::directories_marked_in;
 
-use super::units::Unit;
+use super::units::{self, Unit};
 use super::{greeting, here, process};
 
 const HELLO_WITHIN: Duration = Duration::from_secs(1);
@@ -121,7 +121,10 @@ fn why_silent(home: &Home) -> String {
     let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
     match unit {
         _ if process::find(home).is_some() => {
-            format!("{title} runs, but does not answer yet. {reason}")
+            format!(
+                "{title} runs, but does not answer. {}",
+                if reason.starts_with("running") { "" } else { &reason }
+            )
         }
         Some(_) if reason.starts_with("cannot start") => {
             format!("{title} does not run. Its service {reason}")
@@ -134,7 +137,8 @@ fn why_silent(home: &Home) -> String {
     }
 }
 
-/// For a command that has reached no node: sentences about the services of this host, and a proxy of the working directory.
+/// For a command that has reached no node: sentences about the services of this host, and a proxy of the working
+/// directory.
 pub(crate) fn stopped_here() -> Vec<String> {
     let told = directories_here();
     let is_told =
@@ -147,7 +151,17 @@ pub(crate) fn stopped_here() -> Vec<String> {
             process::find(home).is_none()
         }
     };
-    homes.iter().filter(|home| !is_told(home)).filter(is_silent).map(why_silent).collect()
+    let mut sentences = Vec::from_iter(
+        homes.iter().filter(|home| !is_told(home)).filter(is_silent).map(why_silent),
+    );
+    for unit in units::installed().iter().filter(|unit| !unit.home.has_note()) {
+        // This user may not read its directory, or there is none.
+        let is_stopped = unit.state().is_ok_and(|state| !state.is_running);
+        sentences.extend(
+            unit.missing_directory().or_else(|| is_stopped.then(|| why_silent(&unit.home))),
+        );
+    }
+    sentences
 }
 
 /// The sockets of all nodes that `serve` or `join` has started on this host.

@@ -19,8 +19,8 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     id(one).is_some() && id(one) == id(other)
 }
 
-/// Whether it is a node that has locked the directory, or a node or proxy with the configuration there. A node that waits
-/// for its cluster has no lock yet.
+/// Whether it is a node that has locked the directory, or a node or proxy with the configuration there. A node that
+/// waits for its cluster has no lock yet.
 fn uses(pid: Pid, home: &Home) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
     let line = std::fs::read(process.join("cmdline")).unwrap_or_default();

@@ -8,6 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::authority::CONFIGURATION;
+use packmaster_core::admin::shell::quoted;
 use packmaster_server::enrolment::home::Home;
 use packmaster_server::system::{Account, user_name};
 use rustix::process::geteuid;
@@ -79,6 +80,26 @@ impl Unit {
             .find(|unit| unit.home.is_same(home))
     }
 
+    /// If its directory is missing or empty: a text that says so, and what to do.
+    pub fn missing_directory(&self) -> Option<String> {
+        let is_missing = |file: PathBuf| matches!(file.try_exists(), Ok(false));
+        (is_missing(self.home.configuration()) && is_missing(self.home.left())).then(|| {
+            format!(
+                "the service {} has its files in {}, but that directory is missing or empty. Mount its disk, or put \
+                 it back. If it is gone for good: {}",
+                self.name,
+                self.home.path().display(),
+                self.removal_command()
+            )
+        })
+    }
+
+    pub fn removal_command(&self) -> String {
+        let needs_root = self.user.is_none() && !geteuid().is_root();
+        let program = if needs_root { "sudo \"$(command -v packmaster)\"" } else { "packmaster" };
+        format!("{program} service --remove {}", quoted(&self.home.path().to_string_lossy()))
+    }
+
     pub fn is_packaged(&self) -> bool {
         self.file.ends_with(DROP_IN)
     }
@@ -138,6 +159,7 @@ impl Unit {
         let value = |name| values.get(name).copied().unwrap_or_default();
         Ok(UnitState {
             is_running: matches!(value("SubState"), "start" | "running" | "reload"),
+            has_started: value("SubState") == "running",
             pid: value("MainPID").parse().unwrap_or(0),
             restarts: value("NRestarts").parse().unwrap_or(0),
             text: value("StatusText").to_owned(),
@@ -147,6 +169,8 @@ impl Unit {
 
 pub(crate) struct UnitState {
     pub is_running: bool,
+    /// The process has told systemd that it is ready.
+    pub has_started: bool,
     pub pid: u32,
     pub restarts: u32,
     /// What the process has told systemd.

@@ -45,6 +45,7 @@ fn claim(home: &Home) -> Result<DirLock> {
 
 /// For a start. With `as_service`, a node may run there: it is stopped only when everything else has worked.
 fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
+    check_service(home, as_service)?;
     match (process::find(home), Unit::of(home)) {
         (Some(_), _) if as_service => Ok(None),
         (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
@@ -56,6 +57,28 @@ fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
         }
         _ => claim(home).map(Some),
     }
+}
+
+/// Refuses what would harm the service of this directory, or could not become one. It changes nothing.
+fn check_service(home: &Home, as_service: bool) -> Result<()> {
+    let Some(unit) = Unit::of(home) else {
+        return if as_service { service::check_directory(home) } else { Ok(()) };
+    };
+    if let Some(problem) = unit.missing_directory() {
+        anyhow::bail!("{problem}");
+    }
+    if as_service {
+        return service::check_installer(&unit);
+    }
+    let owner = std::os::unix::fs::MetadataExt::uid(&home.path().metadata()?);
+    anyhow::ensure!(
+        owner == rustix::process::geteuid().as_raw(),
+        "{} is a service of another user, which could not read the files that this command writes. Add --service, or \
+         run: {}",
+        home.title(),
+        unit.command("start")
+    );
+    Ok(())
 }
 
 fn refuse_if_removed(home: &Home) -> Result<()> {

@@ -62,3 +62,55 @@ fn status_beside_a_proxy_shows_the_proxy() {
         .start(APP, advice.split_once("To start it: ").unwrap().1)
         .wait_for_text("following a node");
 }
+
+#[test]
+fn all_nodes_move_at_once_and_the_last_one_finds_the_others_later() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let nodes = hosts.three_nodes();
+    super::hosts::wait_for("the list of members", || {
+        hosts.attempt(0, "grep '^join' site.packmaster/packmaster.toml")
+    });
+    drop(nodes);
+    let mut moved = Vec::new();
+    for host in 0..3 {
+        hosts.type_in(host, "sed -i '/^join/s/:3972/:5000/g' */packmaster.toml");
+        moved.push(hosts.start(host, "packmaster join --peer 0.0.0.0:5000"));
+        if host > 0 {
+            hosts.wait_until(0, "the new addresses", |status| {
+                status.nodes[..=host]
+                    .iter()
+                    .all(|node| node.in_step && node.addresses.peer.ends_with(":5000"))
+            });
+        }
+    }
+}
+
+#[test]
+fn a_copy_that_has_run_beside_its_member_does_not_take_its_place() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, second, third] = hosts.three_nodes();
+    third.stop();
+    hosts.type_in(2, &format!("cp -a site-n3.packmaster '{}'", hosts.path(APP, "").display()));
+    let third = hosts.start(2, "packmaster join");
+    let before = hosts.wait_healthy(0, 3).nodes[2].addresses.peer.clone();
+    let _copy =
+        hosts.start(APP, &format!("packmaster join --advertise {}", hosts.net.address(APP)));
+    let wait_for_announcements = |hosts: &Hosts, more| {
+        let count = |node: &super::hosts::Terminal| {
+            node.text().matches("a copy of a member has announced itself").count()
+        };
+        let wanted = [&first, &second].map(|node| count(node) + more);
+        super::hosts::wait_for("announcements", || {
+            let now = [&first, &second].map(count);
+            if now[0] >= wanted[0] && now[1] >= wanted[1] {
+                Ok(())
+            } else {
+                Err(format!("{now:?}"))
+            }
+        });
+        hosts.wait_until(0, "a status", |_| true)
+    };
+    wait_for_announcements(&hosts, 2);
+    third.stop();
+    assert_eq!(wait_for_announcements(&hosts, 2).nodes[2].addresses.peer, before);
+}

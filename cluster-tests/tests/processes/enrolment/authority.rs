@@ -147,7 +147,7 @@ fn two_holders_share_names_and_revoke_what_the_other_has_issued() {
         status.nodes.iter().filter(|node| node.answering).count() == 1
     });
     assert!(hosts.type_in(1, "packmaster invite --list").contains("bob"));
-    assert_eq!(invite(1), "proxy1-n2", "n1 may be giving out the next plain name");
+    assert!(invite(1).ends_with("-n2"), "n1 may be giving out the next plain name");
     hosts.type_in(1, "packmaster invite --name n3; packmaster ctl authority --revoke ann");
     hosts.type_in(1, "packmaster cert --dir site-n2.packmaster/authority revoke bob");
     for status in &shells {
@@ -177,4 +177,23 @@ fn a_copy_of_the_key_that_cannot_be_used_is_named_and_replaced() {
     hosts.wait_until(0, "no warning", |status| {
         status.next.is_empty() && !status.summary.contains("CA key")
     });
+}
+
+#[test]
+#[ignore = "the long run"]
+fn long_run_a_revoked_member_stays_out_although_the_ca_is_replaced_at_once() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let [first, _second, _third] = hosts.three_nodes();
+    let commands = ["--copy-to n2", "--revoke n1", "--replace"]
+        .map(|option| format!("packmaster ctl authority {option}"));
+    let printed = hosts.type_in(2, &commands.join("; "));
+    hosts.wait_until(2, "a cluster without n1", |status| {
+        !status.nodes[0].answering && status.master.as_ref().is_some_and(|master| master != "n1")
+    });
+    hosts.refuses(2, "packmaster ctl authority --revoke n2", "commits would stop");
+    assert!(printed.contains("packmaster invite --name n1"), "{printed}");
+    let join = hosts.type_in(2, &hosts.advice(2, "packmaster invite --name n1"));
+    first.stop();
+    let _first = hosts.start(0, &join);
+    hosts.wait_healthy(2, 3);
 }

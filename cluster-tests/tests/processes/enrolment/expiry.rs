@@ -66,7 +66,9 @@ fn a_cluster_comes_back_after_a_year_without_its_ca_key() {
     let lines = Vec::from_iter(guide.lines().map(|line| line.split("  #").next().unwrap().trim()));
     let [replace, invite, join, remove] = lines[..] else { panic!("{guide}") };
 
-    assert!(hosts.advice(1, "no running member has the CA key").starts_with(replace));
+    let advice = hosts.advice(1, "no running member has the CA key");
+    assert!(!hosts.wait_until(1, "a status", |_| true).next[0].contains("--replace"));
+    hosts.refuses(1, &advice, replace);
     assert!(hosts.type_in(1, replace).contains(invite));
     hosts.advice(1, invite);
     let token = hosts.type_in(1, invite).rsplit(' ').next().unwrap().to_owned();

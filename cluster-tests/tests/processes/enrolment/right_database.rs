@@ -213,3 +213,38 @@ fn join_waits_for_an_inviter_that_is_starting() {
     let _node = hosts.serve();
     assert!(joining.wait_ended().success(), "{}", joining.text());
 }
+
+#[test]
+fn serve_neither_forks_a_node_nor_takes_another_file_with_the_same_name() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.type_in(0, "mkdir x y; for d in x y; do python -c \"from durus.connection import Connection; Connection('$d/db.durus')\"; done");
+    let node = hosts.start(0, "packmaster serve --file x/db.durus --data data");
+    node.wait_for_text("serving as master");
+    node.stop();
+    hosts.type_in(0, "touch -d 2020-01-01 y/db.durus");
+    hosts.refuses(0, "packmaster serve --file y/db.durus --data data", "has the data of");
+    hosts.refuses(0, "packmaster serve --file data", "To start that node");
+    let refusal =
+        hosts.refuses(0, "packmaster serve --file data/current.durus", "To start that node");
+    hosts.start(0, refusal.split_once("that node: ").unwrap().1).wait_for_text("serving as master");
+}
+
+#[test]
+fn a_directory_that_appears_under_an_empty_node_is_left_as_it_is() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let real = hosts.serve();
+    hosts.writers(0, "w").wait_for_commits();
+    real.stop();
+    hosts.type_in(0, "mv site.packmaster unmounted");
+    let mut empty = hosts.serve();
+    let sums = "sha1sum g*.durus raft* identity* promise";
+    let before = hosts.type_in(0, &format!("cd unmounted; {sums}"));
+    // As a mount does, in one step.
+    let pid = empty.pid();
+    hosts.type_in(0, &format!("kill -STOP {pid}; mv site.packmaster covered; mv unmounted site.packmaster; kill -CONT {pid}"));
+    assert!(
+        !empty.wait_ended().success()
+            && empty.text().contains("another node's directory has appeared")
+    );
+    assert_eq!(hosts.type_in(0, &format!("cd site.packmaster; {sums}")), before);
+}

@@ -12,6 +12,7 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::enrolment::original::Original;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
+use packmaster_server::node::datadir::prepare::FIRST;
 use packmaster_server::system::with_suffix;
 
 use super::word;
@@ -59,6 +60,36 @@ fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
     format!("To serve the present data: {}", command_replacing(&["--file", "--data"], &options))
 }
 
+/// Importing a node's own data file would fork its database. With another `--data`, that begins a new cluster on
+/// purpose.
+pub(super) fn check_not_a_node(file: &Path, home: &Home, names_directory: bool) -> Result<()> {
+    let real = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+    let directory = if real.is_dir() { &real } else { real.parent().unwrap_or(&real) };
+    let Ok(node) = Home::new(directory) else { return Ok(()) };
+    let is_data = real.is_dir()
+        || directory.join(CURRENT).canonicalize().is_ok_and(|current| current == real);
+    let is_meant = !real.is_dir()
+        && (home.configuration().exists() || names_directory)
+        && !home.is_same(&node);
+    ensure!(
+        !is_data || is_meant || !node.configuration().exists(),
+        "{} belongs to {}. To start that node: packmaster join --data {}",
+        file.display(),
+        node.title(),
+        word(node.path())
+    );
+    Ok(())
+}
+
+/// Whether `file` is the one that was imported into `home`. The two may have been moved or copied together.
+pub(super) fn is_original(original: &Original, file: &Path, home: &Home) -> bool {
+    let is_other_file =
+        original.path.canonicalize().is_ok_and(|then| file.canonicalize().ok() != Some(then))
+            && Original::of(file).is_none_or(|now| !now.is_same_version(original));
+    original.path.file_name() == file.file_name()
+        && (!is_other_file || file.with_extension("packmaster") == home.path())
+}
+
 /// A first start may have failed after its import. If stock Durus has gone on since, the copy is the stale one.
 pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     let note = home.note()?;
@@ -83,7 +114,8 @@ fn has_never_served(home: &Home) -> Result<bool> {
             known_state(&disk).is_ok_and(|state| state.is_none_or(|state| state.epoch().0 == 0))
         );
     }
-    let Ok(file) = open_read_only(&home.path().join(CURRENT)) else { return Ok(false) };
+    let files = [CURRENT, FIRST].map(|name| open_read_only(&home.path().join(name)));
+    let Some(file) = files.into_iter().flatten().next() else { return Ok(false) };
     let last = Last::read(file.len()?, |offset, buf| file.read_at(offset, buf));
     Ok(last.ok().flatten().is_some_and(|last| last.seq.0 == 0))
 }

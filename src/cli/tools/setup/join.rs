@@ -12,12 +12,14 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::enrolment::redeem::{belongs_to, has_redeemed, redeem};
 use packmaster_server::enrolment::token::{self, certified_role, role_name};
 use packmaster_server::security::Role as Certified;
-use packmaster_server::{outln, proxy};
+use packmaster_server::{errln, outln, proxy};
 
 use super::addresses::Addresses;
-use super::{claim_to_start, exit, refuse_if_left, refuse_if_removed, service, word, write_node};
+use super::{
+    claim_to_start, exit, imported, refuse_if_left, refuse_if_removed, service, word, write_node,
+};
 use crate::client::here;
-use crate::client::units::Unit;
+use crate::client::units::{self, Unit};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -139,6 +141,12 @@ fn home_for(token: &Token, args: &Args) -> Result<Home> {
     }
     let is_its = |home: &Home| belongs_to(home, token);
     let earlier = here::homes(|home| is_its(home) && home.removal_notice().is_none()).pop();
+    // Its disk may not be mounted.
+    let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
+    let unmounted = units::installed()
+        .into_iter()
+        .find(|unit| unit.name == name && unit.missing_directory().is_some());
+    let earlier = earlier.or(unmounted.map(|unit| unit.home));
     let packaged = || service::packaged_directory(role, is_its).filter(|_| args.service);
     Ok(earlier.map_or_else(|| Home::new(&packaged().unwrap_or(usual)), Ok)?)
 }
@@ -152,13 +160,12 @@ fn start_proxy(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
             args.port.unwrap_or(DURUS_PORT),
         ));
     }
-    let is_new = !home.configuration().exists();
-    if !args.service && Unit::of(home).is_some() {
-        claim_to_start(home, false)?;
+    if args.service || Unit::of(home).is_some() {
+        claim_to_start(home, args.service)?;
     }
     proxy::set_up(home, token, &listen, args.http.as_deref())?;
     if args.service {
-        return service::start(home, is_new);
+        return service::start(home);
     }
     outln!(
         "The same command starts this proxy again. To run it under systemd: packmaster service {}",
@@ -173,7 +180,7 @@ fn certify(home: &Home, token: &Token) -> Result<()> {
     if !has_redeemed(home, token) {
         redeem(home, token)?;
     }
-    packmaster_server::errln!(
+    errln!(
         "{} is {} of {}. For `packmaster ctl`, type:",
         token.name,
         role_name(token.role()),
@@ -198,6 +205,9 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
         home.path().display()
     );
     let lock = claim_to_start(home, args.service)?;
+    if let Some(original) = home.note()?.original.filter(|_| lock.is_some()) {
+        imported::check_unused_copy(&original.path, home)?;
+    }
     if let Some(token) = token.filter(|token| !has_redeemed(home, token)) {
         redeem(home, token)?;
     }
@@ -213,16 +223,32 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
         _ => home.read_node()?,
     };
     write_node(home, with_addresses(raw, args)?)?;
+    if is_new {
+        warn_of_shared_host(home)?;
+    }
     if args.advertise.is_some() {
         home.change_note(|note| note.is_private = false)?;
     }
     outln!("{} has its files in {}.", home.title(), home.path().display());
     drop(lock);
     if args.service {
-        return service::start(home, is_new);
+        return service::start(home);
     }
     outln!("To run it under systemd: packmaster service {}", word(home.path()));
     Err(home.exec("node", &[]).into())
+}
+
+/// Several nodes on loopback are a trial, and need no warning.
+fn warn_of_shared_host(home: &Home) -> Result<()> {
+    let (own, members) = (home.read_node()?.advertise.unwrap_or_default(), home.note()?.nodes);
+    if own != LOOPBACK
+        && members.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| host == own))
+    {
+        errln!(
+            "warning: the cluster has a member at {own} already. If this host fails, it loses both."
+        );
+    }
+    Ok(())
 }
 
 /// Chooses the addresses of a new node. Those of an existing one change only with an option.

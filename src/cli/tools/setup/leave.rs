@@ -3,6 +3,7 @@
 //! The other members are removed first. Then this node is the only voter, so it has every acknowledged commit, and no other
 //! can go on without it.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -23,10 +24,10 @@ use packmaster_server::node::datadir::import_mark::earlier_imports;
 use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
-use super::{claim, exit, refuse_if_left, service, word};
+use super::{claim, exit, refuse_if_left, word};
 use crate::client::here::{self, Running};
 use crate::client::process;
-use crate::client::units::Unit;
+use crate::client::units::{self, Unit};
 use crate::tools::destination::check_new_file;
 use crate::tools::shelf::past::{self, At};
 use crate::tools::shelf::{export, verify};
@@ -58,6 +59,19 @@ pub fn run(args: &Args) -> ExitCode {
 fn leave(args: &Args) -> Result<()> {
     args.data.iter().try_for_each(|data| refuse_if_left(&Home::new(data)?))?;
     let home = here::home(args.data.as_deref(), Home::is_node, "--data ")?;
+    let is_original = |other: &Home| !other.is_same(&home) && other.is_copy_of(&home);
+    let services = units::installed().into_iter().map(|unit| unit.home);
+    if here::running_in(&home).is_none()
+        && let Some(original) =
+            here::running().into_iter().map(|node| node.home).chain(services).find(is_original)
+    {
+        bail!(
+            "{} is a copy of the directory of {}, and may lack commits. To leave: packmaster leave --data {}",
+            home.path().display(),
+            original.title(),
+            word(original.path())
+        );
+    }
     let raw = home.read_node()?;
     let file = args
         .file
@@ -83,6 +97,11 @@ fn leave(args: &Args) -> Result<()> {
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;
+    // The stock server will run as the node's user.
+    let owner = home.path().metadata()?;
+    if rustix::process::geteuid().is_root() {
+        std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    }
     // A file with the old name is not the one that was imported.
     for earlier in earlier_imports(&file).iter().filter(|earlier| earlier.data == home.path()) {
         let _ = std::fs::remove_file(&earlier.mark);
@@ -95,7 +114,7 @@ fn leave(args: &Args) -> Result<()> {
         word(&file)
     );
     if let Some(unit) = Unit::of(&home) {
-        let command = service::removal_command(&unit);
+        let command = unit.removal_command();
         leftovers
             .insert(0, format!("{command}  # on this host: the service, which no longer starts"));
     }
@@ -132,7 +151,10 @@ fn elsewhere(node: &Running) -> Vec<String> {
             printable(&proxy.name)
         )
     });
-    others(node).into_iter().map(member).chain(proxies).collect()
+    // A proxy that is just changing its node has no name in the status.
+    let unnamed = (node.status.proxies.silent > 0)
+        .then(|| "packmaster service --remove  # on other hosts with a proxy".to_owned());
+    others(node).into_iter().map(member).chain(proxies).chain(unnamed).collect()
 }
 
 fn others(node: &Running) -> Vec<&NodeStatus> {

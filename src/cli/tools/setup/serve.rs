@@ -15,7 +15,7 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::enrolment::original::Original;
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
-use packmaster_server::node::datadir::prepare::check_import;
+use packmaster_server::node::datadir::prepare::{FIRST, check_import};
 use packmaster_server::node::init::import_now;
 use packmaster_server::outln;
 use packmaster_server::security::Role;
@@ -121,8 +121,9 @@ fn start(args: &Args, file: &Path) -> Result<()> {
             word(file)
         );
     }
-    ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
     let home = Home::new(&single::raw(&args.single)?.data)?;
+    imported::check_not_a_node(file, &home, args.names_directory)?;
+    ensure!(!file.is_dir(), "{} is a directory: name a Durus file", file.display());
     if home.configuration().exists() || home.path().join(CURRENT).symlink_metadata().is_ok() {
         args.restore.refuse_again(home.path(), file)?;
     }
@@ -140,7 +141,9 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         file.display()
     );
     refuse_if_removed(&home)?;
-    let is_new = home.path().join(CURRENT).symlink_metadata().is_err();
+    // An import makes the file, and the first start of the node the link.
+    let is_new =
+        [CURRENT, FIRST].iter().all(|name| home.path().join(name).symlink_metadata().is_err());
     let is_first = !home.configuration().exists();
     if is_new && (is_first || home.read_node()?.join.is_none()) {
         check_import(&config)?;
@@ -185,7 +188,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     if imports {
         import_now(&home.read_node()?.check()?)?;
     }
-    service::start(&home, is_first)
+    service::start(&home)
 }
 
 /// Another server on this host may have the default ports for `ctl` and the pages. A node keeps those that it has chosen
@@ -241,7 +244,7 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
 fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {
-        Some(original) if original.path.file_name() == file.file_name() => {}
+        Some(original) if imported::is_original(&original, file, home) => {}
         Some(original) => bail!(
             "{} has the data of {}: name another directory with --data",
             home.path().display(),
@@ -284,8 +287,13 @@ fn stop(single: &Single) -> Result<()> {
         None => here::running().into_iter().find(listens).map(|node| node.home),
     };
     match home {
-        Some(home) if process::stop(&home)? => outln!("{} has stopped", home.title()),
-        _ => bail!("no such node runs on this host, or it belongs to another user"),
+        Some(home) if process::stop(&home)? => {
+            outln!("{} has stopped. Its directory is {}", home.title(), home.path().display())
+        }
+        Some(_) => bail!("no such node runs on this host, or it belongs to another user"),
+        None => bail!(
+            "no node of this user answers at that address: name its directory with --data, or its --file"
+        ),
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `packmaster service`, and `--service` of `serve` and `join`: installs, starts and removes a systemd unit.
 //!
-//! `place` chooses the unit and its user, `text` writes it, `environment` keeps its variables, and `wait` follows its start.
+//! `place` chooses the unit and its user, `text` writes it, `environment` keeps its variables, and `wait` follows its
+//! start.
 
 mod environment;
 mod place;
@@ -10,18 +11,18 @@ mod wait;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use packmaster_server::enrolment::home::Home;
 use packmaster_server::security::Role;
 use packmaster_server::system::user_name;
 use packmaster_server::{errln, outln};
-use rustix::process::geteuid;
+use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
 pub(super) use self::place::packaged_directory;
 use self::text::Plan;
 use super::{exit, word};
-use crate::client::units::{Unit, own_user_units};
+use crate::client::units::{self, Unit, own_user_units};
 use crate::client::{here, process};
 
 /// In the directory `tls`: the hash of everything with which the service was last started.
@@ -61,15 +62,8 @@ pub(super) fn check_systemd() -> Result<()> {
     ensure!(
         geteuid().is_root()
             || (own_user_units().is_some() && probe.status().is_ok_and(|status| status.success())),
-        "this user has no instance of systemd here, as after `su`. Log in as this user, or install a service of the \
-         system: sudo {}",
-        Vec::from_iter(
-            std::env::current_exe()
-                .map(|program| word(&program))
-                .into_iter()
-                .chain(["...".to_owned()])
-        )
-        .join(" ")
+        "this user has no instance of systemd here, as after `su`. Log in as this user. Or install a service of the \
+         system: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
     );
     Ok(())
 }
@@ -89,58 +83,123 @@ fn install(args: &Args) -> Result<()> {
     }
     super::refuse_if_removed(&home)?;
     check_systemd()?;
+    if home.is_node() {
+        Unit::of(&home).iter().try_for_each(check_installer)?;
+        // The directory may have been moved.
+        super::write_node(&home, home.read_node()?)?;
+    }
+    let is_first = Unit::of(&home).is_none();
     let plan = write(&home, false)?;
     let (unit, title) = (&plan.unit, home.title());
-    if unit.state()?.is_running {
-        restart_if_changed(&plan)?;
-        // The caller may be about to start the rest of the cluster.
-        wait::until_ready(unit).unwrap_or_else(|error| errln!("warning: {error}"));
-    } else {
+    let was_running = unit.state()?.is_running;
+    if is_in_terminal(unit) {
         start_unit(&plan)?;
         outln!(
-            "{} is enabled. If {title} still runs in a terminal, press Ctrl-C there.",
+            "{} is enabled. Press Ctrl-C in the terminal that runs {title}.",
             unit.file.display()
         );
+    } else if restart_if_changed(&plan)? {
+        // The caller may be about to start the rest of the cluster.
+        wait::until_ready(unit, false).map_err(|error| after_failure(unit, is_first, &error))?;
+        if was_running {
+            wait::until_ready(unit, true).unwrap_or_else(|error| errln!("warning: {error}"));
+        }
+        outln!("{title} was {} as a service.", if was_running { "restarted" } else { "started" });
+    } else {
+        outln!("{title} runs as a service, and nothing has changed.");
     }
     outln!("  {}", unit.command("status"));
     Ok(())
 }
 
-/// For `--service`. `is_new`: this command has made the directory, so the service's user is still to be chosen.
-pub(super) fn start(home: &Home, is_new: bool) -> Result<()> {
-    let plan = write(home, is_new)?;
-    let unit = &plan.unit;
-    if process::find(home).is_some_and(|pid| {
+fn is_in_terminal(unit: &Unit) -> bool {
+    let is_other = |pid: Pid| {
         unit.state().is_ok_and(|state| state.pid.cast_signed() != pid.as_raw_nonzero().get())
-    }) {
+    };
+    process::find(&unit.home).is_some_and(is_other)
+}
+
+/// A new service that cannot start is removed. Otherwise it could take a port later, and serve old data there.
+fn after_failure(unit: &Unit, is_first: bool, error: &anyhow::Error) -> anyhow::Error {
+    let has_failed = unit.state().is_ok_and(|state| !state.has_started);
+    if is_first && has_failed && remove_unit(unit).is_ok() {
+        return anyhow!(
+            "{error}\nNo service was installed. Remove the cause, and repeat the command."
+        );
+    }
+    anyhow!(
+        "{error}\nThe service stays installed. Its log: {}\nTo remove it: {}",
+        unit.command("status"),
+        unit.removal_command()
+    )
+}
+
+/// For `--service`.
+pub(super) fn start(home: &Home) -> Result<()> {
+    let is_first = Unit::of(home).is_none();
+    let plan = write(home, is_first)?;
+    let unit = &plan.unit;
+    if is_in_terminal(unit) {
         process::stop(home)?;
     }
     restart_if_changed(&plan)?;
-    wait::until_ready(unit)?;
+    wait::until_ready(unit, true).map_err(|error| after_failure(unit, is_first, &error))?;
     // A new member learns the archive's directory from the cluster.
     if Plan::new(unit.clone(), plan.user)?.text()? != plan.text()? {
         restart_if_changed(&write(home, false)?)?;
-        wait::until_ready(unit)?;
+        wait::until_ready(unit, true).map_err(|error| after_failure(unit, false, &error))?;
     }
+    let user = user_name(plan.user.uid);
     outln!(
-        "Ready: {} runs as a service of the user {}.\n  {}",
+        "Ready: {} runs as a service of the user {user}.\n  {}",
         home.title(),
-        user_name(plan.user.uid),
         unit.command("status")
     );
     Ok(())
 }
 
-/// Writes and enables the unit.
-fn write(home: &Home, is_new: bool) -> Result<Plan> {
-    let unit = place::unit(home)?;
+/// The whole directory is given to the service's user, so it must not have other files.
+pub(super) fn check_directory(home: &Home) -> Result<()> {
+    let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
+    let names =
+        Vec::from_iter(entries.map(|entry| entry.file_name()).filter(|name| name != "lost+found"));
+    ensure!(
+        names.is_empty() || names.iter().any(|name| name == "lock" || name == "tls"),
+        "{} has other files, and a service needs a directory of its own: name a new one with --data",
+        home.path().display()
+    );
+    let is_copy = |unit: &Unit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
+    if let Some(original) = units::installed().into_iter().find(is_copy) {
+        bail!(
+            "{} is a service already, in {}. Two copies must not both run. If {} replaces that directory, first: {}",
+            home.title(),
+            original.home.path().display(),
+            home.path().display(),
+            original.removal_command()
+        );
+    }
+    Ok(())
+}
+
+pub(super) fn check_installer(unit: &Unit) -> Result<()> {
     ensure!(
         !unit.is_foreign() && (unit.user.is_some() || geteuid().is_root()),
         "{} is installed already, by {1}: run this as {1}",
         unit.file.display(),
         unit.user.as_deref().unwrap_or("root")
     );
-    let user = if is_new { place::new_user(&unit)? } else { place::present_user(home)? };
+    Ok(())
+}
+
+/// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
+fn write(home: &Home, chooses_user: bool) -> Result<Plan> {
+    check_directory(home)?;
+    let unit = place::unit(home)?;
+    check_installer(&unit)?;
+    let mut user = place::present_user(home)?;
+    if chooses_user {
+        user = place::new_user(&Plan::new(unit.clone(), user)?)?;
+    }
     environment::update(&environment::file(&unit))?;
     let plan = Plan::new(unit, user)?;
     place::hand_over(&home.path().canonicalize()?, user)
@@ -195,15 +254,16 @@ fn start_unit(plan: &Plan) -> Result<()> {
     Ok(place::hand_over(&file, plan.user)?)
 }
 
-fn restart_if_changed(plan: &Plan) -> Result<()> {
+/// Returns whether it has started the unit.
+fn restart_if_changed(plan: &Plan) -> Result<bool> {
     let unit = &plan.unit;
     let started_with =
         std::fs::read_to_string(unit.home.tls().join(STARTED_WITH)).unwrap_or_default();
     if unit.state()?.is_running && started_with == inputs(plan)? {
-        return Ok(());
+        return Ok(false);
     }
     stop_unit(unit)?;
-    start_unit(plan)
+    start_unit(plan).map(|()| true)
 }
 
 fn stop_unit(unit: &Unit) -> Result<()> {
@@ -211,15 +271,6 @@ fn stop_unit(unit: &Unit) -> Result<()> {
         unit.systemctl(&["stop", name])?;
     }
     Ok(())
-}
-
-pub(super) fn removal_command(unit: &Unit) -> String {
-    let sudo = if unit.user.is_none() && !geteuid().is_root() {
-        "sudo \"$(command -v packmaster)\""
-    } else {
-        "packmaster"
-    };
-    format!("{sudo} service --remove {}", word(unit.home.path()))
 }
 
 fn remove(given: Option<&Path>) -> Result<()> {
@@ -246,20 +297,26 @@ fn remove(given: Option<&Path>) -> Result<()> {
     ensure!(
         unit.user.is_some() || geteuid().is_root(),
         "this is a service of the system: {}",
-        removal_command(&unit)
+        unit.removal_command()
     );
+    remove_unit(&unit)?;
+    outln!("{} is stopped and removed. {} stays as it is.", unit.name, home.path().display());
+    Ok(())
+}
+
+fn remove_unit(unit: &Unit) -> Result<()> {
     // After `apt remove`, only the drop-in of a packaged unit is left.
     if !unit.is_packaged() || place::has_packaged(&unit.name) {
-        stop_unit(&unit)?;
+        stop_unit(unit)?;
         unit.systemctl(&[
             "disable",
             "--quiet",
-            &text::socket_unit(&unit).unwrap_or_else(|| unit.name.clone()),
+            &text::socket_unit(unit).unwrap_or_else(|| unit.name.clone()),
         ])?;
     }
-    for file in [environment::file(&unit)]
+    for file in [environment::file(unit)]
         .into_iter()
-        .chain(text::socket_drop_in(&unit))
+        .chain(text::socket_drop_in(unit))
         .chain([unit.file.clone()])
     {
         match std::fs::remove_file(&file) {
@@ -273,7 +330,5 @@ fn remove(given: Option<&Path>) -> Result<()> {
             _ => {}
         }
     }
-    unit.systemctl(&["daemon-reload"])?;
-    outln!("{} is stopped and removed. {} stays as it is.", unit.name, home.path().display());
-    Ok(())
+    unit.systemctl(&["daemon-reload"]).map(drop)
 }

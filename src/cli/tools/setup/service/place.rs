@@ -8,11 +8,13 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use packmaster_server::enrolment::home::Home;
+use packmaster_server::errln;
 use packmaster_server::security::Role;
 use packmaster_server::system::{Account, user_name};
 use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
+use super::text::Plan;
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, Unit};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -97,10 +99,10 @@ pub(super) fn present_user(home: &Home) -> Result<ServiceUser> {
     Ok(owner_of(home.path())?)
 }
 
-/// For a directory that root has just made: the package's user, or else the owner of the imported file, who has run the
-/// stock server, or else the user who has called sudo. Root stays if none of them can reach the program and the directory.
-pub(super) fn new_user(unit: &Unit) -> Result<ServiceUser> {
-    let (home, present) = (&unit.home, present_user(&unit.home)?);
+/// For a directory of root: the package's user, or else the owner of the imported file, who has run the stock server,
+/// or else the user who has called sudo. Root stays if none of them can use the program, the sockets and the log.
+pub(super) fn new_user(plan: &Plan) -> Result<ServiceUser> {
+    let (unit, home, present) = (&plan.unit, &plan.unit.home, plan.user);
     if present.uid != 0 || !geteuid().is_root() {
         return Ok(present);
     }
@@ -112,21 +114,36 @@ pub(super) fn new_user(unit: &Unit) -> Result<ServiceUser> {
         .and_then(|original| Account::with_uid(owner_of(&original.path).ok()?.uid));
     let of_sudo =
         std::env::var("SUDO_UID").ok().and_then(|uid| Account::with_uid(uid.parse().ok()?));
-    let program = std::env::current_exe()?;
-    let can_run = |user: &ServiceUser| {
-        let mut trial = Command::new(&program);
+    // A missing directory in /run is made for the user.
+    const TRIAL: &str =
+        r#""$0" --version && for place; do [ ! -e "$place" ] || [ -w "$place" ] || exit 1; done"#;
+    let can_run = |account: &&Account| {
+        let mut trial = Command::new("/bin/sh");
         trial
-            .arg("--version")
-            .uid(user.uid)
-            .gid(user.gid)
-            .current_dir(home.path().parent().unwrap_or(home.path()));
-        user.uid != 0 && trial.stdout(Stdio::null()).status().is_ok_and(|status| status.success())
+            .args(["-c", TRIAL])
+            .arg(&plan.program)
+            .args(&plan.outputs)
+            .uid(account.uid)
+            .gid(account.gid);
+        trial
+            .current_dir(home.path().parent().unwrap_or(home.path()))
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        trial.status().is_ok_and(|status| status.success())
     };
-    let accounts = [packaged, of_file, of_sudo].into_iter().flatten();
-    Ok(accounts
-        .map(|account| ServiceUser { uid: account.uid, gid: account.gid })
-        .find(can_run)
-        .unwrap_or(present))
+    let accounts = Vec::from_iter(
+        [packaged, of_file, of_sudo].into_iter().flatten().filter(|account| account.uid != 0),
+    );
+    let chosen = accounts.iter().find(can_run);
+    if let (None, Some(account)) = (chosen, accounts.first()) {
+        errln!(
+            "warning: the service runs as root, because {} cannot reach the program or {}, or cannot write its \
+             sockets or its log",
+            account.name,
+            home.path().display()
+        );
+    }
+    Ok(chosen.map_or(present, |account| ServiceUser { uid: account.uid, gid: account.gid }))
 }
 
 /// Gives the service's user what root has written below `path`. Links are not followed.

@@ -72,6 +72,8 @@ pub(super) struct Plan {
     pub program: PathBuf,
     /// The configuration, without what the process changes by itself.
     pub settings: String,
+    /// The directories of its sockets and its log.
+    pub outputs: BTreeSet<PathBuf>,
     role: Role,
     clients: Vec<DurusAddress>,
     /// The TCP addresses that it listens on.
@@ -91,6 +93,7 @@ impl Plan {
             writable: BTreeSet::from([home.path().to_owned()]),
             role: home.identity()?.role,
             settings: String::new(),
+            outputs: BTreeSet::new(),
             clients: Vec::new(),
             ports: Vec::new(),
             changes_owner: false,
@@ -141,7 +144,7 @@ impl Plan {
     }
 
     fn add_parent_of(&mut self, file: Option<&Path>) {
-        self.writable.extend(
+        self.outputs.extend(
             file.and_then(Path::parent).filter(|parent| parent.is_absolute()).map(Path::to_owned),
         );
     }
@@ -221,7 +224,7 @@ impl Plan {
             )?;
         }
         // A path may be a link into one of these directories.
-        let paths = self.readable.iter().chain(&self.writable);
+        let paths = self.readable.iter().chain(&self.writable).chain(&self.outputs);
         let paths = Vec::from_iter(
             paths.flat_map(|path| [Some(path.clone()), path.canonicalize().ok()]).flatten(),
         );
@@ -234,7 +237,19 @@ impl Plan {
         )?;
         writeln!(text, "PrivateTmp={}", if uses(&["/tmp", "/var/tmp"]) { "no" } else { "yes" })?;
         writeln!(text, "ProcSubset={}", if self.watches_file { "all" } else { "pid" })?;
-        for path in &self.writable {
+        for path in self
+            .outputs
+            .iter()
+            .filter(|path| path.starts_with("/run") || path.starts_with("/var/run"))
+        {
+            // It is gone after a reboot. RuntimeDirectory= would take over one that belongs to another service.
+            let path = plain(path)?;
+            writeln!(
+                text,
+                "ExecStartPre=+/bin/sh -c 'test -d \"{path}\" || install -d -o {uid} -g {gid} \"{path}\"'"
+            )?;
+        }
+        for path in self.writable.union(&self.outputs) {
             writeln!(text, "ReadWritePaths=\"-{}\"", plain(path)?)?;
         }
         let has_low_port = self
@@ -242,7 +257,7 @@ impl Plan {
             .iter()
             .any(|address| host_and_port(address).is_some_and(|(_, port)| port < 1024));
         let needs = [
-            (self.changes_owner, "CAP_CHOWN"),
+            (self.changes_owner, "CAP_CHOWN CAP_FOWNER"),
             (has_low_port, "CAP_NET_BIND_SERVICE"),
             (uid == 0, "CAP_DAC_OVERRIDE"),
         ];
@@ -300,7 +315,7 @@ fn archive_directory(home: &Home) -> Option<PathBuf> {
 fn plain(path: &Path) -> Result<String> {
     let text = path
         .to_str()
-        .filter(|text| !text.contains(|c: char| c.is_control() || "\"'\\$".contains(c)));
+        .filter(|text| !text.contains(|c: char| c.is_control() || "\"'`\\$".contains(c)));
     let why = || {
         format!(
             "a unit cannot have the path {path:?}: move it to one without quotes, $ and backslashes"

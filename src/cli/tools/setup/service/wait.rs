@@ -37,7 +37,8 @@ fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
     }
 }
 
-pub(super) fn until_ready(unit: &Unit) -> Result<()> {
+/// Without `needs_cluster`, it is enough that the process has started.
+pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
     let (spinner, began) = (ProgressBar::new_spinner(), Instant::now());
     let (mut last, mut since, mut first) = (String::new(), began, None);
     let problem = loop {
@@ -49,7 +50,8 @@ pub(super) fn until_ready(unit: &Unit) -> Result<()> {
         {
             break format!("has stopped: {}", reason(unit, &state));
         }
-        let Some(stage) = stage(unit, &state) else {
+        let Some(stage) = stage(unit, &state).filter(|_| needs_cluster || !state.has_started)
+        else {
             spinner.finish_and_clear();
             return Ok(());
         };
@@ -67,13 +69,7 @@ pub(super) fn until_ready(unit: &Unit) -> Result<()> {
         std::thread::sleep(POLL);
     };
     spinner.finish_and_clear();
-    bail!(
-        "{} {}\nThe service stays installed. Its log: {}\nTo remove it: {}",
-        unit.home.title(),
-        printable(&problem),
-        unit.command("status"),
-        super::removal_command(unit)
-    )
+    bail!("{} {}", unit.home.title(), printable(&problem))
 }
 
 /// What the process has told systemd, or else the last line that it has printed.
