@@ -422,6 +422,22 @@ class Tests(unittest.TestCase):
         client.root["b"].value = 1
         self.assertRaisesRegex(ValueError, "commit or abort", transact, client, add)
 
+    def test_transact_without_changes_syncs_once_and_shows_one_snapshot(self):
+        client, syncs, seen = self.connect(read_ahead=0), [], []
+        sync = client.storage.sync
+        client.storage.sync = lambda: syncs.append(1) or sync()
+        self.assertEqual((transact(client, lambda root: root["a"].value), len(syncs)), (0, 1))
+        del client.storage.sync
+
+        def read(root):
+            seen.append(root["a"].value)
+            if len(seen) == 1:
+                self.change(a=1, b=1)
+                self.assertTrue(cluster.serves(0))  # The node has the change now.
+            return root["a"].value, root["b"].value
+
+        self.assertEqual((transact(client, read), seen), ((1, 1), [0, 1]))
+
     def test_transact_repeats_an_unknown_outcome_only_if_that_is_safe(self):
         for idempotent in [False, True]:
             (relay, client), calls = self.relayed(), []

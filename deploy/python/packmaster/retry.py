@@ -30,6 +30,8 @@ def transact(
 ) -> _Result:
     """Calls `work(root)` on the newest state, commits, and returns its result. After a conflict it does so again.
 
+    If `work` changes nothing, the only request besides its loads is the sync at the start.
+
     It works with any storage. `work` must have no other effects than on the database. A commit with an unknown outcome
     is repeated only if `work` is `idempotent`: it looks whether it was done already. Any other exception, and that of
     the last attempt, is raised after the changes were discarded, which does not wait for the network.
@@ -65,7 +67,12 @@ class _Transaction:
                 connection.abort()
                 result = work(connection.get_root())
                 self._is_committing = bool(connection.changed)
-                connection.commit()
+                if self._is_committing or connection.invalid_oids:
+                    connection.commit()
+                else:
+                    # All that `commit` does without changes, except its sync. The loads have shown one snapshot.
+                    connection.shrink_cache()
+                    connection.transaction_serial += 1
             except BaseException as error:
                 is_unknown = self._may_be_stored(error)
                 self._was_unknown, self._is_committing = self._was_unknown or is_unknown, False
