@@ -235,7 +235,9 @@ def leave(life, writers):
     wait_for('the reason', lambda: 'was removed' in life.fails(life.db3, 'packmaster status'))
     places = {'this host': life.db2, life.db1.address: life.db1, MOVED: life.db3, 'app': life.app}
     for command, place in re.findall(r'^  (.*--remove.*?)  # on (this host|[\w.]+)', said, re.MULTILINE):
-        life.as_installer(places.pop('app' if place == 'other' else place), command)
+        # The line for other hosts with a proxy may also be about the proxy's process before the power cut.
+        if place != 'other' or 'app' in places:
+            life.as_installer(places.pop('app' if place == 'other' else place), command)
     assert not places, said
     for host in life.hosts:
         assert root(host, "! pgrep packmaster && find /etc /home -name 'packmaster-*.service' -o -name 'packmaster-*.env'") == ''
@@ -245,6 +247,7 @@ def mistakes(life):
     """On a host without services."""
     host, serve = life.db3, f'{SUDO} serve --file /srv/other.durus --service'
     run('install', '-o', '1000', '-g', '1000', life.scene.home / 'shop.durus', host.path('/srv/other.durus'))
+    life.sh(host, 'rm -r shop-n3.packmaster')
     assert 'has other files' in life.fails(host, f'{serve} --data /etc/ssh')
     assert 'No service was installed' in life.fails(host, f'{serve} --host 0.0.0.0 --port 22')
     serve += ' --address /run/durus/socket --owner www-data --umask 007'
