@@ -19,6 +19,7 @@ pub mod raft_voters;
 pub mod restore;
 pub mod saved_index;
 pub mod switch;
+pub mod syncs;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Debug, Display};

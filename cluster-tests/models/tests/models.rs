@@ -11,6 +11,7 @@ use packmaster_models::packs::Packs;
 use packmaster_models::restore::Restore;
 use packmaster_models::saved_index::{self, SavedIndex};
 use packmaster_models::switch::Switch;
+use packmaster_models::syncs::{self, Syncs};
 use packmaster_models::{archiver, election, fall, hold, one_at_a_time, packs, restore, switch};
 
 /// Three nodes, three epochs, three transactions, two crashes.
@@ -484,6 +485,30 @@ fn each_rule_of_the_index_is_needed() {
         (DAMAGED, IndexWithdrawn, "SoundIsEnough"),
     ] {
         fall("index", SavedIndex::new(scope).without(rule), property);
+    }
+}
+
+// ---- syncs that a proxy or a slave confirms ----
+
+const SYNCS: syncs::Scope = syncs::Scope { epochs: 2, syncs: 2, resets: 1, changes_voters: false };
+
+#[test]
+fn a_sync_sees_every_acknowledged_commit() {
+    use syncs::Point::*;
+    let _guard = one_at_a_time();
+    hold("syncs", Syncs::new(SYNCS)).reached(&[AnsweredByNewMaster, AnsweredByReplacedMaster]);
+    let members = syncs::Scope { epochs: 3, syncs: 1, resets: 0, changes_voters: true };
+    hold("syncs, members", Syncs::new(members)).reached(&[NewVoterCounted]);
+}
+
+#[test]
+fn each_rule_of_a_sync_is_needed() {
+    use syncs::Doubt::*;
+    use syncs::Rule::*;
+    let _guard = one_at_a_time();
+    let rules = [FreshAnswers, MasterOpen, SameEpoch, OnlyVoters, Majority, FeedAwaited];
+    for rule in rules.into_iter().chain([Unproved, Quarantined, Accused, Replaced].map(Excluded)) {
+        fall("syncs", Syncs::new(SYNCS).without(rule), "FreshRead");
     }
 }
 
