@@ -29,7 +29,10 @@ const ENDINGS: [&[u8]; 10] = [
 
 /// Whether the state in this record is `None`.
 pub(crate) fn is_stateless(record: &[u8]) -> bool {
-    shelf::data(record).is_some_and(|data| ENDINGS.iter().any(|ending| data.ends_with(ending)))
+    let Some(data) = shelf::data(record) else { return false };
+    // Every load comes here, and the last two bytes settle it for nearly all records without a call.
+    let last = data.last_chunk::<2>();
+    ENDINGS.iter().any(|ending| ending.last_chunk() == last && data.ends_with(ending))
 }
 
 #[cfg(test)]
