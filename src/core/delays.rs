@@ -139,6 +139,8 @@ pub const STARVING_MS: u64 = 500;
 /// A client that sends its commit's data later than this after the answer to `C` gets no short reservations: others would wait
 /// for nothing.
 pub const PROMPT_MS: u64 = 10;
+/// For this long after a conflict, sessions wait for each other's commits (`durus::commit_queue`, `durus::hints`).
+pub const CONTENTION_MS: u64 = 2000;
 /// After a conflict a session waits this long for the other transaction to become visible; then it reads what is there.
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;
 /// Clients of an empty database wait this long for the first one to create the root object.
@@ -160,6 +162,8 @@ pub const NODE_AVOIDED_MS: u64 = 10_000;
 pub const NODE_UNFIT_MS: u64 = 40;
 /// A proxy leaves a node that works for one that has been the better choice for this long.
 pub const NODE_BETTER_MS: u64 = 1000;
+/// A proxy prefers the master for this long after a commit of one of its clients.
+pub const WRITING_MS: u64 = 60_000;
 /// A proxy that finds only the master of an older epoch for this long asks whether the cluster was put back to that epoch.
 pub const OLDER_EPOCH_MS: u64 = 300;
 /// A proxy that reaches only another cluster for this long disconnects its clients.

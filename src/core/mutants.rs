@@ -151,6 +151,13 @@ mutants! {
     OldRoundConfirms: "a read is confirmed only by answers to a question that was sent after it",
         "lease read by a paused process";
     ConfirmSkipped: "a majority confirms each read", "lease read by a paused process";
+    SenderIsMajority: "a slave's own confirmation is enough only if it makes a majority", "packmaster: design";
+    LearnerConfirms: "learners confirm no reads", "packmaster: design";
+    ProxyTakesOldRound: "a proxy counts only answers to questions that it has sent after the sync arrived",
+        "packmaster: design";
+    ProxyTakesMinority: "a proxy's sync needs a majority of the voters", "packmaster: design";
+    LocalReadsForEver: "a proxy answers a sync alone only within max_staleness", "packmaster: design";
+    LocalReadWhenStrict: "a session's first sync, and the first after a conflict, is confirmed", "packmaster: design";
     SyncNotAwaited: "a sync waits until the node shows everything that is committed", "packmaster: design";
     InvalidationLost: "every session is told of every change", "packmaster: design";
     ChangedIsLoaded: "an object that has changed since the last sync is not loaded", "packmaster: design";

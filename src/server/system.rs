@@ -21,6 +21,12 @@ pub fn wall_us() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
 }
 
+/// Microseconds since the host has booted, including the time in which it was suspended.
+pub fn boot_time_us() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+}
+
 /// Reports why a command has failed, and returns its exit status.
 pub fn fail(command: &str, error: impl Display) -> ExitCode {
     errln!("{command}: {error}");

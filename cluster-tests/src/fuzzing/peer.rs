@@ -432,7 +432,7 @@ impl Node {
                 };
                 return self.says(from, Kind::Register(register));
             }
-            1 => Ask::Sync(pb::Sync {}),
+            1 => Ask::Sync(pb::Sync::default()),
             2 => Ask::NewOids(pb::NewOids { session, count: script.number() as u32 }),
             3 => Ask::FreeSession(pb::FreeSession { session }),
             4 => Ask::Pack(pb::Pack {}),

@@ -52,8 +52,13 @@ impl Sessions {
         view: &dyn View,
         out: &mut Vec<SessionAction>,
     ) {
-        let Some((_, waiters)) = self.round.take_if(|(asked, _)| *asked == id) else { return };
-        for waiter in &waiters {
+        if !self.rounds.contains_key(&id) {
+            return;
+        }
+        // The answer is also valid for all earlier rounds. So a session's start is never handled after its first command.
+        let later = self.rounds.split_off(&(id + 1));
+        let answered = std::mem::replace(&mut self.rounds, later);
+        for waiter in answered.values().flatten() {
             match waiter {
                 Waiter::Start(conn) => {
                     if let Some(session) = self.sessions.get_mut(conn) {
@@ -111,6 +116,7 @@ impl Sessions {
 
     /// Continues sessions that waited for what this node shows now.
     pub fn wake(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+        self.resume_delayed_syncs(now, out);
         let shown = view.applied();
         while let Some((seq, conn)) = self.visible.first().copied() {
             if seq > shown {
@@ -128,6 +134,7 @@ impl Sessions {
             self.shown(conn, now, view, out);
         }
         self.wake_file(now, view, out);
+        self.advance_commit_queue(now, view, out);
     }
 
     /// The transaction that the session waited for is visible.
@@ -259,11 +266,13 @@ impl Sessions {
         let Some((conn, commit)) = self.take_commit(id) else { return };
         let session = self.sessions.get_mut(&conn).expect("a commit has a session");
         if dead.is_empty() {
+            self.commit_queue.on_refusal(now);
             session.overtaken();
             session.attempts.on_failed(&self.limits, now);
         }
         session.retry_after = session.retry_after.max(changed_by);
         session.invalid.forget_ahead(conn, &self.log);
+        session.on_conflict(now);
         session.invalid.add(dead);
         session.pool.refused(&commit.records);
         if let Some(activity) = &mut self.activity {
@@ -272,6 +281,7 @@ impl Sessions {
         self.outcomes.at(now).conflicts += 1;
         self.settle(conn, commit, wire::INVALID, now, out);
         self.judge_revoked(conn, out);
+        self.resume_delayed_syncs(now, out);
         self.go_on(conn, Ok(()), now, view, out);
     }
 

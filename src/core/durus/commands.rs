@@ -192,7 +192,7 @@ impl Sessions {
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
             Command::Load(oid) => self.read(conn, Reading::Load(oid), now, view, out)?,
             Command::Bulk(oids) => self.read(conn, Reading::Bulk(oids), now, view, out)?,
-            Command::Sync => self.on_sync(conn, now, out),
+            Command::Sync => self.on_sync(conn, now, view, out)?,
             Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
                 let id = self.new_id();
@@ -276,6 +276,7 @@ impl Sessions {
             Reading::Commit => {
                 session.commit_base = Some(shown);
                 session.commit_told = now;
+                self.find_hints(conn);
                 self.tell(conn, view.ahead(), out);
             }
         }
@@ -418,6 +419,7 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let base = session.commit_base.take().expect("C was answered");
+        self.commit_queue.release(conn);
         let ahead = session.commit_ahead.take();
         let base = if mutants::broken(Mutant::BaseMoved) { self.log.last() } else { base };
         session.prompt = now.since_ms(session.commit_told) <= PROMPT_MS;
@@ -435,6 +437,7 @@ impl Sessions {
                 session.retry_after = session.retry_after.max(seq);
             }
             session.invalid.forget_ahead(conn, &self.log);
+            session.on_conflict(now);
             session.attempts.on_aborted(&self.limits, now);
             self.release(conn, out);
             milestones::conflict(CommitId::NONE, Conflict::Aborted);

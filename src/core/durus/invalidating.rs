@@ -36,6 +36,7 @@ impl Sessions {
                     self.visible.remove(&(said, conn));
                 }
                 session.invalid.own_commit(seq);
+                session.hints.on_stored(conn, &mut session.invalid, &self.log);
                 // If the client has gone, the session needs only the outcome, not the permission to answer.
                 match commit.said || session.closed || mutants::broken(Mutant::ShownIsTold) {
                     true => self.visible.insert((seq, conn)),
@@ -144,6 +145,9 @@ impl Sessions {
             told |= &ahead.oids;
             session.invalid.told_ahead(ahead.seq);
             session.commit_ahead = Some((ahead.epoch, ahead.seq));
+        }
+        if session.commit_base.is_some() {
+            told |= session.hints.oids();
         }
         if let Some(activity) = &mut self.activity {
             activity.on_told(conn, &told, &session.touched);

@@ -324,6 +324,12 @@ impl Invalidations {
         self.oids.extend(oids.iter().map(|oid| oid.0));
     }
 
+    /// The client need not be told of the changes that these objects have had so far.
+    pub fn remove(&mut self, conn: ConnId, oids: &RoaringTreemap, log: &ChangeLog) {
+        self.read(conn, log);
+        self.oids -= oids;
+    }
+
     /// The client is given these oids for new objects. Changes of the removed objects that had them do not concern it.
     pub fn given(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
         if self.generation < log.generation {

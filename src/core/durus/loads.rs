@@ -278,7 +278,8 @@ fn load_share(
         match found {
             Err(wire::SKIPPED) => {}
             Err(wire::INVALID) => {
-                session.attempts.on_invalid_load(*oid, limits, session.last_input)
+                session.on_conflict(session.last_input);
+                session.attempts.on_invalid_load(*oid, limits, session.last_input);
             }
             _ => session.touch(*oid),
         }

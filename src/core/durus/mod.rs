@@ -10,10 +10,14 @@
 //! that have changed since. A commit carries this seq. The master compares all later changes with the objects that the
 //! client writes and with all that it may have read, which includes objects that it uses without a load (`stateless`).
 //!
-//! Three things prevent needless conflicts. A client that begins a commit is also told of transactions that this node
-//! has in its file but that are not committed yet. After a conflict, a session reserves its next commits
-//! (`reservations`), and after many of them whole transactions, so that none starves (`attempts`). Only one client
-//! creates the first root of an empty database (`first_root`).
+//! Several things prevent needless conflicts:
+//!
+//! * A client that begins a commit is also told of transactions that this node has in its file but that are not
+//!   committed yet, and of those that other sessions have sent (`hints`).
+//! * While commits are being refused, the sessions of a proxy begin theirs in turn (`commit_queue`).
+//! * After a conflict, a session reserves its next commits (`reservations`), and after many of them whole transactions,
+//!   so that none starves (`attempts`).
+//! * Only one client creates the first root of an empty database (`first_root`).
 //!
 //! Nothing here waits, reads a clock, opens a file or a socket, or draws a random number. Nothing iterates in an order
 //! that could differ between runs.
@@ -24,7 +28,9 @@ mod attempts;
 mod close;
 mod commands;
 mod commit;
+mod commit_queue;
 mod first_root;
+mod hints;
 mod invalidating;
 mod invalidations;
 mod limits;
@@ -51,6 +57,8 @@ mod attempts_tests;
 mod close_tests;
 #[cfg(test)]
 mod commit_tests;
+#[cfg(test)]
+mod hints_tests;
 #[cfg(test)]
 mod pace_tests;
 #[cfg(test)]

@@ -38,6 +38,10 @@ pub trait View {
     /// What this node's file contains after the visible transactions; None if there is nothing, or too much to tell a
     /// client.
     fn ahead(&self) -> Option<Ahead>;
+    /// Whether a sync may be answered from this state without asking the master (`proxy::local_reads`).
+    fn allows_local_sync(&self) -> bool {
+        false
+    }
 }
 
 /// Transactions that are in the file, but not known to be committed. Most will be, and they precede any commit that

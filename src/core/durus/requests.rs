@@ -14,6 +14,8 @@ use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 pub enum Ask {
     /// Up to which seq is everything committed? Answer: `Synced`.
     Sync,
+    /// The same from a node that confirms the master's epoch with this request, so the master need not ask it.
+    ConfirmedSync,
     /// Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the same commit is sent again
     /// with `touched`.
     Commit(Arc<CommitAsk>),

@@ -8,19 +8,45 @@ use super::node::{SessionAction, View};
 use super::requests::Ask;
 use super::session::{Reading, Waiting};
 use super::sessions::Sessions;
+use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Seq};
 
 impl Sessions {
     /// The client has sent `S`, which ends one attempt and begins the next.
-    pub(super) fn on_sync(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    pub(super) fn on_sync(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn View,
+        out: &mut Vec<SessionAction>,
+    ) -> Result<(), CloseReason> {
         self.release(conn, out);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.attempts.on_sync(now);
+        let is_strict = std::mem::take(&mut session.needs_strict_sync)
+            && !mutants::broken(Mutant::LocalReadWhenStrict);
+        let is_contended = session.hints.on_sync(now);
         if session.attempts.is_starving() {
             self.reserve(conn, true, now, out);
+        } else if is_contended {
+            self.sync_after_commits(conn, now, out);
+        } else if !is_strict && session.fresh && view.allows_local_sync() {
+            self.local_syncs += 1;
+            return self.answer_reading(conn, Reading::Sync, now, view, out);
         } else {
             self.sync(conn, Reading::Sync, now, out);
         }
+        Ok(())
+    }
+
+    /// The next sync of every session asks the master, even if local reads are allowed.
+    pub fn require_strict_syncs(&mut self) {
+        self.sessions.values_mut().for_each(|session| session.needs_strict_sync = true);
+    }
+
+    /// How many syncs were answered without the master.
+    pub fn local_syncs(&self) -> u64 {
+        self.local_syncs
     }
 
     /// The client has sent `C`.
@@ -33,6 +59,21 @@ impl Sessions {
     ) -> Result<(), CloseReason> {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.attempts.on_commit();
+        if self.queue_commit(conn, now) {
+            return Ok(());
+        }
+        self.prepare_commit(conn, now, view, out)
+    }
+
+    /// Answers `C`, or first asks for a reservation.
+    pub(super) fn prepare_commit(
+        &mut self,
+        conn: ConnId,
+        now: Now,
+        view: &dyn View,
+        out: &mut Vec<SessionAction>,
+    ) -> Result<(), CloseReason> {
+        let session = self.sessions.get_mut(&conn).expect("an open session");
         let needs_one = session.reservations > 0 || session.attempts.is_starving();
         if !needs_one || session.reservation.is_some() {
             return self.read(conn, Reading::Commit, now, view, out);

@@ -63,7 +63,7 @@ struct SavedSession {
 impl Sessions {
     /// Whether no session waits for anything but its client.
     pub fn are_at_rest(&self) -> bool {
-        self.round.is_none() && self.sessions.values().all(|it| it.waiting.is_none())
+        self.rounds.is_empty() && self.sessions.values().all(|it| it.waiting.is_none())
     }
 
     /// The numbers of the open sessions.

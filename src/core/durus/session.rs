@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attempts::Attempts;
 use super::close::CloseReason;
+use super::hints::Hints;
 use super::invalidations::{ChangeLog, Invalidations};
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
@@ -52,6 +53,8 @@ pub(super) enum Waiting {
     Sync(Reading),
     /// This node must show that seq.
     Visible(Seq, Reading),
+    /// The data of another session's commit; then this one's `C` is handled.
+    CommitQueue,
     /// The reservation; then the session syncs, or answers `C`.
     Reservation {
         id: u64,
@@ -177,6 +180,10 @@ pub(super) struct Session {
     pub attempts: Attempts,
     /// The first sync is done.
     pub fresh: bool,
+    /// The next sync asks the master, even if local reads are allowed.
+    pub needs_strict_sync: bool,
+    /// The commits of other sessions that the answer to `C` has named.
+    pub hints: Hints,
     pub invalid: Invalidations,
     /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
     pub touched: RoaringTreemap,
@@ -244,6 +251,8 @@ impl Session {
             prompt: false,
             attempts: Attempts::default(),
             fresh: false,
+            needs_strict_sync: true,
+            hints: Hints::default(),
             invalid: Invalidations::new(log),
             touched: RoaringTreemap::new(),
             referenced: RoaringTreemap::new(),
@@ -299,6 +308,12 @@ impl Session {
         self.oids_added = 0;
         self.sets_bytes =
             (self.touched.serialized_size() + self.referenced.serialized_size()) as u64;
+    }
+
+    /// A load was invalid, or a commit was aborted or refused.
+    pub fn on_conflict(&mut self, now: Now) {
+        self.needs_strict_sync = true;
+        self.hints.on_conflict(now);
     }
 
     /// A commit was refused because others had changed something.

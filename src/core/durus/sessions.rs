@@ -10,9 +10,9 @@
 //! changes after it. The first command that reads asks again, so that a client that comes from another node sees here
 //! what was acknowledged there.
 //!
-//! **Syncs.** All sessions share one request for the committed position at a time. A command may only use the answer to
-//! a request that was sent after the command arrived. Commands that arrive while a request is out wait for the next
-//! one.
+//! **Syncs.** Sessions share their requests for the committed position, in *rounds*. A command may only use the answer
+//! to a request that was sent after the command arrived. So commands that arrive during a round wait for the next one.
+//! A node has one round at a time. A proxy that is far from the nodes has several, so that no command waits for two.
 //!
 //! **Shares of work.** A session gets a bounded amount of work at a time (`Spent`). Long bulk loads, many commands
 //! sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of the node.
@@ -41,6 +41,8 @@ use serde::{Deserialize, Serialize};
 
 use super::activity::{Activity, Latency, Outcomes};
 use super::close::CloseReason;
+use super::commit_queue::CommitQueue;
+use super::hints::DelayedSync;
 use super::invalidations::ChangeLog;
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
@@ -80,11 +82,16 @@ pub struct Sessions {
     pub(super) survey: Option<Survey>,
     pub(super) still_cached: Option<StillCached>,
     pub(super) last_id: u64,
-    /// The sessions whose requests are not answered yet, by request id. Syncs are in `round`.
+    /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
     pub(super) requests: BTreeMap<u64, ConnId>,
-    /// The id of the sync request that is out, and the sessions that wait for it.
-    pub(super) round: Option<(u64, Vec<Waiter>)>,
+    /// The sessions that wait for each sync request that is out, by its id.
+    pub(super) rounds: BTreeMap<u64, Vec<Waiter>>,
+    rounds_max: usize,
     pub(super) next_round: Vec<Waiter>,
+    /// Syncs that begin when the commit of another session is decided, oldest first.
+    pub(super) delayed_syncs: Vec<DelayedSync>,
+    pub(super) commit_queue: CommitQueue,
+    pub(super) local_syncs: u64,
     /// Sessions that continue when this node shows a seq.
     pub(super) visible: BTreeSet<(Seq, ConnId)>,
     /// Sessions whose commit is visible on this node, but whose clients may not be told yet.
@@ -135,8 +142,12 @@ impl Sessions {
             still_cached: None,
             last_id: 0,
             requests: BTreeMap::new(),
-            round: None,
+            rounds: BTreeMap::new(),
+            rounds_max: 1,
             next_round: Vec::new(),
+            delayed_syncs: Vec::new(),
+            commit_queue: CommitQueue::default(),
+            local_syncs: 0,
             visible: BTreeSet::new(),
             settling: BTreeSet::new(),
             in_file: BTreeSet::new(),
@@ -249,12 +260,15 @@ impl Sessions {
     /// Whether the answer to this Sync, Commit, NewOids, Reserve or FirstRoot still matters. If not, the request can be
     /// dropped.
     pub fn outstanding(&self, id: u64) -> bool {
-        self.requests.contains_key(&id) || self.round.as_ref().is_some_and(|(out, _)| *out == id)
+        self.requests.contains_key(&id) || self.rounds.contains_key(&id)
     }
 
     /// When [`Sessions::tick`] has something to do, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> Option<u64> {
-        self.survey.as_ref().map(|_| 0).or(self.timers.first().map(|(at, _)| *at))
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
+        let at_once = (self.survey.is_some() || self.can_begin_round()).then_some(0);
+        [timer, delayed, at_once, self.commit_queue.due_us()].into_iter().flatten().min()
     }
 
     /// The oldest state that a load in progress still reads ([`View::load_before`](super::View::load_before)).
@@ -268,14 +282,18 @@ impl Sessions {
     }
 
     /// Whether [`Sessions::wake`] has something to do although nothing new is visible: a session has waited long enough
-    /// and continues without its reservation, or without the transaction it waited for.
+    /// and continues without its reservation or without the transaction it waited for, or it is its turn to commit.
     pub fn goes_on(&self) -> bool {
         self.visible.first().is_some_and(|(seq, _)| *seq == Seq(0))
+            || self.commit_queue.due_us() == Some(0)
     }
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
         self.survey_on(out);
+        self.resume_delayed_syncs(now, out);
+        self.ask_round(out);
+        self.commit_queue.expire(now);
         while let Some((at, conn)) = self.timers.first().copied() {
             if at > now.mono_us {
                 break;
@@ -380,17 +398,26 @@ impl Sessions {
     /// Waits for a committed position that is requested from now on.
     pub(super) fn ask_position(&mut self, waiter: Waiter, out: &mut Vec<SessionAction>) {
         self.next_round.push(waiter);
-        if self.round.is_none() {
+        // A further round begins at the next tick, so that all syncs that have arrived together share it.
+        if self.rounds.is_empty() {
             self.ask_round(out);
         }
     }
 
-    /// Sends a sync request for all that wait, if there are any.
+    /// Sets how many sync requests may be out at the same time.
+    pub fn set_rounds_max(&mut self, rounds_max: usize) {
+        self.rounds_max = rounds_max;
+    }
+
+    fn can_begin_round(&self) -> bool {
+        !self.next_round.is_empty() && self.rounds.len() < self.rounds_max
+    }
+
+    /// Sends a sync request for all that wait, if there are any and not too many requests are out.
     pub(super) fn ask_round(&mut self, out: &mut Vec<SessionAction>) {
-        assert!(self.round.is_none(), "one sync at a time");
-        if !self.next_round.is_empty() {
+        if self.can_begin_round() {
             let id = self.new_id();
-            self.round = Some((id, std::mem::take(&mut self.next_round)));
+            self.rounds.insert(id, std::mem::take(&mut self.next_round));
             out.push(SessionAction::Ask { id, ask: Ask::Sync });
         }
     }
@@ -468,6 +495,7 @@ impl Sessions {
             }
             Some(
                 Waiting::Sync(_)
+                | Waiting::CommitQueue
                 | Waiting::Bulk(_)
                 | Waiting::Told(_)
                 | Waiting::Prefetch(_)
@@ -478,6 +506,7 @@ impl Sessions {
         if let Some(bulk) = session.waiting.as_ref().and_then(Waiting::bulk) {
             self.in_bulk.remove(&(bulk.as_of, conn));
         }
+        self.commit_queue.release(conn);
         self.release(conn, out);
         self.retime(conn);
         self.live -= 1;
@@ -517,8 +546,9 @@ impl Sessions {
         let unsettled: Vec<ConnId> = self.sessions.keys().copied().collect();
         unsettled.iter().for_each(|conn| self.forget(*conn, out));
         self.requests.clear();
-        self.round = None;
+        self.rounds.clear();
         self.next_round.clear();
+        self.delayed_syncs.clear();
         self.visible.clear();
         self.settling.clear();
         self.in_file.clear();

@@ -15,7 +15,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{PeerMessage, Seen};
-use packmaster_proto::proxy::LinkMessage;
+use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_beat, own_beat};
@@ -37,7 +37,7 @@ use crate::node::ground::{
     Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
     consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
 };
-use crate::node::machines::role::serve;
+use crate::node::machines::role::confirm;
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;
@@ -175,6 +175,14 @@ impl Core {
     }
 
     fn on_link(&mut self, link: LinkId, message: LinkMessage) {
+        if let Some(link_message::Kind::Confirm(question)) = &message.kind {
+            let reply = self.role.confirm_to_proxy(question, message.incarnation, &mut self.cx);
+            return self.cx.out.push(Action::on_link(
+                link,
+                0,
+                link_message::Kind::ConfirmReply(reply),
+            ));
+        }
         if let Some((name, ping)) = self.proxies.as_ping(link, &message) {
             self.clients.count_proxy(link, name, ping, &self.cx);
         }
@@ -443,7 +451,7 @@ impl Core {
             Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, cx),
             Kind::CompareRequest(request) => self.restoring.on_compare_request(from, request, cx),
             Kind::CompareReply(reply) => self.restoring.on_compare_reply(from, reply, cx),
-            Kind::Confirm(confirm) => serve::on_confirm(from, confirm, cx),
+            Kind::Confirm(question) => confirm::on_confirm(from, question, cx),
             Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
             Kind::Register(register) => self.role.on_register(from, register, cx),
             Kind::RegisterReply(reply) if reply.boot != cx.setup.boot.0 => {

@@ -137,6 +137,7 @@ pub struct ProxyView<'a> {
     pub position: Position,
     pub cache: &'a Cache,
     pub arrived: Option<&'a Arrived>,
+    pub allows_local_sync: bool,
 }
 
 impl ProxyView<'_> {
@@ -196,6 +197,10 @@ impl View for ProxyView<'_> {
     fn ahead(&self) -> Option<Ahead> {
         None
     }
+
+    fn allows_local_sync(&self) -> bool {
+        self.allows_local_sync
+    }
 }
 
 #[cfg(test)]
@@ -211,9 +216,14 @@ mod tests {
             cache.keep(&Arrived { as_of: Seq(1), objects, failed: None, only: None });
         };
         [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
-        ProxyView { position: Position::default(), cache: &cache, arrived: None }
-            .load(Oid(0))
-            .unwrap();
+        ProxyView {
+            position: Position::default(),
+            cache: &cache,
+            arrived: None,
+            allows_local_sync: false,
+        }
+        .load(Oid(0))
+        .unwrap();
         keep(&mut cache, 8, 100);
         keep(&mut cache, 9, 101);
         assert_eq!(Vec::from_iter((0..10).filter(|oid| !cache.contains(Oid(*oid)))), [1, 9]);

@@ -7,7 +7,7 @@ use packmaster_proto::{proxy as pb, replication};
 
 use super::cache::Position;
 use super::nodes::{Choice, Pending};
-use super::{Enrollment, Proxy, Stage};
+use super::{Enrollment, Proxy, Stage, confirm};
 use crate::durus::{Answer, Ask, BLOCK_SESSION, CloseReason};
 use crate::failover::watch::Finding;
 use crate::mutants::{self, Mutant};
@@ -51,6 +51,13 @@ impl Proxy {
                     .into_iter()
                     .for_each(|link| self.close_unwanted(link));
             }
+            Some(Kind::ConfirmReply(reply)) => {
+                return self
+                    .confirmations
+                    .on_reply(link, reply)
+                    .into_iter()
+                    .for_each(|reply| self.on_reply(reply));
+            }
             None if is_followed => return self.nodes.progress.on_partial(),
             Some(kind) if is_followed && message.incarnation == self.incarnation => {
                 self.on_followed(kind)
@@ -71,7 +78,10 @@ impl Proxy {
             }
             Kind::RegisterReply(reply) if self.trial.is_some() => self.on_trial_reply(&reply),
             Kind::RegisterReply(reply) => self.on_register_reply(reply),
-            Kind::Reply(reply) => self.on_reply(requests::reply(reply)?),
+            Kind::Reply(reply) => {
+                self.nodes.progress.on_answer();
+                self.on_reply(requests::reply(reply)?);
+            }
             _ => return Err(LinkError::Unexpected),
         }
         Ok(())
@@ -79,6 +89,11 @@ impl Proxy {
 
     fn close(&mut self, link: LinkId, why: &LinkError) {
         self.out.push(Action::LinkClose { link, reason: why.to_string() });
+        self.on_closed(link);
+    }
+
+    pub(super) fn on_closed(&mut self, link: LinkId) {
+        self.confirmations.on_closed(link);
         self.nodes.on_closed(link);
         self.choose_node();
     }
@@ -117,9 +132,11 @@ impl Proxy {
         let Enrollment { requests, loads, sessions, .. } = &self.enrollment;
         let bytes =
             |(_, ask): (_, &Ask)| if let Ask::Commit(commit) = ask { commit.bytes() } else { 0 };
+        let forwarded =
+            requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
         let pending = Pending {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
-            oldest: [requests.iter().next().map(|(id, _)| id), loads.oldest()],
+            oldest: [forwarded, loads.oldest()],
             commit_bytes: requests.iter().map(bytes).sum(),
             seq: sessions.newest_shown(),
         };
@@ -155,7 +172,14 @@ impl Proxy {
         self.enrollment.early.clear();
         self.enrollment.requests.start_over();
         self.enrollment.loads.start_over();
+        self.confirmations.retain(|_| false);
+        self.require_strict_syncs();
         self.follow();
+    }
+
+    fn require_strict_syncs(&mut self) {
+        self.local_reads.reset();
+        self.enrollment.sessions.require_strict_syncs();
     }
 
     fn follow(&mut self) {
@@ -185,7 +209,13 @@ impl Proxy {
     // ---- to the node ----
 
     pub(super) fn send_due(&mut self) {
+        self.confirmations.retain(|id| self.enrollment.sessions.outstanding(id));
+        // Without a node to send it to, the sync is repeated later like any request.
+        let overdue = self.confirmations.take_overdue(self.now);
         let Some(link) = self.nodes.followed().filter(|_| self.trial.is_none()) else { return };
+        if let Some(sync) = overdue {
+            self.forward(link, sync);
+        }
         while let Some(load) = self.enrollment.loads.take_due(&self.enrollment.sessions) {
             self.send(link, Kind::Load(load));
         }
@@ -203,18 +233,31 @@ impl Proxy {
             for (id, ask) in
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
-                self.send(
-                    link,
-                    Kind::Request(requests::put_request(Request {
-                        epoch,
-                        boot,
-                        incarnation,
-                        id,
-                        ask,
-                    })),
-                );
+                let request = Request { epoch, boot, incarnation, id, ask };
+                if request.ask != Ask::Sync || !self.ask_voters(&request) {
+                    self.forward(link, request);
+                }
             }
         }
+    }
+
+    /// Sends a request to the master, through the followed node.
+    fn forward(&mut self, link: LinkId, request: Request) {
+        self.forwarded_syncs += u64::from(request.ask == Ask::Sync);
+        self.send(link, Kind::Request(requests::put_request(request)));
+    }
+
+    /// Asks the master and other voters to confirm a sync. Returns false if they cannot be asked directly.
+    fn ask_voters(&mut self, sync: &Request) -> bool {
+        let candidates = self.nodes.candidates(sync.epoch, self.now);
+        let round_trip_us = candidates.first().map_or(0, |master| master.round_trip_us);
+        self.enrollment.sessions.set_rounds_max(confirm::rounds_max(round_trip_us));
+        let Some((round, links)) = self.confirmations.begin(sync, candidates, self.now) else {
+            return false;
+        };
+        let question = pb::Confirm { epoch: sync.epoch.0, round, proxy: sync.boot.0 };
+        links.into_iter().for_each(|link| self.send(link, Kind::Confirm(question)));
+        true
     }
 
     fn registration(&self, epoch: Epoch) -> Register {
@@ -278,7 +321,6 @@ impl Proxy {
     }
 
     fn on_reply(&mut self, reply: Reply) {
-        self.nodes.progress.on_answer();
         let Enrollment { requests, sessions, block, early, .. } = &mut self.enrollment;
         if !requests.awaits(reply.epoch, reply.id) {
             return;
@@ -290,6 +332,10 @@ impl Proxy {
             return;
         }
         let Reply { epoch, id, answer, .. } = reply;
+        if let Answer::Synced(_) = answer {
+            self.local_reads.on_sync_confirmed(id);
+            requests.drop_syncs_before(id);
+        }
         let mut actions = Vec::new();
         match requests.on_answer(epoch, id, answer, sessions, &mut actions) {
             Some(Answer::Oids(oids)) if block.has_asked(id) => block.on_granted(&oids),
@@ -360,6 +406,7 @@ impl Proxy {
         if generation > before.generation {
             self.enrollment.block.on_packed();
         }
+        self.require_strict_syncs();
         if !mutants::broken(Mutant::CacheOutlivesGap) {
             self.cache.clear();
         }

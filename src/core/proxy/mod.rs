@@ -16,14 +16,19 @@
 //! (`node::machines::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
 //! the history, the cluster forgets the proxy. `reset` notices that epochs were taken back.
 //!
+//! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers from its feed if
+//! its configuration allows that (`local_reads`).
+//!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
 mod ahead;
 mod block;
 mod cache;
+mod confirm;
 mod following;
 mod handover;
 mod loads;
+mod local_reads;
 mod nodes;
 mod reset;
 mod status;
@@ -36,14 +41,15 @@ use slog::Logger;
 
 use self::block::Block;
 use self::cache::{Arrived, Cache, Position, ProxyView};
+use self::confirm::Confirmations;
 pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::Loads;
-
+use self::local_reads::LocalReads;
 use self::nodes::Nodes;
-pub use self::status::{CacheStatus, NodeStatus, Status};
+pub use self::status::{CacheStatus, FullStatus, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
-use crate::durus::{CloseReason, Limits, SessionAction, Sessions};
+use crate::durus::{Ask, CloseReason, Limits, SessionAction, Sessions};
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::Reply;
@@ -88,6 +94,10 @@ pub struct Proxy {
     /// A node refuses this proxy because their clusters have different names.
     is_refused: bool,
     cache: Cache,
+    confirmations: Confirmations,
+    /// How many syncs went to the followed node.
+    forwarded_syncs: u64,
+    local_reads: LocalReads,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
     pinged: Retry,
@@ -128,7 +138,8 @@ impl Enrollment {
             id,
             index: 0,
             position: None,
-            sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0)),
+            sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0))
+                .with_commit_queue(),
             requests: Unanswered::default(),
             early: BTreeMap::new(),
             loads: Loads::default(),
@@ -153,6 +164,9 @@ impl Proxy {
             trial: None,
             is_refused: false,
             cache: Cache::new(setup.cache_bytes_max, setup.fetches_ahead),
+            confirmations: Confirmations::default(),
+            forwarded_syncs: 0,
+            local_reads: LocalReads::default(),
             startup_queue: StartupQueue::default(),
             pinged: Retry::default(),
             check_due_us: 0,
@@ -168,12 +182,23 @@ impl Proxy {
         self.nodes.remember(origin, addresses);
     }
 
+    /// Lets the proxy answer a sync from its feed if a confirmed sync began at most this long ago.
+    /// [`Proxy::set_boot_time_us`] must then be called before each step.
+    pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
+        self.local_reads = LocalReads::new(max_staleness_us);
+    }
+
+    /// Sets the present time on a monotonic clock that also runs while the host is suspended.
+    pub fn set_boot_time_us(&mut self, now_us: u64) {
+        self.local_reads.set_time(now_us);
+    }
+
     /// Whether a node refuses this proxy because their clusters have different names. No link is opened then.
     pub fn set_refused_by_other_cluster(&mut self, is_refused: bool) {
         self.is_refused = is_refused;
     }
 
-    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the [`Status`].
+    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the [`FullStatus`].
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
         if self.stage == Stage::Ended {
             return;
@@ -191,17 +216,14 @@ impl Proxy {
                 }
             }
             Input::Link { link, message } => self.on_message(link, *message),
-            Input::LinkClosed { link } => {
-                self.nodes.on_closed(link);
-                self.choose_node();
-            }
+            Input::LinkClosed { link } => self.on_closed(link),
             Input::ClientOpened { .. }
             | Input::ClientData { .. }
             | Input::ClientDrained { .. }
             | Input::ClientFinished { .. }
             | Input::ClientClosed { .. } => self.on_client(input),
             Input::Admin { request, message } => {
-                let reply = data_reply(message.id, &self.status());
+                let reply = data_reply(message.id, &self.full_status());
                 self.out.push(Action::AdminReply { request, reply });
             }
             Input::Hold(on) => self.on_hold(on),
@@ -227,9 +249,15 @@ impl Proxy {
         let sessions = &self.enrollment.sessions;
         let at_once =
             (sessions.reads_on() || sessions.goes_on() || self.is_hold_over()).then_some(0);
-        let due = [at_once, sessions.deadline(), self.nodes.due_us(), self.nodes.watch_due_us()]
-            .into_iter()
-            .flatten();
+        let due = [
+            at_once,
+            sessions.deadline(),
+            self.nodes.due_us(),
+            self.nodes.watch_due_us(),
+            self.confirmations.due_us(),
+        ]
+        .into_iter()
+        .flatten();
         due.fold(self.check_due_us, u64::min).max(self.now.mono_us)
     }
 
@@ -296,7 +324,9 @@ impl Proxy {
         call: impl FnOnce(&mut Sessions, Now, &ProxyView<'_>, &mut Vec<SessionAction>),
     ) {
         let Some(position) = self.enrollment.position else { return };
-        let (view, mut actions) = (ProxyView { position, cache: &self.cache, arrived }, Vec::new());
+        let allows_local_sync = self.local_reads.are_allowed();
+        let view = ProxyView { position, cache: &self.cache, arrived, allows_local_sync };
+        let mut actions = Vec::new();
         call(&mut self.enrollment.sessions, self.now, &view, &mut actions);
         self.on_session_actions(actions);
     }
@@ -319,6 +349,11 @@ impl Proxy {
                     }
                 }
                 Err(SessionAction::Ask { id, ask }) => {
+                    match ask {
+                        Ask::Sync => self.local_reads.on_sync_begun(id),
+                        Ask::Commit(_) => self.nodes.on_commit(self.now),
+                        _ => {}
+                    }
                     if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))
                     {
                         requests.add(id, ask);

@@ -1,7 +1,8 @@
 //! Which node a proxy follows.
 //!
 //! It keeps a link to every node, so a change costs no connection and no handshake. Among the nodes that work it prefers one on its own
-//! host, then the nearest ones, and among those a slave. Any choice is safe; a bad one is only slow.
+//! host, and then the nearest ones. Among those it prefers the master while its clients write: their commits save a round trip, and
+//! they learn of other commits sooner. Otherwise it prefers a slave, which spreads the loads. Any choice is safe; a bad one is only slow.
 
 mod members;
 mod watch;
@@ -13,7 +14,7 @@ use self::watch::NodeWatch;
 use super::NodeStatus;
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
-    OLDER_EPOCH_MS,
+    OLDER_EPOCH_MS, WRITING_MS,
 };
 use crate::failover::watch::Finding;
 use crate::types::{Epoch, LinkId, Now, Seq};
@@ -50,6 +51,8 @@ pub struct Nodes {
     older_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     worse: Option<(Now, u64)>,
+    /// When a client has last sent a commit.
+    last_commit: Option<Now>,
     watch: NodeWatch,
     pub progress: Progress,
     pub changes: u64,
@@ -187,6 +190,13 @@ impl Progress {
     }
 }
 
+/// A voter that can be asked to confirm a sync.
+pub struct Candidate {
+    pub link: LinkId,
+    pub state: NodeState,
+    pub round_trip_us: u64,
+}
+
 pub struct Choice {
     pub name: String,
     pub why: String,
@@ -307,6 +317,24 @@ impl Nodes {
             .filter(|it| *it == self.epoch && it.0 > 0)
     }
 
+    /// The voters that say that they would confirm `epoch`: first the master, then the nearest ones.
+    pub fn candidates(&self, epoch: Epoch, now: Now) -> Vec<Candidate> {
+        let working = self.all.iter().filter(|node| self.health(node, now) < Health::Silent);
+        let candidate = |node: &Node| {
+            let (link, state) = (node.link.as_ref()?, node.state());
+            let round_trip_us =
+                link.round_trip_us.filter(|_| state.confirms && state.epoch == epoch.0)?;
+            Some(Candidate { link: link.id, state, round_trip_us })
+        };
+        let mut candidates = Vec::from_iter(working.filter_map(candidate));
+        candidates.sort_by_key(|node| (!node.state.is_master, node.round_trip_us));
+        candidates
+    }
+
+    pub fn on_commit(&mut self, now: Now) {
+        self.last_commit = Some(now);
+    }
+
     /// Whether the followed node wants to know what the clients do.
     pub fn is_counting(&self) -> bool {
         self.followed.is_some_and(|at| self.all[at].state().counts)
@@ -389,6 +417,7 @@ impl Nodes {
         self.epoch = ours.map(|it| Epoch(it.state().epoch)).fold(self.epoch, Epoch::max);
         let fit = self.all.iter().filter(|it| self.health(it, now) == Health::Fit);
         let near_us = fit.filter_map(Node::round_trip_us).min().map(|it| 2 * it + NEAR_US);
+        let is_writing = self.last_commit.is_some_and(|at| now.since_ms(at) < WRITING_MS);
         let rank = |at: usize| {
             let node = &self.all[at];
             let is_remote = node.link.as_ref().is_none_or(|it| !it.is_local);
@@ -397,7 +426,7 @@ impl Nodes {
                 !node.state().hears_master,
                 is_remote,
                 is_remote && node.round_trip_us() > near_us,
-                node.state().is_master,
+                node.state().is_master != is_writing,
             )
         };
         let count = self.all.len();
@@ -431,7 +460,9 @@ impl Nodes {
             .map(|it| (&self.all[it].pong.name, self.health(&self.all[it], now)));
         let why = match before {
             None => "it has answered first".to_owned(),
-            Some((name, Health::Fit)) => format!("{name} is the master, or farther away"),
+            Some((name, Health::Fit)) => {
+                format!("it is nearer than {name}, or better suited to what the clients do")
+            }
             Some((name, health)) => format!("{name}: {}", health.text()),
         };
         self.progress.in_vain +=

@@ -30,6 +30,30 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
 }
 
+/// The [`Status`], and how the proxy answers syncs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FullStatus {
+    /// Its fields are at the top level of the JSON.
+    #[serde(flatten)]
+    pub status: Status,
+    /// A proxy of 0.3.0 does not report this.
+    #[serde(default)]
+    pub syncs: SyncStatus,
+}
+
+/// How the proxy answers syncs. Syncs that arrive together are confirmed together, and count once.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SyncStatus {
+    /// The key `max_staleness`; `null` if every sync is confirmed.
+    pub max_staleness_us: Option<u64>,
+    /// Syncs that were answered without asking the cluster.
+    pub local: u64,
+    /// Syncs that the master and other voters have confirmed directly.
+    pub direct: u64,
+    /// Syncs that went through the followed node, which takes longer.
+    pub forwarded: u64,
+}
+
 /// Size and use of the cache.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CacheStatus {
@@ -68,6 +92,17 @@ pub struct NodeStatus {
 }
 
 impl Proxy {
+    /// As of the last step.
+    pub fn full_status(&self) -> FullStatus {
+        let syncs = SyncStatus {
+            max_staleness_us: self.local_reads.max_staleness_us(),
+            local: self.enrollment.sessions.local_syncs(),
+            direct: self.confirmations.completed,
+            forwarded: self.forwarded_syncs,
+        };
+        FullStatus { status: self.status(), syncs }
+    }
+
     /// As of the last step.
     pub fn status(&self) -> Status {
         let own = &self.enrollment;

@@ -35,6 +35,22 @@ impl<W> Confirm<W> {
         }
     }
 
+    /// Whether the master and this node are a majority of the voters, so that the node's own confirmation is enough.
+    pub fn is_majority_with(&self, node: NodeId) -> bool {
+        let pair = BTreeSet::from([self.me, node]);
+        let count = pair.into_iter().filter(|id| self.is_voter(*id)).count();
+        count >= self.majority() || mutants::broken(Mutant::SenderIsMajority)
+    }
+
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || mutants::broken(Mutant::LearnerConfirms)
+    }
+
+    /// The number of voters that must confirm a read, including the master.
+    pub fn majority(&self) -> usize {
+        majority(self.voters.len())
+    }
+
     /// A read has arrived. It takes part in the next round, not in the present one.
     pub fn ask(&mut self, waiter: W) {
         match mutants::broken(Mutant::ReadJoinsRound) && self.pending().is_some() {
@@ -70,8 +86,7 @@ impl<W> Confirm<W> {
 
     /// Returns the reads that can be answered now.
     pub fn done(&mut self) -> Vec<W> {
-        let enough =
-            self.confirmed_by.intersection(&self.voters).count() >= majority(self.voters.len());
+        let enough = self.confirmed_by.intersection(&self.voters).count() >= self.majority();
         let enough = enough || mutants::broken(Mutant::ConfirmSkipped);
         if enough { std::mem::take(&mut self.in_round) } else { Vec::new() }
     }
@@ -101,6 +116,9 @@ mod tests {
         confirm.begin();
         assert!(confirm.done().is_empty());
         assert!(confirm.confirmed(NodeId(9), 1).is_empty());
+        assert!(confirm.is_majority_with(NodeId(2)));
+        assert!(!confirm.is_majority_with(NodeId(1)) && !confirm.is_majority_with(NodeId(9)));
+        assert!(!Confirm::<()>::new(NodeId(1), (1..=5).map(NodeId)).is_majority_with(NodeId(2)));
         let mut alone = Confirm::new(NodeId(1), [NodeId(1)]);
         alone.ask(());
         alone.begin();

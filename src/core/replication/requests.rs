@@ -40,7 +40,8 @@ pub struct Reply {
 pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
     let Request { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
-        Ask::Sync => PbAsk::Sync(pb::Sync {}),
+        Ask::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
+        Ask::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
         Ask::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
         Ask::CommitAgain { commit_id, copy } => {
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
@@ -117,7 +118,8 @@ pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, Wire
 
 pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
-        PbAsk::Sync(_) => Ask::Sync,
+        PbAsk::Sync(pb::Sync { sender_confirms: false }) => Ask::Sync,
+        PbAsk::Sync(pb::Sync { sender_confirms: true }) => Ask::ConfirmedSync,
         PbAsk::Commit(commit) if commit.again => {
             Ask::CommitAgain { commit_id: wire::commit_id(&commit.commit_id)?, copy: commit.copy }
         }
@@ -222,6 +224,7 @@ mod tests {
         };
         let asks = [
             Ask::Sync,
+            Ask::ConfirmedSync,
             Ask::Commit(Arc::new(CommitAsk { ahead: None, touched: None, ..commit.clone() })),
             Ask::Commit(Arc::new(commit)),
             Ask::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },

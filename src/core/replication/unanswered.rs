@@ -82,6 +82,11 @@ impl Unanswered {
         self.add(id, Ask::Release { session });
     }
 
+    /// The answer to a sync is also valid for all earlier ones.
+    pub fn drop_syncs_before(&mut self, id: u64) {
+        self.open.extract_if(..id, |_, open| open.ask == Ask::Sync).for_each(drop);
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Ask)> {
         self.open.iter().map(|(id, open)| (*id, &open.ask))
     }
@@ -220,6 +225,7 @@ fn is_wanted(id: u64, ask: &Ask, sessions: &Sessions) -> bool {
     match ask {
         Ask::NewOids { session: BLOCK_SESSION, .. } => true,
         Ask::Sync
+        | Ask::ConfirmedSync
         | Ask::Commit(_)
         | Ask::CommitAgain { .. }
         | Ask::NewOids { .. }

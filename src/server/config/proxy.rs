@@ -19,6 +19,7 @@ use crate::security::Files;
 const CACHE_BYTES: u64 = 64 << 20;
 const CLIENTS_MAX: u64 = 16_384;
 const DRAIN: Duration = Duration::from_secs(5);
+const STALENESS_MAX: Duration = Duration::from_secs(3600);
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -30,6 +31,7 @@ pub struct RawProxy {
     pub name: Option<String>,
     pub cache: Option<ByteSize>,
     pub drain: Option<Span>,
+    pub max_staleness: Option<Span>,
     pub busy_poll_us: Option<u64>,
     pub listen: RawListen,
     pub listener: Vec<RawListener>,
@@ -51,6 +53,8 @@ pub struct ProxyConfig {
     pub cache_bytes_max: u64,
     /// How long clients may stay after the signal to stop.
     pub drain: Duration,
+    /// How old the state may be with which a sync is answered. None: every sync is confirmed by the cluster.
+    pub max_staleness: Option<Duration>,
     /// As `timing.busy_poll_us` of a node.
     pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
@@ -107,6 +111,13 @@ impl RawProxy {
         if let Some((key, _)) = of_nodes.into_iter().find(|(_, is_set)| *is_set) {
             return Err(invalid(key, "is only for nodes: remove it"));
         }
+        let max_staleness = self.max_staleness.map(|span| span.0).filter(|time| !time.is_zero());
+        if max_staleness > Some(STALENESS_MAX) {
+            return Err(invalid(
+                "max_staleness",
+                "is longer than an hour: write a time such as \"100ms\", or \"0s\" to turn local reads off",
+            ));
+        }
         self.limits.clients_max.get_or_insert(CLIENTS_MAX);
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
         let durus = check_durus_list(&self.listen.durus.map_or(Vec::new(), |it| it.0))?;
@@ -119,6 +130,7 @@ impl RawProxy {
             name: self.name,
             cache_bytes_max: self.cache.map_or(CACHE_BYTES, |it| it.0),
             drain: self.drain.map_or(DRAIN, |it| it.0),
+            max_staleness,
             busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,
             durus,

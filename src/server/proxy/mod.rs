@@ -57,7 +57,7 @@ pub struct Args {
     /// Configuration file; deploy/proxy.toml shows the keys. The options above override it
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Set a key of the configuration, such as cache=256MiB, drain=10min or listen.http=127.0.0.1:2990
+    /// Set a key of the configuration, such as cache=256MiB, max_staleness=100ms or listen.http=127.0.0.1:2990
     #[arg(long = "set", value_name = "KEY=VALUE")]
     overrides: Vec<String>,
     /// Stop when standard input ends, for programs that start proxies and must not leave any running

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use packmaster_core::proxy::Status;
+use packmaster_core::proxy::{FullStatus, Status, SyncStatus};
 use packmaster_core::types::BootId;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,6 +39,8 @@ pub struct Report {
     pub certificate_days_left: Option<i64>,
     #[serde(flatten)]
     pub status: Status,
+    #[serde(default)]
+    pub syncs: SyncStatus,
 }
 
 pub struct Monitor {
@@ -62,7 +64,7 @@ impl Monitor {
     /// Fails if the core does not answer.
     async fn report(&self) -> Result<Report, StatusCode> {
         let reply = self.gateway.ask(Default::default()).await;
-        let mut status: Status =
+        let FullStatus { mut status, syncs } =
             serde_json::from_slice(&reply.json).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?;
         for node in &mut status.nodes {
             node.error = self.dialer.errors().get(&node.address).map(ToString::to_string);
@@ -73,6 +75,7 @@ impl Monitor {
             listeners: self.listeners.clone(),
             certificate_days_left: self.dialer.keys().map(|keys| keys.days_left()),
             status,
+            syncs,
         })
     }
 
@@ -136,7 +139,7 @@ async fn status(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse
 }
 
 async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
-    let (Report { status, certificate_days_left, .. }, mut out) =
+    let (Report { status, certificate_days_left, syncs, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
     let usable = status.nodes.iter().filter(|it| it.state == "ready").count();
     crate::metrics! { out;
@@ -147,6 +150,9 @@ async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoRespons
         "proxy_cache_hits_total", "Objects loaded from the cache." => status.cache.hits;
         "proxy_cache_misses_total", "Objects loaded from a node." => status.cache.misses;
         "proxy_cache_bytes", "Memory of the cache." => status.cache.bytes;
+        "proxy_local_syncs_total", "Syncs answered without the cluster, by max_staleness." => syncs.local;
+        "proxy_direct_syncs_total", "Syncs that the master and a voter confirmed directly." => syncs.direct;
+        "proxy_forwarded_syncs_total", "Syncs that went through the followed node." => syncs.forwarded;
         "proxy_certificate_left_seconds", "Time until the certificate expires, rounded down to days."
             => certificate_days_left.map(|days| days as f64 * 86_400.0);
     }

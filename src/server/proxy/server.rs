@@ -47,6 +47,7 @@ use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
 use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
+use crate::system::boot_time_us;
 use crate::telemetry::observer::{Observer, Unreported};
 use crate::telemetry::{self, TelemetryError};
 
@@ -85,12 +86,16 @@ struct Driven {
     proxy: Proxy,
     dialer: Arc<Dialer>,
     unreported: Unreported,
+    has_local_reads: bool,
 }
 
 impl Machine for Driven {
     fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
         if matches!(input, Input::Tick) {
             self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
+        }
+        if self.has_local_reads {
+            self.proxy.set_boot_time_us(boot_time_us());
         }
         let before = out.len();
         self.proxy.step(now, input, out);
@@ -154,7 +159,9 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     }
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
     let unreported = Unreported::default();
-    let mut driven = Driven { proxy, dialer: dialer.clone(), unreported: unreported.clone() };
+    let has_local_reads = config.max_staleness.is_some();
+    let mut driven =
+        Driven { proxy, dialer: dialer.clone(), unreported: unreported.clone(), has_local_reads };
     let wiring = Wiring {
         config,
         dialer,
@@ -240,9 +247,20 @@ fn core(
         drain_ms: u64::try_from(config.drain.as_millis()).unwrap_or(u64::MAX),
         log: log.clone(),
     };
-    let Some(inherited) = inherited else { return Ok(Proxy::new(setup)) };
-    info!(log, "reloaded: continuing the sessions of the previous program"; "clients" => inherited.clients.len());
-    Ok(Proxy::restore(setup, &inherited.sessions)?)
+    let mut proxy = match inherited {
+        None => Proxy::new(setup),
+        Some(inherited) => {
+            info!(log, "reloaded: continuing the sessions of the previous program";
+                "clients" => inherited.clients.len());
+            Proxy::restore(setup, &inherited.sessions)?
+        }
+    };
+    if let Some(max_staleness) = config.max_staleness {
+        info!(log, "local reads are on: clients may see commits from elsewhere late";
+            "max_staleness" => %humantime::format_duration(max_staleness));
+        proxy.allow_local_reads(max_staleness.as_micros() as u64);
+    }
+    Ok(proxy)
 }
 
 /// Returns the name of the cluster as well, which is empty if any is accepted.

@@ -160,7 +160,8 @@ fn ask(stream: &UnixStream) -> Result<Report, String> {
     }
 }
 
-fn text(Report { pid, version, listeners, certificate_days_left, status }: &Report) -> String {
+fn text(report: &Report) -> String {
+    let Report { pid, version, listeners, certificate_days_left, status, syncs } = report;
     let followed = status.nodes.iter().find(|it| it.followed);
     let spare = status.nodes.iter().filter(|it| !it.followed && it.state == "ready").count();
     let clients = clients(status.clients);
@@ -196,6 +197,10 @@ fn text(Report { pid, version, listeners, certificate_days_left, status }: &Repo
     lines.push(format!("listens {}", listeners.join(", ")));
     lines.extend(status.nodes.iter().map(node));
     lines.push(cache(&status.cache));
+    lines.extend(syncs.max_staleness_us.map(|us| {
+        let (limit, local) = (humantime::format_duration(Duration::from_micros(us)), syncs.local);
+        format!("reads   may be up to {limit} old (max_staleness); {local} syncs answered locally")
+    }));
     lines.extend(
         certificate_days_left
             .map(|days| format!("tls     days until the certificate expires: {days}")),

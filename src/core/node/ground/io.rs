@@ -470,7 +470,7 @@ mod tests {
         let again = pb::Commit { again: true, ..Default::default() };
         let turn = pb::Reserve { touched: vec![7; max as usize].into(), ..Default::default() };
         let cases = [
-            (request(Ask::Sync(pb::Sync {})), Lane::Requests),
+            (request(Ask::Sync(pb::Sync::default())), Lane::Requests),
             (Kind::Confirm(pb::Confirm::default()), Lane::Requests),
             (Kind::ConfirmReply(pb::ConfirmReply::default()), Lane::Requests),
             (Kind::ClientReply(pb::ClientReply::default()), Lane::Requests),

@@ -7,6 +7,8 @@ const SLAVE: NodeState = NodeState {
     is_master: false,
     drained: false,
     counts: false,
+    confirms: true,
+    majority: 2,
 };
 const MASTER: NodeState = NodeState { is_master: true, ..SLAVE };
 
@@ -68,6 +70,29 @@ fn the_own_host_comes_first_then_the_nearest_then_a_slave() {
     assert_eq!(chosen([(MASTER, 200), (SLAVE, 9000), (SLAVE, 300)], None), Some(2));
     assert_eq!(chosen([(SLAVE, 9000), (MASTER, 200), (SLAVE, 9000)], None), Some(1));
     assert_eq!(chosen([(SLAVE, 200), (SLAVE, 200), (MASTER, 2000)], Some(2)), Some(2));
+}
+
+#[test]
+fn the_master_is_preferred_while_clients_write_unless_it_is_far_away() {
+    let mut near = Setting::new([(SLAVE, 200), (MASTER, 200), (SLAVE, 200)], None);
+    near.nodes.on_commit(near.now);
+    assert_eq!((near.after(2000), near.after(WRITING_MS)), (Some(1), Some(0)));
+    let mut far = Setting::new([(SLAVE, 200), (MASTER, 9000), (SLAVE, 200)], None);
+    far.nodes.on_commit(far.now);
+    assert_eq!(far.after(2000), Some(0));
+}
+
+#[test]
+fn only_voters_of_the_epoch_that_offer_it_are_asked_to_confirm() {
+    let asked = |third: NodeState| {
+        let mut setting = Setting::new([(SLAVE, 900), (MASTER, 500), (third, 200)], None);
+        setting.after(100);
+        let candidates = setting.nodes.candidates(Epoch(1), setting.now);
+        Vec::from_iter(candidates.iter().map(|node| node.link.0))
+    };
+    assert_eq!(asked(SLAVE), [1, 2, 0]);
+    assert_eq!(asked(NodeState { confirms: false, ..SLAVE }), [1, 0]);
+    assert_eq!(asked(NodeState { epoch: 0, ..SLAVE }), [1, 0]);
 }
 
 #[test]

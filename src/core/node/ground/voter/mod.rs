@@ -3,6 +3,7 @@
 mod acquittal;
 mod amnesia_check;
 mod barrier;
+mod confirm;
 mod disks;
 mod fence;
 mod new_disk;
@@ -15,8 +16,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    acquittal::*, amnesia_check::*, barrier::*, disks::*, fence::*, new_disk::*, outdated::*,
-    rejoin::*, standing::*,
+    acquittal::*, amnesia_check::*, barrier::*, confirm::*, disks::*, fence::*, new_disk::*,
+    outdated::*, rejoin::*, standing::*,
 };
 use crate::delays::Retry;
 use crate::node::ground::{Context, Event};

@@ -14,7 +14,7 @@ use packmaster_proto::replication as pb;
 
 use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Action, Context, Damage, Handled, Input, members, peers, stop};
+use crate::node::ground::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
 use crate::node::machines::clients::Clients;
 use crate::replication::requests::{Reply, Request, put_still_cached};
 use crate::replication::wire;
@@ -215,7 +215,8 @@ impl Clients {
         let earlier = cx.file.applied_epoch() >= epoch || mutants::broken(Mutant::CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
         for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
-            cx.ask(master, Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask });
+            let request = Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
+            voter::ask_master(master, request, cx);
         }
     }
 

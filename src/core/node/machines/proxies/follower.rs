@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Ask, Limits};
-use crate::node::ground::{Action, Context, Handled, bad, peers};
+use crate::node::ground::{Action, Context, Handled, bad, peers, voter};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
@@ -212,7 +212,7 @@ impl Follower {
             self.send(Kind::Reply(requests::put_reply(reply)), cx);
         } else if let Some((_, master)) = peers::followed_master(cx).filter(|(of, _)| *of == epoch)
         {
-            cx.ask(master, request);
+            voter::ask_master(master, request, cx);
         }
         Ok(())
     }

@@ -24,7 +24,9 @@ use self::feed::Flip;
 use self::follower::Follower;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
-use crate::node::ground::{Action, Context, Handled, bad, local_file, peers};
+use crate::mutants::{self, Mutant};
+use crate::node::ground::{Action, Context, Handled, bad, local_file, peers, voter};
+use crate::replication::quorum::majority;
 use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
@@ -278,7 +280,11 @@ impl Proxies {
 
 fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     let (me, master) = (cx.setup.id, peers::followed_master(cx));
+    let voters = cx.control.mastership().map_or(&[][..], |elected| &elected.voters);
+    let is_voter = voters.contains(&me) || mutants::broken(Mutant::LearnerConfirms);
     NodeState {
+        confirms: is_voter && master.is_some_and(|(epoch, _)| voter::confirms(epoch, cx)),
+        majority: majority(voters.len()) as u32,
         epoch: master.map_or(0, |(epoch, _)| epoch.0),
         serves: serving && cx.voter.quarantined().is_none() && local_file::is_current_file(cx),
         hears_master: master.is_some_and(|(_, id)| peers::reaches_master(id, cx)),

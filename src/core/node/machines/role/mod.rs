@@ -1,6 +1,7 @@
 //! The role of this node for the data: master, slave or neither.
 
 pub mod acknowledged;
+pub mod confirm;
 pub mod damaged;
 pub mod handover;
 pub mod heartbeat;

@@ -29,6 +29,8 @@ use crate::types::{BootId, Generation, NodeId, Oid};
 #[derive(Serialize, Deserialize)]
 pub struct Registered {
     pub(super) boot: BootId,
+    /// The node that has sent the registration, or passed it on for a proxy.
+    node: NodeId,
     incarnation: u64,
     told: Generation,
     still_cached: Option<StillCached>,
@@ -59,6 +61,12 @@ impl Master {
     /// Whether the process that has sent the request has registered its sessions.
     pub fn has_registered(&self, asker: &Asker) -> bool {
         self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
+    }
+
+    /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
+    pub(super) fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
+        let known = self.registered.get(&Holder::Proxy(proxy))?;
+        (known.incarnation == incarnation).then_some(known.node)
     }
 
     /// What shows that a proxy comes from another history, if anything does.
@@ -192,7 +200,7 @@ impl Role {
     }
 
     /// The answer says which of the oids belong to other sessions now.
-    fn take_registration(
+    pub(super) fn take_registration(
         &mut self,
         from: NodeId,
         register: pb::Register,
@@ -225,7 +233,7 @@ impl Role {
         // Without a readable set, the master waits until all clients were told.
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
-        let registered = Registered { boot, incarnation, told, still_cached, revived };
+        let registered = Registered { boot, node: from, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
         master
             .reservations

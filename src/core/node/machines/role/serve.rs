@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use packmaster_proto::control::command::Kind as CommandKind;
-use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{OidBlock, PackStart};
-use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
@@ -18,7 +16,7 @@ use crate::durus::{
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, consensus, peers, voter};
+use crate::node::ground::{Context, Handled, consensus, peers};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::acknowledged::told_to;
 use crate::node::machines::role::large_commits::is_large;
@@ -41,7 +39,7 @@ const REFUSED_MAX: usize = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Asker {
     /// For a proxy: the node that has passed the request on, and gets the answer.
-    node: NodeId,
+    pub(super) node: NodeId,
     pub(super) boot: BootId,
     pub(super) incarnation: u64,
     pub(super) id: u64,
@@ -114,22 +112,6 @@ fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bo
     checked.is_ok()
 }
 
-/// A master asks whether it still is one. This node says so if it has promised no later epoch.
-pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handled {
-    // A node that may have forgotten a newer promise must not confirm an older mastership.
-    let proved = !cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
-    let sound = cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectConfirms);
-    // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
-    // whose rounds begin again with each epoch.
-    let of_this_epoch =
-        confirm.epoch == cx.voter.promised().0 || mutants::broken(Mutant::ConfirmOfNewerEpoch);
-    if of_this_epoch && sound && proved && !voter::is_accused(cx) {
-        let pb::Confirm { epoch, boot, round } = confirm;
-        cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
-    }
-    Ok(())
-}
-
 impl Role {
     /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
     fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, copy: u32, cx: &mut Context) {
@@ -173,55 +155,6 @@ impl Role {
             commit_id: request.commit_id,
         };
         self.append_own(&meta, request.records, made, cx);
-    }
-
-    // ---- fresh reads ----
-
-    /// Asks the voters to confirm this mastership if reads wait for that.
-    pub fn poll_confirm(&mut self, cx: &mut Context) {
-        let now = cx.now;
-        let boot = cx.setup.boot;
-        let Some(master) = self.master() else { return };
-        let round = match master.confirm.begin() {
-            Some(round) => Some(round),
-            None => {
-                master.confirm.pending().filter(|_| master.confirm_sent.is_due(ASK_AGAIN_MS, now))
-            }
-        };
-        if let Some(round) = round {
-            master.confirm_sent = Retry::since(now);
-            let confirm = pb::Confirm { epoch: master.epoch.0, boot: boot.0, round };
-            let voters: Vec<NodeId> = master.followers.keys().copied().collect();
-            for voter in voters {
-                cx.send(voter, Kind::Confirm(confirm));
-            }
-        }
-        if let Some(master) = self.master() {
-            let done = master.confirm.done();
-            self.answer_synced(done, cx);
-        }
-    }
-
-    pub fn on_confirm_reply(
-        &mut self,
-        from: NodeId,
-        reply: pb::ConfirmReply,
-        cx: &mut Context,
-    ) -> Handled {
-        let boot = cx.setup.boot;
-        let Some(master) = self.master() else { return Ok(()) };
-        if (reply.epoch, reply.boot) == (master.epoch.0, boot.0) {
-            let done = master.confirm.confirmed(from, reply.round);
-            self.answer_synced(done, cx);
-        }
-        Ok(())
-    }
-
-    fn answer_synced(&mut self, waiting: Vec<Asker>, cx: &mut Context) {
-        for asker in waiting {
-            let seq = self.synced_to(&asker, cx);
-            send_answer(asker, Answer::Synced(seq), cx);
-        }
     }
 
     // ---- oids ----
@@ -459,6 +392,8 @@ impl Role {
                     cx,
                 );
             }
+            Ask::Sync => self.on_sync(asker, false, cx),
+            Ask::ConfirmedSync => self.on_sync(asker, true, cx),
             Ask::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, Answer::Done, cx);
@@ -478,7 +413,6 @@ impl Role {
         let now = cx.now;
         let Some(master) = self.master() else { return };
         match ask {
-            Ask::Sync => master.confirm.ask(asker),
             Ask::FirstRoot { session } => {
                 master.first_root.ask(asker, asker.session(session), now);
             }

@@ -165,7 +165,7 @@ fn free_oids_are_used_beside_clients_that_have_not_synced() {
 fn an_answer_goes_to_the_process_that_asked() {
     let mut core = open_master(0, at(0));
     says(&mut core, at(1), 2, registers(21));
-    says(&mut core, at(2), 2, asks(21, 1, Ask::Sync(pb::Sync {})));
+    says(&mut core, at(2), 2, asks(21, 1, Ask::Sync(pb::Sync::default())));
     core.role.poll_confirm(&mut core.cx);
     says(&mut core, at(3), 2, registers(22));
     let confirm = pb::ConfirmReply { epoch: 0, boot: 11, round: 1 };
@@ -649,4 +649,13 @@ fn what_a_proxy_has_sent_through_its_former_node_is_refused() {
     says(&mut core, at(1), 3, registers(2));
     says(&mut core, at(1), 2, registers(1));
     assert!(!is_served(&mut core, 2, 1) && is_served(&mut core, 3, 2));
+}
+
+#[test]
+fn a_sync_that_its_sender_confirms_needs_no_round() {
+    let mut core = open_master(0, at(0));
+    says(&mut core, at(1), 2, registers(21));
+    let sync = |id, sender_confirms| asks(21, id, Ask::Sync(pb::Sync { sender_confirms }));
+    assert_eq!(answered(&says(&mut core, at(2), 2, sync(1, true))), [(21, 1)]);
+    assert_eq!(answered(&says(&mut core, at(3), 2, sync(2, false))), []);
 }

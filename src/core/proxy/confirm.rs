@@ -1,0 +1,175 @@
+//! Answers a sync in one round trip: asks the master for its position, and other voters for their confirmation, at the
+//! same time. `node::machines::role::confirm` says why that is enough.
+//!
+//! Only as many voters are asked as a majority needs. If one of them refuses or is late, the sync also goes to the
+//! followed node like any other request, and the first complete answer counts. A node that is late is not asked again
+//! until it has answered, so a node that hangs delays syncs only once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::proxy::{ConfirmReply, MasterPosition, Voter};
+
+use super::nodes::Candidate;
+use crate::durus::Answer;
+use crate::mutants::{self, Mutant};
+use crate::replication::requests::{Reply, Request};
+use crate::types::{LinkId, Now, Seq};
+
+/// The answers may take this many of the longest round trip, and this many microseconds more.
+const PATIENCE_ROUND_TRIPS: u64 = 3;
+const PATIENCE_US: u64 = 5000;
+/// Rounds overlap, so that a sync need not wait for the end of the round before it. More rounds than one in this many
+/// microseconds would cost the nodes more time than they save.
+const ROUND_EVERY_US: u64 = 150;
+const ROUNDS_MAX: u64 = 16;
+
+#[derive(Default)]
+pub struct Confirmations {
+    /// The number of the newest round.
+    number: u64,
+    /// The rounds whose syncs are not answered yet, by number.
+    rounds: BTreeMap<u64, Round>,
+    /// The links on which an answer is late.
+    late: BTreeSet<LinkId>,
+    /// The voters of the last complete round, which only a mutant uses.
+    earlier_voters: Vec<Voter>,
+    /// How many rounds were completed.
+    pub completed: u64,
+}
+
+struct Round {
+    /// The sync, in the form in which it would go to the followed node.
+    request: Request,
+    stage: Stage,
+    /// The links that have not answered in this round yet.
+    asked: Vec<LinkId>,
+    confirmed_by: Vec<Voter>,
+    position: Option<MasterPosition>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    /// The sync goes to the followed node at this time, in microseconds of the monotonic clock.
+    Asking {
+        due_us: u64,
+    },
+    /// It has gone to the followed node.
+    Forwarded,
+    Complete,
+}
+
+impl Round {
+    /// The master's position, if a majority of its voters has confirmed its epoch.
+    fn confirmed_position(&self) -> Option<Seq> {
+        let position = self.position.as_ref()?;
+        let count =
+            position.voters.iter().filter(|voter| self.confirmed_by.contains(voter)).count();
+        let is_enough =
+            count >= position.majority as usize || mutants::broken(Mutant::ProxyTakesMinority);
+        is_enough.then_some(Seq(position.committed_seq))
+    }
+
+    fn due_us(&self) -> Option<u64> {
+        let Stage::Asking { due_us } = self.stage else { return None };
+        Some(due_us)
+    }
+
+    fn stop_waiting_for(&mut self, link: LinkId) {
+        self.asked.retain(|asked| *asked != link);
+        if self.asked.is_empty() && matches!(self.stage, Stage::Asking { .. }) {
+            self.stage = Stage::Asking { due_us: 0 };
+        }
+    }
+}
+
+impl Confirmations {
+    /// Begins a round for a sync, and returns its number and the links to ask. `candidates` are in the order of
+    /// preference. None: the sync must go to the followed node.
+    pub fn begin(
+        &mut self,
+        request: &Request,
+        mut candidates: Vec<Candidate>,
+        now: Now,
+    ) -> Option<(u64, Vec<LinkId>)> {
+        // The sync is being repeated.
+        if let Some(round) = self.rounds.values_mut().find(|round| round.request.id == request.id) {
+            round.stage = Stage::Forwarded;
+            return None;
+        }
+        candidates.retain(|node| !self.late.contains(&node.link));
+        let master = candidates.first().filter(|node| node.state.is_master)?;
+        let chosen = candidates.get(..master.state.majority.max(1) as usize)?;
+        let longest_us = chosen.iter().map(|node| node.round_trip_us).max()?;
+        let asked = Vec::from_iter(chosen.iter().map(|node| node.link));
+        self.number += 1;
+        let due_us = now.mono_us + PATIENCE_ROUND_TRIPS * longest_us + PATIENCE_US;
+        self.rounds.insert(
+            self.number,
+            Round {
+                request: request.clone(),
+                stage: Stage::Asking { due_us },
+                asked: asked.clone(),
+                confirmed_by: std::mem::take(&mut self.earlier_voters),
+                position: None,
+            },
+        );
+        Some((self.number, asked))
+    }
+
+    /// Returns the answer to the sync if this reply completes it.
+    pub fn on_reply(&mut self, link: LinkId, reply: ConfirmReply) -> Option<Reply> {
+        self.late.remove(&link);
+        let round =
+            self.rounds.get_mut(&reply.round).filter(|round| round.asked.contains(&link))?;
+        round.stop_waiting_for(link);
+        round.confirmed_by.extend(reply.voter);
+        round.position = reply.master.or(round.position.take());
+        let answer = Answer::Synced(round.confirmed_position()?);
+        round.stage = Stage::Complete;
+        round.asked.clear();
+        if mutants::broken(Mutant::ProxyTakesOldRound) {
+            self.earlier_voters.clone_from(&round.confirmed_by);
+        }
+        self.completed += 1;
+        let Request { epoch, boot, id, .. } = round.request;
+        Some(Reply { epoch, boot, id, answer })
+    }
+
+    pub fn on_closed(&mut self, link: LinkId) {
+        self.late.remove(&link);
+        self.rounds.values_mut().for_each(|round| round.stop_waiting_for(link));
+    }
+
+    /// Ends the rounds whose syncs are no longer wanted, by their request ids.
+    pub fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
+        self.rounds.retain(|_, round| is_wanted(round.request.id));
+    }
+
+    /// A sync that must go to the followed node now.
+    pub fn take_overdue(&mut self, now: Now) -> Option<Request> {
+        let is_overdue =
+            |round: &&mut Round| round.due_us().is_some_and(|due_us| due_us <= now.mono_us);
+        let round = self.rounds.values_mut().find(is_overdue)?;
+        round.stage = Stage::Forwarded;
+        self.late.extend(&round.asked);
+        Some(round.request.clone())
+    }
+
+    /// When `take_overdue` must be called, in microseconds of the monotonic clock.
+    pub fn due_us(&self) -> Option<u64> {
+        self.rounds.values().filter_map(Round::due_us).min()
+    }
+
+    /// Whether the followed node owes no answer to this request, because it has not got it.
+    pub fn handles(&self, id: u64) -> bool {
+        self.rounds.values().any(|round| round.request.id == id && round.stage != Stage::Forwarded)
+    }
+}
+
+/// How many rounds may be out at the same time if the master is this far away.
+pub fn rounds_max(round_trip_us: u64) -> usize {
+    (round_trip_us / ROUND_EVERY_US).clamp(1, ROUNDS_MAX) as usize
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,90 @@
+//! Decides whether a proxy may answer a sync from its feed, without asking the cluster (`max_staleness`).
+//!
+//! It may if a confirmed sync began at most `max_staleness` ago, and the feed has reached that sync's position. Then the
+//! feed has every commit that was acknowledged anywhere before that sync began. It always has those that this proxy has
+//! acknowledged. The clock only bounds how old a snapshot is: commits are checked as without it.
+
+use std::collections::BTreeMap;
+
+use crate::mutants::{self, Mutant};
+
+#[derive(Default)]
+pub struct LocalReads {
+    /// None: every sync is confirmed.
+    max_staleness_us: Option<u64>,
+    /// The present time, on a clock that also runs while the host is suspended.
+    now_us: u64,
+    /// When the syncs began that are being confirmed, by request id.
+    pending: BTreeMap<u64, u64>,
+    /// When the last confirmed sync began.
+    confirmed_us: Option<u64>,
+}
+
+impl LocalReads {
+    pub fn new(max_staleness_us: u64) -> LocalReads {
+        LocalReads { max_staleness_us: Some(max_staleness_us), ..LocalReads::default() }
+    }
+
+    pub fn max_staleness_us(&self) -> Option<u64> {
+        self.max_staleness_us
+    }
+
+    pub fn set_time(&mut self, now_us: u64) {
+        self.now_us = now_us;
+    }
+
+    pub fn on_sync_begun(&mut self, id: u64) {
+        self.pending.insert(id, self.now_us);
+    }
+
+    /// The request is answered, and the feed has reached the position in the answer.
+    pub fn on_sync_confirmed(&mut self, id: u64) {
+        self.confirmed_us = self.pending.get(&id).copied().or(self.confirmed_us);
+        self.pending.retain(|pending, _| *pending > id);
+    }
+
+    /// The feed has a gap, or comes from another node: no sync that has begun so far counts.
+    pub fn reset(&mut self) {
+        self.pending.clear();
+        self.confirmed_us = None;
+    }
+
+    pub fn are_allowed(&self) -> bool {
+        self.max_staleness_us.zip(self.confirmed_us).is_some_and(|(limit_us, began_us)| {
+            self.now_us.saturating_sub(began_us) <= limit_us
+                || mutants::broken(Mutant::LocalReadsForEver)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_counts_from_the_beginning_of_the_confirmed_sync() {
+        let mut reads = LocalReads::new(100);
+        reads.set_time(1000);
+        reads.on_sync_begun(1);
+        assert!(!reads.are_allowed());
+        reads.set_time(1100);
+        reads.on_sync_confirmed(1);
+        assert!(reads.are_allowed());
+        reads.set_time(1101);
+        assert!(!reads.are_allowed());
+    }
+
+    #[test]
+    fn a_sync_from_before_a_reset_does_not_count_and_none_does_by_default() {
+        let mut reads = LocalReads::new(100);
+        reads.on_sync_begun(1);
+        reads.reset();
+        reads.on_sync_confirmed(1);
+        assert!(!reads.are_allowed());
+
+        let mut strict = LocalReads::default();
+        strict.on_sync_begun(1);
+        strict.on_sync_confirmed(1);
+        assert!(!strict.are_allowed());
+    }
+}
