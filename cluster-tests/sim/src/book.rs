@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::parse::{Hash, Object};
-use crate::history::{self, Event, Session, Time, What};
+use crate::history::{self, Event, LocalReads, Session, Time, What};
 
 pub type Tag = [u8; 16];
+
+const TICKS_PER_US: Time = 1 << 24;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
@@ -72,6 +74,8 @@ pub struct Book {
     pub(super) homes: Vec<Home>,
     /// Number of acknowledgements so far.
     answers: u64,
+    /// The simulated time.
+    pub now_us: u64,
     pub acked: u64,
     pub refused: u64,
     pub unknown: u64,
@@ -82,17 +86,23 @@ pub struct Book {
 }
 
 impl Book {
-    /// The checker's clock. The simulation has one thread, so the number of acknowledgements orders all events. An
-    /// acknowledgement has an even number. Everything that is asked between two acknowledgements has the odd number
-    /// between them.
+    /// The checker's clock. Its upper bits are the simulated time. The simulation has one thread, so the number of
+    /// acknowledgements orders the events of one microsecond. An acknowledgement has an even number. Everything that is
+    /// asked between two acknowledgements has an odd number between them.
     pub fn clock(&self) -> Time {
-        2 * self.answers + 1
+        self.now_us * TICKS_PER_US + 2 * self.answers + 1
+    }
+
+    /// The newest session is at a proxy with `max_staleness`.
+    pub fn allow_local_reads(&mut self, proxy: usize, max_staleness_us: u64) {
+        let local_reads = LocalReads { proxy, max_staleness: max_staleness_us * TICKS_PER_US };
+        self.sessions.last_mut().expect("a session was opened").local_reads = Some(local_reads);
     }
 
     /// Notes that a node has acknowledged a transaction.
     pub fn acknowledged(&mut self, tag: &Tag, seq: u64, local: bool, alone: bool) {
         self.answers += 1;
-        let answered = 2 * self.answers;
+        let answered = self.clock() - 1;
         let sent = self.sent.get_mut(tag).expect("the transaction was sent");
         assert_eq!(sent.outcome, Outcome::Open, "a commit was answered twice");
         (sent.seq, sent.answered) = (seq, answered);

@@ -114,6 +114,8 @@ pub struct Client {
     pub quiet: bool,
     /// The newest committed seq when it sent its last sync.
     pub committed_before: u64,
+    /// When it has sent its last sync, by the ledger's clock. None if that ledger's history was given up.
+    pub sync_sent: Option<u64>,
     /// The time at which the last answer on its way reaches the client.
     last_arrival: u64,
     /// The time at which the last message from it reaches its node.
@@ -167,6 +169,7 @@ impl Client {
             directed: None,
             quiet: false,
             committed_before: 0,
+            sync_sent: None,
             last_arrival: 0,
             last_sent: 0,
             turn: 0,

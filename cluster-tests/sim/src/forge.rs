@@ -59,7 +59,7 @@ fn is_message(path: &[u64]) -> bool {
         [23, inner @ ..] => matches!(inner, [] | [4]),
         [24, inner @ ..] => matches!(inner, [] | [3] | [4]),
         [29, inner @ ..] => inner.is_empty(),
-        [31, inner @ ..] => matches!(inner, [] | [5] | [6] | [9]),
+        [31, inner @ ..] => matches!(inner, [] | [4] | [5] | [6] | [9]),
         [32, inner @ ..] => inner.is_empty(),
         [35, inner @ ..] => matches!(inner, [] | [6]),
         [36 | 70, inner @ ..] => inner.is_empty(),

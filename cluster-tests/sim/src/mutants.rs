@@ -51,6 +51,9 @@ impl Hunt {
             M::SessionsOutliveLoss => Options::with_accepted_loss(),
             M::ProxyOutlivesLoss => Options { proxies: 2, ..Options::with_accepted_loss() },
             M::PositionNotProved => Options::with_rollbacks(),
+            M::LocalReadsForEver | M::LocalReadWhenStrict => Options::with_local_reads(),
+            M::SenderIsMajority => Options { nodes: 5, ..usual },
+            M::LearnerConfirms => Options { spares: 2, ..Options::with_proxies() },
             M::RestoreRechainsCommits
             | M::RestoreNotTold
             | M::RestoreNotToldToProxy
@@ -69,6 +72,8 @@ impl Hunt {
                 ..Options::with_proxies()
             },
             M::ProxyNotAwaited
+            | M::ProxyTakesOldRound
+            | M::ProxyTakesMinority
             | M::SavedWithoutChanges
             | M::CommitIdsBeginAgain
             | M::ProxyNotToldOfPack

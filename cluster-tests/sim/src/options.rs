@@ -64,6 +64,8 @@ pub struct Options {
     pub computed_values: bool,
     /// Number of proxies. Most connections of clients go to them.
     pub proxies: usize,
+    /// The proxies answer syncs from their feeds within this time.
+    pub max_staleness_us: Option<u64>,
     /// Silent proxies are forgotten sooner than some faults last.
     pub forgets_proxies: bool,
     /// How often all disks are put back from snapshots during the faults. No single disk is reset or replaced.
@@ -144,6 +146,7 @@ impl Default for Options {
             clients: 4,
             computed_values: false,
             proxies: 0,
+            max_staleness_us: None,
             forgets_proxies: false,
             rollbacks: 0,
             rot_in_snapshots: false,
@@ -204,7 +207,12 @@ impl Options {
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
     }
 
-    /// The same with restores and an archive.
+    /// The same with `max_staleness`.
+    pub fn with_local_reads() -> Options {
+        Options { max_staleness_us: Some(50_000), ..Options::with_proxies() }
+    }
+
+    /// Two proxies, with restores and an archive.
     pub fn with_restores() -> Options {
         Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
@@ -383,7 +391,14 @@ impl Options {
         // Otherwise as in 0.2.0.
         let is_new = !seed.is_multiple_of(3);
         let computed_values = seed % 5 < 2;
-        Options { asks_master: is_new, fetches_ahead: is_new, computed_values, ..options }
+        let max_staleness_us = (seed % 11 < 3).then_some(10_000 << (seed % 11 * 3));
+        Options {
+            asks_master: is_new,
+            fetches_ahead: is_new,
+            computed_values,
+            max_staleness_us,
+            ..options
+        }
     }
 
     /// The options that a seed determines, so that the number of a failing seed is all one needs to repeat it.

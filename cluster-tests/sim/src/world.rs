@@ -438,6 +438,7 @@ impl World {
             let ((at, _), event) = self.queue.pop_first().expect("the queue is not empty");
             self.now = at;
             self.trace.set_now(at);
+            self.book.now_us = at;
             self.handle(event);
             self.events += 1;
             assert!(self.events < EVENTS_MAX, "violated Liveness: the cluster never becomes idle");

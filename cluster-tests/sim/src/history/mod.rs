@@ -81,6 +81,16 @@ pub struct Session {
     pub events: Vec<Event>,
     /// The session saw another history. The transactions that it sent count, but what it saw is not judged here.
     pub elsewhere: bool,
+    pub local_reads: Option<LocalReads>,
+}
+
+/// The session is at a proxy with `max_staleness`. Its syncs may miss what other servers have acknowledged within that
+/// time, except for its first sync, and the first one after a conflict.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalReads {
+    /// The same for all sessions of one proxy.
+    pub proxy: usize,
+    pub max_staleness: Time,
 }
 
 /// A question and its answer. If no answer came, `answered` is [`NEVER`].
@@ -177,7 +187,7 @@ pub enum Rule {
     /// No session sees a transaction before it was sent.
     ReadFromFuture,
     /// A session never sees an older state of an object after a newer one. After a sync, or when it is new, it sees
-    /// everything that any client was acknowledged before it asked.
+    /// everything that any client was acknowledged before it asked. [`LocalReads`] has the exception.
     SessionMonotone,
     /// All valid objects in a client's cache, and all that it loads, belong to one state between two syncs.
     Snapshot,
@@ -235,7 +245,7 @@ pub fn judge(history: &History<'_>) -> Result<Judged, Violation> {
     if !history.abandoned {
         order::outcomes(&sent, &past, &mut judged)?;
     }
-    let acknowledged = sessions::Acknowledged::new(&sent, &past);
+    let acknowledged = sessions::Acknowledged::new(&history.sessions, &past);
     for session in history.sessions.iter().filter(|session| !session.elsewhere) {
         sessions::judge(session, &sent, &past, &acknowledged, &mut judged)?;
     }

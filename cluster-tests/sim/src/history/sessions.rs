@@ -11,35 +11,64 @@ use std::collections::BTreeMap;
 
 use super::order::{Past, Sent};
 use super::{
-    Commit, Event, Judged, Oid, Outcome, Rule, Session, Tag, Time, Violation, What, broken,
-    tag_text,
+    Commit, Event, Judged, LocalReads, Oid, Outcome, Rule, Session, Tag, Time, Violation, What,
+    broken, tag_text,
 };
 
-/// The newest seq that any client had been acknowledged, at each time.
+/// The newest seq that clients had been acknowledged, at each time.
 pub(super) struct Acknowledged {
-    /// Pairs of an answer's time and the newest seq that was acknowledged by then, sorted.
-    by_time: Vec<(Time, u64)>,
+    anywhere: Timeline,
+    /// For each proxy with local reads.
+    by_proxy: BTreeMap<usize, Timeline>,
 }
 
-impl Acknowledged {
-    pub fn new(sent: &Sent<'_>, past: &Past) -> Acknowledged {
-        let acked = |(tag, one): (&Tag, &super::order::SentOne<'_>)| {
-            let seq = past.seqs.get(tag)?;
-            (one.commit.outcome == Outcome::Acknowledged).then_some((one.answered, *seq))
+/// Pairs of an answer's time and the newest seq that was acknowledged by then, sorted.
+struct Timeline(Vec<(Time, u64)>);
+
+impl Timeline {
+    fn new<'a>(sessions: impl Iterator<Item = &'a Session>, past: &Past) -> Timeline {
+        let acknowledged = |event: &Event| match &event.what {
+            What::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
+                Some((event.answered, *past.seqs.get(&commit.tag)?))
+            }
+            _ => None,
         };
-        let mut by_time: Vec<(Time, u64)> = sent.by_tag.iter().filter_map(acked).collect();
+        let mut by_time =
+            Vec::from_iter(sessions.flat_map(|session| &session.events).filter_map(acknowledged));
         by_time.sort_unstable();
         let mut newest = 0;
         for (_, seq) in &mut by_time {
             newest = newest.max(*seq);
             *seq = newest;
         }
-        Acknowledged { by_time }
+        Timeline(by_time)
     }
 
     fn before(&self, time: Time) -> u64 {
-        let upto = self.by_time.partition_point(|(answered, _)| *answered < time);
-        upto.checked_sub(1).map_or(0, |last| self.by_time[last].1)
+        let upto = self.0.partition_point(|(answered, _)| *answered < time);
+        upto.checked_sub(1).map_or(0, |last| self.0[last].1)
+    }
+}
+
+impl Acknowledged {
+    pub fn new(sessions: &[Session], past: &Past) -> Acknowledged {
+        let proxy_of = |session: &Session| session.local_reads.map(|reads| reads.proxy);
+        let mut by_proxy = BTreeMap::new();
+        for proxy in sessions.iter().filter_map(proxy_of) {
+            let own = sessions.iter().filter(|session| proxy_of(session) == Some(proxy));
+            by_proxy.entry(proxy).or_insert_with(|| Timeline::new(own, past));
+        }
+        Acknowledged { anywhere: Timeline::new(sessions.iter(), past), by_proxy }
+    }
+
+    /// The seq that a sync must see if it was sent at this time.
+    fn before(&self, time: Time, local_reads: Option<LocalReads>) -> u64 {
+        let Some(LocalReads { proxy, max_staleness }) = local_reads else {
+            return self.anywhere.before(time);
+        };
+        self.anywhere
+            .before(time.saturating_sub(max_staleness))
+            .max(self.by_proxy[&proxy].before(time))
     }
 }
 
@@ -68,16 +97,24 @@ pub(super) fn judge(
         past,
         held: BTreeMap::new(),
         // A new session sees everything that was acknowledged before.
-        floor: session.events.first().map_or(0, |first| acknowledged.before(first.asked)),
+        floor: session.events.first().map_or(0, |first| acknowledged.before(first.asked, None)),
         newest: 0,
         below: (u64::MAX, 0),
     };
+    let mut is_strict = true;
     for event in &session.events {
+        is_strict |= match &event.what {
+            What::Invalid { .. } => true,
+            What::Commit(commit) => matches!(commit.outcome, Outcome::Conflict | Outcome::GivenUp),
+            _ => false,
+        };
         match &event.what {
             What::Synced { invalid } => {
                 judged.syncs += 1;
                 view.told(invalid);
-                view.floor = view.floor.max(acknowledged.before(event.asked));
+                let local_reads = session.local_reads.filter(|_| !is_strict);
+                view.floor = view.floor.max(acknowledged.before(event.asked, local_reads));
+                is_strict = false;
                 view.looks_again("after a sync")?;
                 view.holds_nothing_taken()?;
             }

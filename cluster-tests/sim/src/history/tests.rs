@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Commit, Event, History, Judged, Mark, NEVER, Oid, Outcome, Rule, Session, Step, Tag, What,
-    judge,
+    Commit, Event, History, Judged, LocalReads, Mark, NEVER, Oid, Outcome, Rule, Session, Step,
+    Tag, What, judge,
 };
 use crate::parse::Object;
 
@@ -51,6 +51,8 @@ struct Sample {
     /// The base of each pack, and the index of the transaction before which it comes.
     packs: Vec<(usize, BTreeMap<Oid, Object>)>,
     sessions: Vec<Vec<Event>>,
+    /// By the number of the session.
+    local_reads: BTreeMap<usize, LocalReads>,
 }
 
 fn initial() -> BTreeMap<Oid, Object> {
@@ -65,6 +67,7 @@ fn sample() -> Sample {
     Sample {
         transactions: vec![(1, vec![]), (2, x(tag(1), 2)), (3, x(tag(2), 3))],
         packs: vec![],
+        local_reads: BTreeMap::new(),
         sessions: vec![
             vec![
                 loaded(10, X, SETUP),
@@ -99,6 +102,7 @@ impl Sample {
             name: format!("s{n}"),
             events: events.clone(),
             elsewhere: false,
+            local_reads: self.local_reads.get(&n).copied(),
         };
         let sessions = self.sessions.iter().enumerate().map(session).collect();
         let judged =
@@ -303,6 +307,27 @@ fn session_monotone() {
     let mut in_time = sample();
     in_time.sessions.push(vec![loaded(16, X, SETUP)]);
     in_time.judge().unwrap();
+}
+
+/// X is changed at time 16. A session at a proxy with a bound of 10 syncs, and is not told.
+#[test]
+fn local_reads_may_miss_only_recent_commits_of_other_servers() {
+    let judged = |events: &[Event], writer_at_same_proxy: bool| {
+        let (mut sample, reads) = (sample(), LocalReads { proxy: 0, max_staleness: 10 });
+        sample.sessions.push([&[loaded(1, X, SETUP)], events].concat());
+        sample.local_reads.insert(2, reads);
+        sample.local_reads.extend(writer_at_same_proxy.then_some((0, reads)));
+        sample.judge().err()
+    };
+    let (first, missed) = (synced(3, &[]), Some(Rule::ToldOfChanges));
+    assert_eq!(judged(&[first.clone(), synced(25, &[])], false), None);
+    assert_eq!(judged(&[first.clone(), synced(27, &[])], false), missed);
+    assert_eq!(judged(&[first.clone(), synced(25, &[])], true), missed);
+    assert_eq!(judged(&[synced(25, &[])], false), missed);
+    assert_eq!(
+        judged(&[first, event(5, 6, What::Invalid { oid: Y }), synced(25, &[])], false),
+        missed
+    );
 }
 
 /// The session has Y from before transaction 3. Without a sync, it then loads X from transaction 3.

@@ -17,20 +17,66 @@ pub(super) struct Fresh {
     now: u64,
     /// When each sync first reached the master of an epoch, by epoch, the asker's boot, and the request's number.
     asked: BTreeMap<(u64, u64, u64), u64>,
+    /// The syncs that have arrived with their sender's confirmation: the same key, and the sender.
+    carried: BTreeSet<((u64, u64, u64), usize)>,
     /// Commits that were refused as conflicts, by the same key.
     refused: BTreeSet<(u64, u64, u64)>,
     /// When each node last confirmed that it follows no newer master, by epoch and node.
     confirmed: BTreeMap<(u64, usize), u64>,
 }
 
+/// The epoch that a node confirms with this message, if any.
+pub(super) fn confirmed_epoch(message: &PeerMessage) -> Option<u64> {
+    match message.kind.as_ref()? {
+        Message::ConfirmReply(reply) => Some(reply.epoch),
+        Message::ClientRequest(request) => {
+            matches!(request.ask, Some(Ask::Sync(sync)) if sync.sender_confirms)
+                .then_some(request.epoch)
+        }
+        _ => None,
+    }
+}
+
 impl Ledger {
-    pub(super) fn note_asked(&mut self, message: &PeerMessage) {
+    /// The present time, for [`Ledger::check_sync_confirmed`].
+    pub fn message_clock(&self) -> u64 {
+        self.fresh.now
+    }
+
+    /// Checks that a majority of some epoch's voters has confirmed that epoch since a client sent its sync. `server`
+    /// is the node or proxy that answers the client. A node knows its own promise without a message.
+    pub fn check_sync_confirmed(&self, server: usize, since: u64) {
+        let is_confirmed = |epoch: u64| {
+            let confirmed = &self.fresh.confirmed;
+            self.most_are(epoch, |node| {
+                node == server || confirmed.get(&(epoch, node)) > Some(&since)
+            })
+        };
+        assert!(
+            self.voters.epochs().rev().any(is_confirmed),
+            "violated FreshRead: n{} answers a sync, but no majority has confirmed a master since the client sent it",
+            server + 1
+        );
+    }
+
+    /// A node passes the answer to a sync on to a proxy. If the node is the master, that is its confirmation.
+    pub fn note_synced_to_proxy(&mut self, from: usize, epoch: u64) {
+        if self.masters.get(&epoch).is_none_or(|(master, _)| *master == from as u64 + 1) {
+            self.fresh.now += 1;
+            self.fresh.confirmed.insert((epoch, from), self.fresh.now);
+        }
+    }
+
+    pub(super) fn note_asked(&mut self, from: usize, message: &PeerMessage) {
         self.fresh.now += 1;
         if let Some(Message::ClientRequest(request)) = &message.kind
             && matches!(request.ask, Some(Ask::Sync(_)))
         {
             let key = (request.epoch, request.boot, request.id);
             self.fresh.asked.entry(key).or_insert(self.fresh.now);
+            if confirmed_epoch(message).is_some() {
+                self.fresh.carried.insert((key, from));
+            }
         }
     }
 
@@ -40,26 +86,25 @@ impl Ledger {
     pub(super) fn is_fresh(&mut self, from: usize, message: &PeerMessage) {
         let fresh = &mut self.fresh;
         fresh.now += 1;
+        if let Some(epoch) = confirmed_epoch(message) {
+            let promise = self.disks[from].promise;
+            assert!(
+                promise <= epoch,
+                "violated NoAckBelowPromise: node {} confirms epoch {epoch} with promise {promise} on its disk",
+                from + 1
+            );
+            fresh.confirmed.insert((epoch, from), fresh.now);
+        }
         match &message.kind {
-            Some(Message::ConfirmReply(reply)) => {
-                let promise = self.disks[from].promise;
-                assert!(
-                    promise <= reply.epoch,
-                    "violated NoAckBelowPromise: node {} confirms epoch {} with promise {promise} on its disk",
-                    from + 1,
-                    reply.epoch
-                );
-                fresh.confirmed.insert((reply.epoch, from), fresh.now);
-            }
             Some(Message::ClientReply(reply))
                 if matches!(reply.answer, Some(Answer::SyncedSeq(_))) =>
             {
-                let Some(since) = self.fresh.asked.get(&(reply.epoch, reply.boot, reply.id)) else {
-                    return;
-                };
-                let fresh = &self.fresh;
+                fresh.confirmed.insert((reply.epoch, from), fresh.now);
+                let (key, fresh) = ((reply.epoch, reply.boot, reply.id), &self.fresh);
+                let Some(since) = fresh.asked.get(&key) else { return };
                 let confirms = |node: usize| {
-                    node == from || fresh.confirmed.get(&(reply.epoch, node)) > Some(since)
+                    fresh.confirmed.get(&(reply.epoch, node)) > Some(since)
+                        || fresh.carried.contains(&(key, node))
                 };
                 assert!(
                     self.most_are(reply.epoch, confirms),

@@ -441,10 +441,10 @@ pub(super) fn counts(message: &PeerMessage) -> bool {
     // two for a pre-vote.
     const RAFT: [u32; 7] = [3, 5, 6, 7, 8, 17, 18];
     match &message.kind {
-        Some(Message::Append(_) | Message::ConfirmReply(_)) => true,
+        Some(Message::Append(_)) => true,
         Some(Message::AppendReply(reply)) => reply.matched && !reply.recovering,
         Some(Message::FenceReport(report)) => report.quarantined.is_none(),
         Some(Message::Raft(raft)) => RAFT.contains(&raft.msg_type) && !raft.reject,
-        _ => false,
+        _ => super::fresh::confirmed_epoch(message).is_some(),
     }
 }

@@ -32,7 +32,7 @@ impl Ledger {
 
     /// To be called when a message arrives at a process.
     pub fn on_arrival(&mut self, at: usize, from: usize, message: &PeerMessage) {
-        self.note_asked(message);
+        self.note_asked(from, message);
         self.note_missing(message);
         if let Some(Message::Beat(beat)) = &message.kind {
             // The first heartbeat has the lowest number, unless it was forged.

@@ -49,6 +49,7 @@ impl World {
                 if self.clients[client].awaits_sync() {
                     let top = self.ledger.committed_top.map_or(0, |(seq, _)| seq);
                     self.clients[client].committed_before = top;
+                    self.clients[client].sync_sent = Some(self.ledger.message_clock());
                 }
                 self.say(client, bytes);
                 if self.clients[client].is_idle() {
@@ -92,6 +93,11 @@ impl World {
             self.put(node, Input::ClientOpened { conn: ConnId(conn), access: Default::default() });
         }
         let hello = self.clients[client].connected(node, conn, &mut self.book);
+        if let Some(max_staleness_us) =
+            self.options.max_staleness_us.filter(|_| node >= self.hosts.len())
+        {
+            self.book.allow_local_reads(node, max_staleness_us);
+        }
         self.say(client, hello);
     }
 
@@ -219,8 +225,14 @@ impl World {
                 tag_text(&tag)
             ));
         }
-        if current && is_node && self.clients[client].awaits_sync() {
-            self.answers_sync(node, client);
+        if current && self.clients[client].awaits_sync() {
+            let is_strict = is_node || self.options.max_staleness_us.is_none();
+            if let Some(sent) = self.clients[client].sync_sent.filter(|_| is_strict) {
+                self.ledger.check_sync_confirmed(node, sent);
+            }
+            if is_node {
+                self.answers_sync(node, client);
+            }
         }
         let after = self.rng.delay(30, 1000);
         let after = after + self.taken_us(client, bytes.len());

@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_core::durus::{CloseReason, Limits};
 use packmaster_core::node::{Action, Input};
-use packmaster_core::proxy::{Proxy, Setup};
+use packmaster_core::proxy::{FullStatus, Proxy, Setup};
 use packmaster_core::types::{BootId, ConnId, LinkId, Now};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb};
+use packmaster_proto::control::{PeerMessage, peer_message};
 use packmaster_proto::proxy::LinkMessage;
 use packmaster_proto::proxy::link_message::Kind;
+use packmaster_proto::replication::ConfirmReply;
+use packmaster_proto::replication::client_reply::Answer;
 use prost::Message as _;
 
 use super::events::Said;
@@ -61,6 +64,8 @@ struct Wire {
     /// Nothing that is sent now arrives before this time, by `Way`.
     free: [u64; 2],
     is_broken: bool,
+    /// The epochs of the proxy's questions, by round.
+    questions: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy)]
@@ -145,6 +150,7 @@ impl World {
                 node: (node, self.hosts[node].life),
                 free: [0; 2],
                 is_broken: false,
+                questions: BTreeMap::new(),
             };
             self.proxies.wires.insert(link, wire);
             self.running(proxy).links.insert(node, link);
@@ -179,6 +185,11 @@ impl World {
         }
     }
 
+    fn with_local_reads(&self, mut core: Proxy) -> Proxy {
+        self.options.max_staleness_us.into_iter().for_each(|us| core.allow_local_reads(us));
+        core
+    }
+
     /// The links end with the old program. What clients send waits in their sockets.
     fn hand_over(&mut self, proxy: usize) {
         let Some((saved, conns)) =
@@ -191,8 +202,8 @@ impl World {
         if self.running(proxy).core.check_at_rest().is_err() {
             self.count("handover while clients wait");
         }
-        self.running(proxy).core =
-            Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
+        let core = Proxy::restore(self.proxy_setup(proxy), &saved).expect("it was just saved");
+        self.running(proxy).core = self.with_local_reads(core);
         std::mem::take(&mut self.running(proxy).links)
             .into_values()
             .for_each(|link| self.break_link(link, 3000));
@@ -206,6 +217,7 @@ impl World {
         self.trace.line(format_args!("p{proxy} starts"));
         self.proxies.made += 1;
         let core = Proxy::new(self.proxy_setup(proxy));
+        let core = self.with_local_reads(core);
         let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
         self.proxies.all[proxy] = Some(Running {
             core,
@@ -225,7 +237,11 @@ impl World {
     pub(super) fn proxy_dies(&mut self, proxy: usize) {
         let Some(it) = self.proxies.all[proxy].take() else { return };
         self.trace.line(format_args!("p{proxy} ends"));
-        World::add(&mut self.sometimes, "load from a proxy's cache", it.core.status().cache.hits);
+        let FullStatus { status, syncs } = it.core.full_status();
+        World::add(&mut self.sometimes, "load from a proxy's cache", status.cache.hits);
+        World::add(&mut self.sometimes, "proxy's sync answered locally", syncs.local);
+        World::add(&mut self.sometimes, "proxy's sync confirmed directly", syncs.direct);
+        World::add(&mut self.sometimes, "proxy's sync forwarded", syncs.forwarded);
         it.links.into_values().for_each(|link| self.break_link(link, 3000));
         for (conn, client) in it.conns {
             self.at_in_order(client, 100, Event::ToClient { client, conn, bytes: None });
@@ -324,6 +340,7 @@ impl World {
             return;
         };
         it.wake_at = u64::MAX;
+        it.core.set_boot_time_us(now.mono_us);
         it.inbox.drain(..).for_each(|input| it.core.step(now, input, &mut out));
         if it.core.deadline() <= now.mono_us {
             it.core.step(now, Input::Tick, &mut out);
@@ -455,6 +472,7 @@ impl World {
 
     pub(super) fn send_on_link(&mut self, link: LinkId, way: Way, message: Box<LinkMessage>) {
         let Wire { proxy: (proxy, _), node: (node, _), .. } = self.proxies.wires[&link];
+        self.note_confirmation(link, node, &message);
         if !matches!(message.kind, Some(Kind::Ping(_) | Kind::Pong(_))) {
             if self.options.echo {
                 let arrow = ["->", "<-"][way as usize];
@@ -482,6 +500,28 @@ impl World {
             );
         }
         self.at(begins + takes, Event::Proxy(ProxyEvent::Arrive(link, way, Some(message))));
+    }
+
+    /// Shows the ledger what a node confirms to a proxy, as if it had confirmed that to a master.
+    fn note_confirmation(&mut self, link: LinkId, node: usize, message: &LinkMessage) {
+        let questions =
+            &mut self.proxies.wires.get_mut(&link).expect("every link has a wire").questions;
+        match &message.kind {
+            Some(Kind::Confirm(question)) => _ = questions.insert(question.round, question.epoch),
+            Some(Kind::ConfirmReply(reply)) if reply.voter.is_some() => {
+                let epoch = questions.remove(&reply.round).expect("the proxy has asked");
+                let reply = peer_message::Kind::ConfirmReply(ConfirmReply {
+                    epoch,
+                    ..ConfirmReply::default()
+                });
+                let lived_us = self.lived_us(node);
+                self.ledger.on_send(node, (lived_us, 0), &PeerMessage { kind: Some(reply) });
+            }
+            Some(Kind::Reply(reply)) if matches!(reply.answer, Some(Answer::SyncedSeq(_))) => {
+                self.ledger.note_synced_to_proxy(node, reply.epoch);
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn close_link(&mut self, link: LinkId, reason: &str) {

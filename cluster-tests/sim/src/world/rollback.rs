@@ -50,6 +50,7 @@ impl World {
         self.give_up_history(kept);
         self.trace.line(format_args!("FAULT all disks are put back, to seq {kept} or later"));
         self.ledger.begin_again(ledger);
+        self.clients.iter_mut().for_each(|client| client.sync_sent = None);
         (self.commands, self.raft_leaders) = known;
         for (host, (is_unseen, out)) in self.hosts.iter_mut().zip(damage) {
             (host.damage_unseen, host.refused, host.out) = (is_unseen, out.is_some(), out);

@@ -131,6 +131,7 @@ short_and_long!(
     members_join_and_leave_under_faults,
     proxies_keep_their_clients_under_faults,
     proxies_in_every_kind_of_run,
+    local_reads_keep_their_bound_under_faults,
     scenarios_in_every_kind_of_run,
     planned_work_under_faults,
     silence_adapts_to_how_punctual_the_master_was,
@@ -177,6 +178,8 @@ fn proxies_keep_their_clients_under_faults(length: Length) {
         "proxy moves before a commit's data",
         "proxy moves in a commit",
         "load from a proxy's cache",
+        "proxy's sync confirmed directly",
+        "proxy's sync forwarded",
         "gap in a proxy's feed",
         "session handed over",
         "handover given up",
@@ -190,6 +193,11 @@ fn proxies_keep_their_clients_under_faults(length: Length) {
         30,
         &["proxy fetches ahead", "piece of a long record"],
     );
+}
+
+fn local_reads_keep_their_bound_under_faults(length: Length) {
+    let options = Options { restores: true, ..Options::with_local_reads() };
+    length.all_happen(&options, 20, &["proxy's sync answered locally", "restore"]);
 }
 
 fn proxies_in_every_kind_of_run(length: Length) {
