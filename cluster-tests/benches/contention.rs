@@ -1,12 +1,15 @@
 //! Stock Python clients that change the same objects, compared with stock Durus.
-//! Options: `--seconds`, `--rounds`.
+//! Options: `--seconds`, `--rounds`, `--old` (for the part `caches`).
 //!
 //! Eight client processes (`contend.py`) read and write a few shared objects. A stock `durus -s` 4.3 and a cluster of
 //! three nodes on this machine take turns. Printed are the share of transactions that end in a conflict (lost), and the
 //! share that only the server refuses (refused): the client knew all changes and saw no conflict. The last line of the
 //! output is JSON.
+//!
+//! In the part `caches`, four web applications with small caches (`requests_bench.py`) share one node or proxy.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cluster_tests::cluster::Cluster;
 use cluster_tests::journal::median;
@@ -14,7 +17,11 @@ use cluster_tests::ports::Ports;
 use cluster_tests::{python, stock};
 use serde_json::{Value, json};
 
+use crate::requests::{Servers, drive};
 use crate::support::Options;
+use crate::support::turns::in_turns;
+
+pub const PARTS: &[&str] = &["nodes", "caches"];
 
 const SECONDS: f64 = 4.0;
 const RUNS: usize = 3;
@@ -25,6 +32,41 @@ const WORKLOADS: [(&str, &str); 3] = [
 ];
 
 pub fn run(options: &Options) {
+    let mut rows = Vec::new();
+    if options.wants("nodes") {
+        rows.extend(at_all_nodes(options));
+    }
+    if options.wants("caches") {
+        rows.extend(with_small_caches(options));
+    }
+    println!("{}", json!({ "benchmark": "contention", "rows": rows }));
+}
+
+fn with_small_caches(options: &Options) -> Vec<Value> {
+    let servers = Servers::start(options, Duration::ZERO);
+    servers.begin_writing();
+    let results = in_turns(options.rounds(5), servers.targets.len(), |which| {
+        drive(&servers.targets[which].1, "conflicts", 4, options.seconds(1.0))
+    });
+    println!(
+        "{:<34} {:>10} {:>10} {:>10} {:>10}",
+        "4 writers", "requests/s", "lost, %", "refused", "at a load"
+    );
+    let row = |((name, _), rounds): (&(String, String), &Vec<Value>)| {
+        let figure = |key: &str| {
+            median(rounds.iter().map(|round| round[key].as_f64().expect("a figure")).collect())
+        };
+        let [per_s, lost, refused, read] =
+            ["per_s", "lost_percent", "refused_percent", "read_percent"].map(figure);
+        println!("  {name:<32} {per_s:>10.0} {lost:>10.1} {refused:>10.1} {read:>10.1}");
+        json!({ "server": name, "requests_per_s": per_s, "lost_percent": lost, "refused_percent": refused })
+    };
+    let rows = servers.targets.iter().zip(&results).map(row).collect();
+    servers.finish();
+    rows
+}
+
+fn at_all_nodes(options: &Options) -> Vec<Value> {
     let (seconds, runs) = (options.seconds(SECONDS), options.rounds(RUNS));
     let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
     let cluster = Cluster::start();
@@ -60,7 +102,7 @@ pub fn run(options: &Options) {
     }
     drop(server);
     cluster.finish();
-    println!("{}", json!({ "benchmark": "contention", "rows": rows }));
+    rows
 }
 
 fn contend(ports: &str, workload: &str, seconds: f64) -> Value {

@@ -18,6 +18,7 @@ mod pack;
 mod pack_cluster;
 mod proxy;
 mod recorder;
+mod requests;
 mod sizes;
 mod support;
 mod tls;
@@ -30,14 +31,14 @@ use support::Options;
 /// A name, what the bench measures, its parts, and its function.
 type Bench = (&'static str, &'static str, &'static [&'static str], fn(&Options));
 
-const BENCHES: [Bench; 20] = [
+const BENCHES: [Bench; 21] = [
     ("application", "what a Python application feels", application::PARTS, application::run),
     ("archive", "a restore from a distant S3", &[], archive::run),
     ("backup", "a backup, beside cp, sync and sha1sum", &[], backup::run),
     ("calm", "needless elections", calm::PARTS, calm::run),
     ("clients", "loads and commits, beside ceilings and stock Durus", clients::PARTS, clients::run),
     ("cold", "commits beside loads from the disk", &[], cold::run),
-    ("contention", "conflicts of stock clients", &[], contention::run),
+    ("contention", "conflicts of stock clients", contention::PARTS, contention::run),
     ("cost", "what a commit and a load cost on each node", &[], cost::run),
     ("failover", "the pause when mastership moves, beside etcd", failover::PARTS, failover::run),
     ("files", "the tools on files, beside the usual commands", &[], files::run),
@@ -48,6 +49,7 @@ const BENCHES: [Bench; 20] = [
     ("pack_cluster", "what clients notice of a pack", &[], pack_cluster::run),
     ("proxy", "what a proxy costs and gains", &["speed", "pauses", "clients"], proxy::run),
     ("recorder", "what the flight recorder costs", &[], recorder::run),
+    ("requests", "the requests of a web application", requests::PARTS, requests::run),
     ("sizes", "the life of a cluster with a very large file", &[], sizes::run),
     ("tls", "what TLS costs", &["failover", "clients", "storm"], tls::run),
     ("versions", "this build beside the one in --old", &[], versions::run),

@@ -3,13 +3,14 @@
 //! With `Builder::lines`, every node reaches every other node through its own relay, which passes everything on, in
 //! order. A node sends its messages on connections that it has opened itself. So each connection belongs to a directed
 //! pair of nodes, and the rate of a pair applies to each of its connections. The other direction, which carries only
-//! the answer to a hello, is never limited. If the other node refuses the connection, the relay resets its own.
+//! the answer to a hello, is never limited. If the other node refuses the connection, the relay resets its own. A
+//! delay applies to both directions.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,8 @@ const LOOK: Duration = Duration::from_millis(5);
 /// The line from one node to another.
 #[derive(Default)]
 struct Line {
+    /// How long data takes in each direction.
+    delay: Duration,
     /// Bytes per second on each connection; 0 means unlimited.
     rate: AtomicU64,
     stalled: AtomicBool,
@@ -48,15 +51,15 @@ pub struct Way {
 }
 
 impl Lines {
-    /// Starts a relay for each way.
+    /// Starts a relay for each way. Data takes `delay` in each direction.
     ///
     /// # Panics
     /// If a relay cannot listen on its address.
-    pub fn open(ways: &[Way]) -> Lines {
+    pub fn open(ways: &[Way], delay: Duration) -> Lines {
         let over = Arc::new(AtomicBool::new(false));
         let mut lines = BTreeMap::new();
         for way in ways {
-            let line = Arc::new(Line::default());
+            let line = Arc::new(Line { delay, ..Line::default() });
             let listener = TcpListener::bind(way.entrance)
                 .unwrap_or_else(|e| panic!("listen on {} for a relay: {e}", way.entrance));
             rustix::net::sockopt::set_socket_recv_buffer_size(&listener, BUFFER_BYTES)
@@ -138,12 +141,55 @@ fn serve(near: TcpStream, exit: SocketAddr, line: &Arc<Line>, over: &Arc<AtomicB
     let _ = (near.set_nodelay(true), far.set_nodelay(true));
     let (Ok(back), Ok(forth)) = (far.try_clone(), near.try_clone()) else { return };
     let end = over.clone();
-    thread::spawn(move || carry(back, forth, None, &end));
-    carry(near, far, Some(line), over);
+    let delay = line.delay;
+    thread::spawn(move || carry(back, Exit::new(forth, delay), None, &end));
+    carry(near, Exit::new(far, delay), Some(line), over);
+}
+
+/// The end of a relay. It closes its connection when it is dropped, and all data has left.
+enum Exit {
+    Direct(TcpStream),
+    /// A thread writes each chunk at its time, so that the delay does not limit the rate.
+    Delayed(mpsc::Sender<(Instant, Vec<u8>)>, Duration),
+}
+
+impl Exit {
+    fn new(to: TcpStream, delay: Duration) -> Exit {
+        let mut direct = Exit::Direct(to);
+        if delay.is_zero() {
+            return direct;
+        }
+        let (queue, chunks) = mpsc::channel::<(Instant, Vec<u8>)>();
+        thread::spawn(move || {
+            chunks.iter().all(|(due, chunk)| {
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+                direct.write(&chunk)
+            })
+        });
+        Exit::Delayed(queue, delay)
+    }
+
+    /// Returns false if the connection is broken.
+    fn write(&mut self, chunk: &[u8]) -> bool {
+        match self {
+            Exit::Direct(to) => to.write_all(chunk).is_ok(),
+            Exit::Delayed(queue, delay) => {
+                queue.send((Instant::now() + *delay, chunk.to_vec())).is_ok()
+            }
+        }
+    }
+}
+
+impl Drop for Exit {
+    fn drop(&mut self) {
+        if let Exit::Direct(to) = self {
+            let _ = to.shutdown(Shutdown::Both);
+        }
+    }
 }
 
 /// Copies data until one side closes.
-fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &AtomicBool) {
+fn carry(mut from: TcpStream, mut to: Exit, line: Option<&Line>, over: &AtomicBool) {
     let _ = from.set_read_timeout(Some(Duration::from_millis(100)));
     let mut buffer = vec![0; CHUNK_BYTES];
     let (mut free, mut first) = (Instant::now(), true);
@@ -169,11 +215,11 @@ fn carry(mut from: TcpStream, mut to: TcpStream, line: Option<&Line>, over: &Ato
             }
             line.carried.fetch_add(len as u64, Ordering::Relaxed);
         }
-        if to.write_all(&buffer[..len]).is_err() {
+        if !to.write(&buffer[..len]) {
             break;
         }
     }
-    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
+    let _ = from.shutdown(Shutdown::Both);
 }
 
 /// Notes the chunk that a stalled relay has read, and what waits behind it in the socket.

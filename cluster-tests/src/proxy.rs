@@ -34,13 +34,23 @@ impl Proxy {
     }
 
     /// Adds the arguments of a proxy to `command`.
-    pub fn launch(cluster: &Cluster, mut command: Command, args: &[&str]) -> Proxy {
+    pub fn launch(cluster: &Cluster, command: Command, args: &[&str]) -> Proxy {
+        let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| node.peer));
+        Proxy::launch_with_nodes(cluster, command, &nodes, args)
+    }
+
+    /// The same for a proxy that reaches the nodes at these addresses.
+    pub fn launch_with_nodes(
+        cluster: &Cluster,
+        mut command: Command,
+        nodes: &[SocketAddr],
+        args: &[&str],
+    ) -> Proxy {
         let ports = Ports::reserve();
         let [address, http] = [0, 1].map(|nth| SocketAddr::from(([127, 0, 0, 1], ports.port(nth))));
         let socket = format!("@packmaster-test-proxy-{}", address.port());
         let log = cluster.dir().join(format!("proxy-{}.log", address.port()));
-        let nodes =
-            Vec::from_iter(cluster.nodes.iter().map(|node| node.peer.to_string())).join(",");
+        let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(",");
         command.args([
             "proxy",
             "--exit-with-stdin",

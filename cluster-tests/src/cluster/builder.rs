@@ -16,6 +16,7 @@ pub struct Builder {
     small_disks_mib: Option<u32>,
     slow_disks: bool,
     lines: bool,
+    delay: Duration,
     host: IpAddr,
     tls: bool,
     witness: bool,
@@ -35,6 +36,7 @@ impl Default for Builder {
             small_disks_mib: None,
             slow_disks: false,
             lines: false,
+            delay: Duration::ZERO,
             tls: false,
             witness: false,
             join: false,
@@ -107,6 +109,12 @@ impl Builder {
     /// Connects the nodes through proxies, which can slow down or hold back what the nodes send to each other.
     pub fn lines(mut self) -> Self {
         self.lines = true;
+        self
+    }
+
+    /// Makes data take this long from one node to another.
+    pub fn delay(mut self, one_way: Duration) -> Self {
+        (self.lines, self.delay) = (!one_way.is_zero(), one_way);
         self
     }
 
@@ -200,7 +208,7 @@ impl Builder {
             };
             fs::write(&node.config, text).expect("write a node's configuration");
         }
-        let lines = self.lines.then(|| Lines::open(&ways));
+        let lines = self.lines.then(|| Lines::open(&ways, self.delay));
         let (settings, net, dir) = (self.settings, self.net, Some(dir));
         let binary = self.binary;
         let mut cluster =
