@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use packmaster_sim::history;
 use packmaster_sim::history::{
-    Files, History, Judged, Outcome, Recorded, Session, Step, Tag, Time, What,
+    Files, History, Judged, LocalReads, Outcome, Recorded, Session, Step, Tag, Time, What,
 };
 use packmaster_sim::rng::Rng;
 use serde_json::Value;
@@ -61,6 +61,8 @@ pub struct Fixture {
     clients: Vec<Workload>,
     records: PathBuf,
     harms: Vec<Harm>,
+    /// The proxies with `max_staleness`, by the names that the records use.
+    local_reads: BTreeMap<String, LocalReads>,
     faults: usize,
     began: Instant,
 }
@@ -91,6 +93,7 @@ impl Fixture {
             clients: Vec::new(),
             records,
             harms: Vec::new(),
+            local_reads: BTreeMap::new(),
             faults: 0,
             began,
         };
@@ -112,8 +115,13 @@ impl Fixture {
 
     /// It must never lose its connection.
     pub fn add_client_of(&mut self, proxy: &Proxy, packs: bool) {
+        let name = format!("proxy-{}", proxy.address.port());
+        if let Some(us) = proxy.status()["syncs"]["max_staleness_us"].as_u64() {
+            let reads = LocalReads { proxy: proxy.address.port().into(), max_staleness: us * 1000 };
+            self.local_reads.insert(name.clone(), reads);
+        }
         self.start_client(
-            &format!("proxy={}", proxy.address),
+            &format!("{name}={}", proxy.address),
             &Place { host: usize::MAX, nodes: Vec::new(), packs },
         );
     }
@@ -170,7 +178,12 @@ impl Fixture {
     }
 
     pub fn recorded(&self) -> Recorded {
-        Recorded::read(&self.records)
+        let mut recorded = Recorded::read(&self.records);
+        for session in &mut recorded.sessions {
+            let server = session.name.rsplit(' ').next().unwrap_or_default();
+            session.local_reads = self.local_reads.get(server).copied();
+        }
+        recorded
     }
 
     /// Waits until `count` commits have been acknowledged since this call.

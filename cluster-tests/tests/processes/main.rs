@@ -53,6 +53,7 @@ mod playground;
 mod proxy;
 mod proxy_ahead;
 mod proxy_returns;
+mod proxy_syncs;
 mod python_helper;
 mod readiness;
 mod real_faults;

@@ -327,9 +327,11 @@ fn cut_off() {
 }
 
 /// Two clients at each of two proxies, and none at a node: every commit that the test waits for went through a proxy.
+/// The second proxy has local reads.
 fn behind_proxies(name: &str, builder: Builder, seed: u64) -> (Fixture, [Proxy; 2]) {
     let mut fixture = Fixture::start(name, builder, &[], seed);
-    let proxies = [(); 2].map(|()| Proxy::start(&fixture.cluster, &[]));
+    let proxies = [&[][..], &["--set", "max_staleness=100ms"]]
+        .map(|args| Proxy::start(&fixture.cluster, args));
     (0..4).for_each(|nth| fixture.add_client_of(&proxies[nth % 2], nth == 0));
     fixture.wait_for_commits("the first commits", 20);
     (fixture, proxies)

@@ -23,13 +23,15 @@ fn node_of(cluster: &Cluster, asked: usize, node: usize) -> Value {
 fn the_clients_of_a_proxy_are_counted_once() {
     let cluster = Cluster::start();
     let proxy = Proxy::start(&cluster, &[]);
-    // A proxy that begins at the master leaves it a second later, and the node of the commits is asked below.
-    let master = cluster.master();
-    cluster.wait_for("a slave", SOON_S, |it| (proxy.followed(it) != master).then_some(()));
     let mut client = Client::connect(proxy.address).unwrap();
     client.load(0).unwrap();
     client.new_oids(1).unwrap();
-    for nth in 0..50u8 {
+    client.commit(&[(0, record(0, b"first", &[]))]).unwrap();
+    // The proxy now moves to the master, and the node of the commits is asked below.
+    cluster.wait_for("the master", SOON_S, |cluster| {
+        (proxy.followed(cluster) == cluster.master()).then_some(())
+    });
+    for nth in 1..50u8 {
         client.commit(&[(0, record(0, &[nth], &[]))]).unwrap();
     }
     let sum = |name| (0..3).map(|i| cluster.metric(i, name).unwrap()).sum::<u64>();

@@ -1,0 +1,101 @@
+//! How a proxy answers syncs: directly from the voters, through its node, or from its feed with `max_staleness`.
+
+use std::process::Command;
+
+use cluster_tests::binary::packmaster;
+use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::cluster::Cluster;
+use cluster_tests::proxy::Proxy;
+
+const SOON_S: u64 = 30;
+
+fn count(proxy: &Proxy, kind: &str) -> u64 {
+    proxy.status()["syncs"][kind].as_u64().unwrap()
+}
+
+fn store_root(client: &mut Client, data: &[u8]) {
+    assert_eq!(client.commit(&[(0, record(0, data, &[]))]).unwrap(), Committed::Yes);
+}
+
+/// A client of the master, which has created the root.
+fn writer(cluster: &Cluster) -> Client {
+    let mut writer = Client::connect(cluster.nodes[cluster.master()].durus).unwrap();
+    writer.new_oids(1).unwrap();
+    store_root(&mut writer, b"first");
+    writer
+}
+
+#[test]
+fn every_sync_sees_the_last_commit_whichever_slave_is_frozen() {
+    let mut cluster = Cluster::start();
+    let (proxy, mut writer) = (Proxy::start(&cluster, &[]), writer(&cluster));
+    let mut reader = Client::connect(proxy.address).unwrap();
+    reader.sync().unwrap();
+    let master = cluster.master();
+    for frozen in (0..3).filter(|node| *node != master) {
+        cluster.stop(frozen);
+        let before = count(&proxy, "direct");
+        cluster.wait_for("ten syncs that the other two nodes confirm", SOON_S, |_| {
+            store_root(&mut writer, b"next");
+            assert_eq!(reader.sync().unwrap(), [0]);
+            (count(&proxy, "direct") >= before + 10).then_some(())
+        });
+        cluster.cont(frozen);
+        cluster.wait_healthy();
+    }
+    assert_eq!(count(&proxy, "local"), 0);
+    cluster.finish();
+}
+
+#[test]
+fn a_proxy_moves_to_the_master_when_its_clients_write() {
+    let cluster = Cluster::start();
+    let proxy = Proxy::start(&cluster, &[]);
+    writer(&cluster);
+    cluster.wait_for("a slave", SOON_S, |cluster| {
+        (proxy.followed(cluster) != cluster.master()).then_some(())
+    });
+    store_root(&mut Client::connect(proxy.address).unwrap(), b"through the proxy");
+    cluster.wait_for("the master", SOON_S, |cluster| {
+        (proxy.followed(cluster) == cluster.master()).then_some(())
+    });
+    cluster.finish();
+}
+
+#[test]
+fn with_max_staleness_only_the_first_sync_and_that_after_a_conflict_ask_the_cluster() {
+    let cluster = Cluster::start();
+    let (proxy, mut writer) =
+        (Proxy::start(&cluster, &["--set", "max_staleness=1h"]), writer(&cluster));
+    // A change of the node would make one more sync strict.
+    cluster.wait_for("a slave", SOON_S, |cluster| {
+        (proxy.followed(cluster) != cluster.master()).then_some(())
+    });
+    let mut reader = Client::connect(proxy.address).unwrap();
+    let local_after_sync =
+        |reader: &mut Client| reader.sync().map(|_| count(&proxy, "local")).unwrap();
+    assert_eq!([(); 3].map(|()| local_after_sync(&mut reader)), [0, 1, 2]);
+
+    store_root(&mut writer, b"next");
+    cluster.wait_for("the conflict", SOON_S, |_| {
+        (reader.load(0).unwrap() == Loaded::Invalid).then_some(())
+    });
+    assert_eq!([(); 2].map(|()| local_after_sync(&mut reader)), [2, 3]);
+
+    let status =
+        Command::new(packmaster()).args(["proxy", "status", &proxy.socket]).output().unwrap();
+    let status = String::from_utf8_lossy(&status.stdout);
+    assert!(status.contains("may be up to 1h old (max_staleness)"), "{status}");
+    cluster.finish();
+}
+
+#[test]
+fn a_staleness_without_a_unit_or_of_days_is_refused() {
+    for value in ["100", "2d", "soon"] {
+        let setting = format!("max_staleness={value}");
+        let args = ["proxy", "--nodes", "127.0.0.1:1", "--set", &setting];
+        let output = Command::new(packmaster()).args(args).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("max_staleness"), "{error}");
+    }
+}
