@@ -86,7 +86,14 @@ impl Hunt {
                 Options::with_member_away(3, 1)
             }
             M::HalfNeverEnough => Options::with_disk_lost_beside_witness("all"),
-            M::HolesBeforeTold | M::UncommittedPacked | M::BuiltBeforeCut => Options {
+            // Slaves that learn of a pack's seal before they learn that its cut is committed.
+            M::UncommittedPacked | M::BuiltBeforeCut => Options {
+                clients: 8,
+                every_us: Some(150_000),
+                favour: vec![(weight::PACK, 150), (weight::LOSSY, 60), (weight::CUT, 60)],
+                ..usual
+            },
+            M::HolesBeforeTold => Options {
                 clients: 8,
                 every_us: Some(150_000),
                 favour: vec![(weight::PACK, 60), (weight::PROMOTE, 30)],

@@ -167,6 +167,7 @@ impl Ledger {
             "violated Frontiers: node {} calls seq {durable} durable, which is not on its disk",
             from + 1
         );
+        self.check_cut_is_committed(from, beat);
         if beat.in_step && !beat.open {
             self.is_in_step(from, beat);
         }
@@ -176,6 +177,19 @@ impl Ledger {
             from + 1,
             beat.promise_durable,
             self.disks[from].promise
+        );
+    }
+
+    /// Checks that a node which has built a base knows that the base's cut is committed.
+    fn check_cut_is_committed(&self, from: usize, beat: &Beat) {
+        let base = beat.pack.as_ref().and_then(|pack| Hash::try_from(&pack.base_hash[..]).ok());
+        let Some(seal) = base.and_then(|base| self.txs.get(&base)) else { return };
+        assert!(
+            seal.seq <= beat.committed_seq,
+            "violated Frontiers: node {} has built a base at seq {}, but knows only that seq {} is committed",
+            from + 1,
+            seal.seq,
+            beat.committed_seq
         );
     }
 
