@@ -137,11 +137,11 @@ fn only_the_router_uses_the_core() {
 }
 
 #[test]
-fn the_ground_and_each_machine_use_only_the_ground_and_themselves() {
+fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     let mut wrong = Vec::new();
-    for NodeFile { path, code } in node_files("ground").into_iter().chain(node_files("machines")) {
-        let own = &path[..path.len().min(if path[0] == "ground" { 1 } else { 2 })];
-        let allowed = ["ground::".to_owned(), format!("{}::", own.join("::"))];
+    for NodeFile { path, code } in node_files("state").into_iter().chain(node_files("machines")) {
+        let own = &path[..path.len().min(if path[0] == "state" { 1 } else { 2 })];
+        let allowed = ["state::".to_owned(), format!("{}::", own.join("::"))];
         let used = code.split("crate::node::").skip(1).filter_map(|rest| rest.lines().next());
         let is_allowed =
             |used: &&str| allowed.iter().any(|begin| used.replace(';', "::").starts_with(begin));
@@ -157,8 +157,8 @@ fn the_ground_and_each_machine_use_only_the_ground_and_themselves() {
 #[test]
 fn the_context_has_one_small_block_of_methods() {
     let is_impl = |line: &str| line.starts_with("impl") && line.contains("Context {");
-    assert_eq!(lines_in("", |line, _| is_impl(line)), ["ground::context: impl Context {"]);
-    let methods = lines_in("ground", |line, path| {
+    assert_eq!(lines_in("", |line, _| is_impl(line)), ["state::context: impl Context {"]);
+    let methods = lines_in("state", |line, path| {
         path.ends_with(&["context".into()]) && line.contains("self") && line.contains("fn ")
     });
     assert!((10..=24).contains(&methods.len()), "{methods:#?}");
@@ -166,9 +166,9 @@ fn the_context_has_one_small_block_of_methods() {
 
 #[test]
 fn the_fields_of_the_contexts_parts_are_private() {
-    let ground: String = node_files("ground").into_iter().map(|file| file.code).collect();
+    let context: String = node_files("state").into_iter().map(|file| file.code).collect();
     let fields = |name: &str| {
-        let (_, rest) = ground.split_once(&format!("pub struct {name} {{"))?;
+        let (_, rest) = context.split_once(&format!("pub struct {name} {{"))?;
         Some(rest.split_once("\n}")?.0.lines().filter_map(|line| line.trim().split_once(": ")))
     };
     let types = fields("Context").expect("the context").map(|(_, part)| part.trim_end_matches(','));

@@ -51,7 +51,7 @@ struct Node {
     base: Hash,
     known: BTreeMap<u64, Hash>,
     committed: u64,
-    ground: Ground,
+    context: Ground,
 }
 
 /// What the peers know from the messages of this node.
@@ -75,8 +75,8 @@ impl Node {
         let moment = script.below(life.moments.len());
         let machine = Machine::new(id, NODES);
         let (base, known) = ([0; 20], BTreeMap::new());
-        let ground = Ground { master: 1, ..Ground::default() };
-        let mut node = Node { life, machine, lived: 0, base, known, committed: 0, ground };
+        let context = Ground { master: 1, ..Ground::default() };
+        let mut node = Node { life, machine, lived: 0, base, known, committed: 0, context };
         node.go_on(life.moments[moment][id as usize - 1]);
         node.look();
         node
@@ -102,7 +102,7 @@ impl Node {
         for (to, message) in std::mem::take(&mut self.machine.sent) {
             match message.kind {
                 Some(Kind::Beat(beat)) => {
-                    self.ground.epoch = beat.promised;
+                    self.context.epoch = beat.promised;
                     let Some(position) = beat.position else { continue };
                     if position.base_hash[..] == self.base {
                         let seen = beat.committed_seq >= self.committed;
@@ -113,17 +113,17 @@ impl Node {
                         );
                         self.committed = beat.committed_seq;
                     }
-                    self.ground.generation = position.generation;
-                    self.ground.base_hash = position.base_hash;
+                    self.context.generation = position.generation;
+                    self.context.base_hash = position.base_hash;
                 }
                 Some(Kind::AppendReply(reply)) => {
-                    (self.ground.master, self.ground.boot) = (to, reply.boot);
+                    (self.context.master, self.context.boot) = (to, reply.boot);
                 }
-                Some(Kind::Append(append)) => self.ground.boot = append.boot,
+                Some(Kind::Append(append)) => self.context.boot = append.boot,
                 Some(Kind::Raft(raft)) => {
-                    self.ground.term = raft.term;
-                    self.ground.index = raft.index.max(raft.commit);
-                    self.ground.log_term = raft.log_term;
+                    self.context.term = raft.term;
+                    self.context.index = raft.index.max(raft.commit);
+                    self.context.log_term = raft.log_term;
                 }
                 _ => {}
             }
@@ -250,11 +250,11 @@ impl Node {
         let mut chain = Chain(prev.chain);
         let (mut seq, mut epoch, mut time_us) = (prev.seq, prev.epoch, prev.time_us);
         let odd = script.byte();
-        let ground = self.ground.clone();
+        let context = self.context.clone();
         if odd & 1 != 0 {
             (epoch, time_us) = (script.number(), script.number());
         } else {
-            (epoch, time_us) = (epoch.max(ground.epoch), time_us.max(last.time_us));
+            (epoch, time_us) = (epoch.max(context.epoch), time_us.max(last.time_us));
         }
         let mut transactions = Vec::new();
         for _ in 0..script.below(4) {
@@ -290,17 +290,17 @@ impl Node {
         let append = pb::Append {
             number: 0,
             piece,
-            epoch: if odd & 16 == 0 { ground.epoch } else { script.number() },
-            boot: if odd & 32 == 0 { ground.boot } else { script.number() },
-            generation: ground.generation,
-            base_hash: ground.base_hash.clone(),
+            epoch: if odd & 16 == 0 { context.epoch } else { script.number() },
+            boot: if odd & 32 == 0 { context.boot } else { script.number() },
+            generation: context.generation,
+            base_hash: context.base_hash.clone(),
             prev: Some(tip(&prev)),
             transactions: transactions.into(),
             want_reply: odd & 64 != 0,
             commit: Some(commit),
             acknowledged_seq: 0,
         };
-        self.says(ground.master, Kind::Append(append));
+        self.says(context.master, Kind::Append(append));
     }
 
     fn common_point(&mut self, from: u64, script: &mut Script<'_>) {
@@ -311,28 +311,28 @@ impl Node {
             pb::Tip { epoch: link.epoch, seq: link.seq, offset: link.end as u64, chain }
         };
         let common = pb::CommonPoint {
-            epoch: self.ground.epoch,
-            boot: self.ground.boot,
-            generation: self.ground.generation,
-            base_hash: self.ground.base_hash.clone(),
+            epoch: self.context.epoch,
+            boot: self.context.boot,
+            generation: self.context.generation,
+            base_hash: self.context.base_hash.clone(),
             point: Some(point(script)),
             newer_mismatch: Some(point(script)),
         };
-        let from = if script.byte() < 200 { self.ground.master } else { from };
+        let from = if script.byte() < 200 { self.context.master } else { from };
         self.says(from, Kind::CommonPoint(common));
     }
 
     /// Sends a Raft message with a term and an index near the present ones.
     fn raft(&mut self, from: u64, script: &mut Script<'_>) {
-        let ground = self.ground.clone();
+        let context = self.context.clone();
         let near = |script: &mut Script<'_>, number: u64| match script.byte() {
             by @ 0..=15 => number.wrapping_add(u64::from(by)).wrapping_sub(8),
             16..=199 => number,
             _ => script.number(),
         };
         let what = script.byte();
-        let index = near(script, ground.index);
-        let term = near(script, ground.term);
+        let index = near(script, context.index);
+        let term = near(script, context.term);
         let entries = (0..script.below(3) as u64).map(|nth| RaftEntry {
             entry_type: u32::from(script.byte() == 255),
             term: near(script, term),
@@ -352,10 +352,10 @@ impl Node {
             to: self.machine.id,
             from,
             term,
-            log_term: near(script, ground.log_term),
+            log_term: near(script, context.log_term),
             index,
             entries,
-            commit: near(script, ground.index),
+            commit: near(script, context.index),
             snapshot,
             reject: what & 128 != 0,
             reject_hint: if what & 128 != 0 { script.number() } else { 0 },
@@ -378,14 +378,14 @@ impl Node {
     fn commands(&mut self, from: u64, script: &mut Script<'_>) {
         let Ok(mut command) = Command::decode(self.command(script)) else { return };
         if script.byte() < 200 {
-            command.on_epoch = self.ground.epoch;
+            command.on_epoch = self.context.epoch;
         }
         self.says(from, Kind::Propose(Propose { command: Some(command) }));
     }
 
     fn fences(&mut self, from: u64, script: &mut Script<'_>) {
         let epoch = match script.byte() {
-            by @ 0..=199 => self.ground.epoch.wrapping_add(u64::from(by)),
+            by @ 0..=199 => self.context.epoch.wrapping_add(u64::from(by)),
             _ => script.number(),
         };
         if script.byte() < 128 {
@@ -401,12 +401,12 @@ impl Node {
             epoch,
             boot: script.number(),
             position: Some(pb::Position {
-                generation: self.ground.generation,
-                base_hash: self.ground.base_hash.clone(),
+                generation: self.context.generation,
+                base_hash: self.context.base_hash.clone(),
                 tip: Some(tip),
             }),
             next_generation: script.number(),
-            next_base_hash: self.ground.base_hash.clone(),
+            next_base_hash: self.context.base_hash.clone(),
             blank: script.byte() & 1 != 0,
             may_be_master: script.byte() & 1 != 0,
             ..FenceReport::default()
@@ -416,7 +416,7 @@ impl Node {
 
     /// Sends what a node asks the master on behalf of its clients.
     fn asks(&mut self, from: u64, script: &mut Script<'_>) {
-        let (epoch, boot) = (self.ground.epoch, 77 + from);
+        let (epoch, boot) = (self.context.epoch, 77 + from);
         let session = script.number();
         let ask = match script.below(10) {
             0 => {
@@ -540,10 +540,10 @@ mod tests {
             chain: Bytes::copy_from_slice(&last.chain),
         };
         let mut append = pb::Append {
-            epoch: node.ground.epoch,
-            boot: node.ground.boot,
-            generation: node.ground.generation,
-            base_hash: node.ground.base_hash.clone(),
+            epoch: node.context.epoch,
+            boot: node.context.boot,
+            generation: node.context.generation,
+            base_hash: node.context.base_hash.clone(),
             prev: Some(tip.clone()),
             commit: Some(tip),
             ..pb::Append::default()
@@ -554,7 +554,7 @@ mod tests {
     }
 
     fn says(node: &mut Node, kind: Kind) {
-        let master = node.ground.master;
+        let master = node.context.master;
         node.says(master, kind);
         node.machine.settle();
         node.look();
@@ -621,7 +621,7 @@ mod tests {
     #[test]
     fn epoch_far_ahead_is_not_promised() {
         let mut node = slave();
-        let before = node.ground.epoch;
+        let before = node.context.epoch;
         for epoch in [u64::MAX, 1 << 62] {
             let fence = FenceRequest { epoch };
             says(&mut node, Kind::FenceRequest(fence));
@@ -631,7 +631,7 @@ mod tests {
             says(&mut node, Kind::Beat(Box::new(beat)));
         }
         node.happens(Event::Later(200_000));
-        assert_eq!(node.ground.epoch, before);
+        assert_eq!(node.context.epoch, before);
         node.end();
     }
 }

@@ -58,7 +58,7 @@ pub struct CommitRequest<'a> {
 pub type Stored<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>;
 
 /// What the decision depends on, apart from recent transactions.
-pub struct Ground<'a> {
+pub struct CommitContext<'a> {
     /// The newest transaction of which the requesting node's clients may be told that it is stored.
     pub acknowledged: Seq,
     pub exists: Exists<'a>,
@@ -273,9 +273,9 @@ impl CommitChecker {
     pub fn check(
         &mut self,
         request: &CommitRequest<'_>,
-        ground: &Ground<'_>,
+        context: &CommitContext<'_>,
     ) -> Result<CommitCheck, CheckError> {
-        let verdict = self.judge(request, ground)?;
+        let verdict = self.judge(request, context)?;
         if let CommitCheck::Conflict { .. } = verdict
             && !mutants::broken(Mutant::ConflictForgotten)
         {
@@ -298,11 +298,11 @@ impl CommitChecker {
     fn judge(
         &self,
         request: &CommitRequest<'_>,
-        ground: &Ground<'_>,
+        context: &CommitContext<'_>,
     ) -> Result<CommitCheck, CheckError> {
         let known = self.find(request.commit_id);
         if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
-            let told = seq <= ground.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
+            let told = seq <= context.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
             return Ok(if told {
                 CommitCheck::AlreadyCommitted(seq)
             } else {
@@ -326,16 +326,16 @@ impl CommitChecker {
             Ok(oids) => oids,
             Err(why) => return Ok(CommitCheck::Refused(why.to_string())),
         };
-        if base < ground.restored && !mutants::broken(Mutant::CommitOverRestore) {
+        if base < context.restored && !mutants::broken(Mutant::CommitOverRestore) {
             milestones::conflict(request.commit_id, Conflict::Read);
-            return Ok(conflict("an earlier state was restored since its base", ground.restored));
+            return Ok(conflict("an earlier state was restored since its base", context.restored));
         }
-        if ground.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
+        if context.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
             return Ok(CommitCheck::Refused(
                 "it uses an oid that a restore gives back to its former object".into(),
             ));
         }
-        let gone = gone(request, &oids, ground)?;
+        let gone = gone(request, &oids, context)?;
         if !gone.is_empty() {
             milestones::conflict(request.commit_id, Conflict::Packed);
             let why = format!("uses {} objects that a pack removed", gone.len());
@@ -345,7 +345,7 @@ impl CommitChecker {
             return Ok(verdict);
         }
         for (oid, _) in request.records {
-            match ground.pool.check(request.session, *oid, ground.exists) {
+            match context.pool.check(request.session, *oid, context.exists) {
                 OidUse::Existing | OidUse::Own | OidUse::Free => {}
                 OidUse::Foreign => {
                     return Ok(CommitCheck::Refused(format!(
@@ -429,11 +429,11 @@ fn well_formed(records: &[(Oid, Bytes)]) -> Result<RoaringTreemap, Malformed> {
 fn gone(
     request: &CommitRequest<'_>,
     writes: &RoaringTreemap,
-    ground: &Ground<'_>,
+    context: &CommitContext<'_>,
 ) -> Result<Vec<Oid>, CheckError> {
-    let dead = ground.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
+    let dead = context.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
     let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
-    let (pool, session, exists) = (ground.pool, request.session, ground.exists);
+    let (pool, session, exists) = (context.pool, request.session, context.exists);
     let removed_refused = !mutants::broken(Mutant::RemovedNotRefused);
     let mut gone = RoaringTreemap::new();
     for (oid, record) in request.records {
@@ -455,7 +455,7 @@ fn gone(
         }
         if !nowhere.is_empty() {
             // A file from stock Durus may have had this reference before. Then the client did not create it.
-            if let Some(before) = (ground.stored)(*oid)? {
+            if let Some(before) = (context.stored)(*oid)? {
                 let before =
                     shelf::refs(&before).map_err(|why| CheckError::Stored { oid: *oid, why })?;
                 before.for_each(|to| _ = nowhere.remove(to.0));

@@ -66,7 +66,7 @@ fn ask(base: u64, oids: &[u64]) -> Asked {
     Asked { commit_id: id(1000 + base), base, ahead: None, records, touched: None }
 }
 
-fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> CommitCheck {
+fn judge_on(checker: &mut CommitChecker, ask: &Asked, context: &CommitContext<'_>) -> CommitCheck {
     let request = CommitRequest {
         commit_id: ask.commit_id,
         session: S1,
@@ -75,14 +75,14 @@ fn judge_on(checker: &mut CommitChecker, ask: &Asked, ground: &Ground<'_>) -> Co
         records: &ask.records,
         touched: ask.touched.as_ref(),
     };
-    checker.check(&request, ground).unwrap()
+    checker.check(&request, context).unwrap()
 }
 
 fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
     let mut pool = OidPool::default();
     pool.register(S1.holder, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
     let acknowledged = Seq(102);
-    let ground = Ground {
+    let context = CommitContext {
         restored: Seq(0),
         revived: None,
         acknowledged,
@@ -91,7 +91,7 @@ fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
         dead: None,
         stored: &stored,
     };
-    judge_on(checker, ask, &ground)
+    judge_on(checker, ask, &context)
 }
 
 fn is_conflict(verdict: &CommitCheck) -> bool {
@@ -230,7 +230,7 @@ fn removed_objects_cannot_be_used_again() {
     pool.register(S1.holder, BOOT, &[(1, vec![Oid(12)]), (2, vec![Oid(13)])], &exists);
     let dead = set(&[4, 7]);
     let acknowledged = Seq(103);
-    let ground = Ground {
+    let context = CommitContext {
         restored: Seq(0),
         revived: None,
         acknowledged,
@@ -239,7 +239,7 @@ fn removed_objects_cannot_be_used_again() {
         dead: None,
         stored: &stored,
     };
-    let during = Ground { dead: Some(&dead), ..ground };
+    let during = CommitContext { dead: Some(&dead), ..context };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
         CommitCheck::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
@@ -250,20 +250,26 @@ fn removed_objects_cannot_be_used_again() {
     assert_eq!(judge_on(&mut checker(), &refers(103, &[1, 2]), &during), CommitCheck::Accept);
     // After the pack. 6 and 7 exist again; the object of another session's oid does not exist yet.
     assert_eq!(
-        gone(judge_on(&mut checker(), &refers(102, &[1, 10, 13, 6, 12]), &ground)),
+        gone(judge_on(&mut checker(), &refers(102, &[1, 10, 13, 6, 12]), &context)),
         [10, 13]
     );
-    assert_eq!(gone(judge_on(&mut checker(), &ask(102, &[14]), &ground)), [14]);
+    assert_eq!(gone(judge_on(&mut checker(), &ask(102, &[14]), &context)), [14]);
     // The same for clients that were told of the removal: stock Durus would store a reference to a missing object.
-    assert_eq!(gone(judge_on(&mut checker(), &refers(103, &[10]), &ground)), [10]);
-    assert_eq!(gone(judge_on(&mut checker(), &ask(103, &[14]), &ground)), [14]);
+    assert_eq!(gone(judge_on(&mut checker(), &refers(103, &[10]), &context)), [10]);
+    assert_eq!(gone(judge_on(&mut checker(), &ask(103, &[14]), &context)), [14]);
     // Accepted: references to what this commit stores, to oids of this session, and to oids that were never given out
     // (stock Durus accepts these).
     let mut both = refers(103, &[12]);
     both.records.push(record(12, 0, &[12, 5]));
-    assert_eq!(judge_on(&mut checker(), &both, &ground), CommitCheck::Accept);
-    assert_eq!(judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &ground), CommitCheck::Accept);
-    assert!(matches!(judge_on(&mut checker(), &ask(103, &[35]), &ground), CommitCheck::Refused(_)));
+    assert_eq!(judge_on(&mut checker(), &both, &context), CommitCheck::Accept);
+    assert_eq!(
+        judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &context),
+        CommitCheck::Accept
+    );
+    assert!(matches!(
+        judge_on(&mut checker(), &ask(103, &[35]), &context),
+        CommitCheck::Refused(_)
+    ));
 }
 
 /// Regression: until its restart, the master knew what the last pack had dropped, but
@@ -278,7 +284,7 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     };
     let pool = OidPool::new(base, Oid(12));
     let before = |oid: Oid| Ok((oid.0 == 5).then(|| record(5, 0, &[1, 10]).1));
-    let ground = Ground {
+    let context = CommitContext {
         restored: Seq(0),
         revived: None,
         acknowledged: Seq(103),
@@ -289,17 +295,17 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     };
     let refers =
         |oid: u64, to: &[u64]| Asked { records: vec![record(oid, 1, to)], ..ask(103, &[]) };
-    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &ground), CommitCheck::Accept);
-    assert!(is_conflict(&judge_on(&mut checker(), &refers(5, &[10, 11]), &ground)));
-    assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &ground)));
+    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &context), CommitCheck::Accept);
+    assert!(is_conflict(&judge_on(&mut checker(), &refers(5, &[10, 11]), &context)));
+    assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &context)));
     // If the offset map could not be read, each object is looked up.
     let pool = OidPool::new(
         BaseOids { unused: None, map_end: Oid(12), objects_end: Oid(12), packed_below: Oid(12) },
         Oid(12),
     );
-    let ground = Ground { pool: &pool, ..ground };
-    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &ground), CommitCheck::Accept);
-    assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &ground)));
+    let context = CommitContext { pool: &pool, ..context };
+    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &context), CommitCheck::Accept);
+    assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &context)));
 }
 
 // ---- sessions, checker and oids together ----
@@ -449,7 +455,7 @@ impl Bank {
                     touched: touched.as_ref(),
                 };
                 let exists = |oid: Oid| oid.0 < ACCOUNTS + 4;
-                let ground = Ground {
+                let context = CommitContext {
                     restored: Seq(0),
                     revived: None,
                     acknowledged: self.committed,
@@ -458,7 +464,7 @@ impl Bank {
                     dead: None,
                     stored: &stored,
                 };
-                match self.checker.check(&request, &ground).unwrap() {
+                match self.checker.check(&request, &context).unwrap() {
                     CommitCheck::Accept => {
                         let oids: Vec<Oid> = records.iter().map(|(oid, _)| *oid).collect();
                         self.chain.push((commit_id, records.to_vec()));

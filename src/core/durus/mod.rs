@@ -74,7 +74,7 @@ mod testing;
 
 pub use attempts::LARGE_COMMIT_BYTES;
 pub use close::CloseReason;
-pub(crate) use commit::{CommitCheck, CommitChecker, CommitRequest, Ground};
+pub(crate) use commit::{CommitCheck, CommitChecker, CommitContext, CommitRequest};
 pub(crate) use first_root::FirstRoot;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT_MAX};

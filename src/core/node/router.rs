@@ -33,11 +33,11 @@ use super::machines::scrub::Scrub;
 use super::machines::status::{admin, beats, copies};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
+use crate::node::machines::role::confirm;
+use crate::node::state::{
     Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
     consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
 };
-use crate::node::machines::role::confirm;
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
 use crate::replication::requests;

@@ -48,10 +48,6 @@ use slog::o;
 use crate::control::{Member, Role as MemberRole, Settings, State};
 use crate::durus::CommitChecker;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
-    AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
-    Voter, cut_before,
-};
 use crate::node::machines::clients::Clients;
 use crate::node::machines::generations::Generations;
 use crate::node::machines::leading::Leading;
@@ -59,6 +55,10 @@ use crate::node::machines::role::Role;
 use crate::node::machines::status::{admin, beats, copies};
 use crate::node::machines::{generations, indexer, mend, names, restore, scrub};
 use crate::node::router::Core;
+use crate::node::state::{
+    AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
+    Voter, cut_before,
+};
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
 use crate::storage::loss::{self, LossBound};

@@ -9,9 +9,9 @@ use packmaster_proto::control::{
 
 use crate::control::legacy::decided_on;
 use crate::control::{self, Applied};
-use crate::node::ground::voter;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::master::Master;
+use crate::node::state::voter;
 use crate::node::{Action, Core, Input, Setup, start};
 use crate::raft::RaftLog;
 use crate::replication::wire;

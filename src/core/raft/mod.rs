@@ -21,7 +21,7 @@
 //!   protobuf 2 decoder. Messages that would make raft-rs panic are refused first.
 //! * A damaged log is reported, and never taken for an empty or a shorter one. A missing log counts as lost if other
 //!   files show that it existed (`node::start`). With a new log in its place, the node takes no part before the
-//!   leader has sent it the state (`node::ground::voter::rejoin`).
+//!   leader has sent it the state (`node::state::voter::rejoin`).
 //! * A number that is too far ahead is not believed (`crate::plausible`), so it never gets into the log.
 //!
 //! Nothing here reads the clock, draws random numbers, starts a thread or knows what a command means.

@@ -20,7 +20,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
-use crate::node::ground::{Context, Event, JobDone, JobPurpose, jobs, local_file};
+use crate::node::state::{Context, Event, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobOutcome};
 use crate::shelf::{INDEX, Indexing, SavedIndex, Shelf, Written};
 use crate::types::{Chain, Tip};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::CONTROLLER_EVERY_US;
 use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
 use crate::failover::election::Report;
-use crate::node::ground::{Context, consensus, members};
+use crate::node::state::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
 
 #[derive(Default, Serialize, Deserialize)]

@@ -38,7 +38,7 @@ use lend::Lending;
 use lend::REPAIR_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::{Context, Event, Why, local_file};
+use crate::node::state::{Context, Event, Why, local_file};
 use crate::types::NodeId;
 
 /// The present repair, and the reads for other nodes.

@@ -11,7 +11,7 @@ use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
-use crate::node::ground::{Action, Context, Event, Purpose, local_file};
+use crate::node::state::{Action, Context, Event, Purpose, local_file};
 use crate::storage::DiskError;
 use crate::storage::names::{Expected, Looked};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};

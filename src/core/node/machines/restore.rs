@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
+use crate::node::state::{
     Context, Event, Handled, JobPurpose, Purpose, bad, jobs, local_file, peers, voter,
 };
 use crate::pack::{Job, JobError, JobOutcome};

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
-use crate::node::ground::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
+use crate::node::state::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
 use crate::shelf::{INDEX, ShelfError, Verified, Verify};
 use crate::types::{Generation, Now, Seq, Tip};

@@ -4,7 +4,7 @@ use roaring::RoaringTreemap;
 
 use super::Core;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Rebased, local_file, voter};
+use crate::node::state::{Rebased, local_file, voter};
 use crate::shelf::Shelf;
 use crate::types::Tip;
 

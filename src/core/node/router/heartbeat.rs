@@ -3,8 +3,8 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use crate::node::ground::{archive, time, way_back};
 use crate::node::machines::status::beats;
+use crate::node::state::{archive, time, way_back};
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.
 pub(super) fn own_beat(core: &Core) -> Beat {

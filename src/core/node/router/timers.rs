@@ -1,7 +1,7 @@
 //! Calculates when the core must be called although there is no input.
 
 use super::Core;
-use crate::node::ground::{local_file, voter};
+use crate::node::state::{local_file, voter};
 
 /// In microseconds of the monotonic clock. None if there is nothing to wait for.
 type Due = fn(&Core) -> Option<u64>;

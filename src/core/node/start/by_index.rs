@@ -8,7 +8,7 @@ use slog::Logger;
 
 use super::{StartError, at, remember};
 use crate::durus::CommitChecker;
-use crate::node::ground::Setup;
+use crate::node::state::Setup;
 use crate::shelf::{INDEX, INDEX_UNFINISHED, Opened, Shelf};
 use crate::storage::task::{CURRENT, RECOVERING};
 use crate::storage::{Disk, DiskError, DiskFile, kept, synced};

@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::{StartError, start};
 use crate::control;
-use crate::node::ground::{Change, local_file, voter};
+use crate::node::state::{Change, local_file, voter};
 use crate::node::testing::{
     asked_for, carry_out, elect_second, first_of, own_generation, setup_of,
 };

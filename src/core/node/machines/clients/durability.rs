@@ -8,8 +8,8 @@
 
 use crate::durus::CloseReason;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Action, Context};
 use crate::node::machines::clients::Clients;
+use crate::node::state::{Action, Context};
 use crate::types::Seq;
 
 impl Clients {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::{CloseReason, Sessions};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Setup};
 use crate::node::machines::clients::startup_queue::StartupQueue;
+use crate::node::state::{Context, Setup};
 use crate::replication::unanswered::Unanswered;
 use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};

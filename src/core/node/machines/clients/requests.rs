@@ -14,8 +14,8 @@ use packmaster_proto::replication as pb;
 
 use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
 use crate::node::machines::clients::Clients;
+use crate::node::state::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
 use crate::replication::requests::{Reply, Request, put_still_cached};
 use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::durus::{CloseReason, Limits};
-use crate::node::ground::{Action, Input};
+use crate::node::state::{Action, Input};
 use crate::types::{ConnId, Now};
 
 /// What clients have sent to a node that does not serve them yet, in the order in which it arrived.

@@ -11,8 +11,8 @@ use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopO
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::Activity;
 use crate::milestones::{self, Milestone};
-use crate::node::ground::Context;
 use crate::node::machines::clients::Clients;
+use crate::node::state::Context;
 use crate::types::{LinkId, Now};
 
 /// Greatest number of requests that wait for one count.

@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
-use crate::node::ground::{Context, GenerationJob, Handled, Purpose, bad, jobs};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::NewBase;
 use crate::node::machines::generations::rebase::Rebase;
+use crate::node::state::{Context, GenerationJob, Handled, Purpose, bad, jobs};
 use crate::pack::blocks::{Check, Checked, Parts};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::Refusal;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
+use crate::node::machines::generations::Generations;
+use crate::node::state::{
     Context, Extent, FETCH_BYTES_MAX, GenerationJob, Given, Handled, Listed, jobs, local_file,
 };
-use crate::node::machines::generations::Generations;
 use crate::pack::blocks::{List, Read};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
 use crate::replication::{points, wire};

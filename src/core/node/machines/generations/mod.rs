@@ -14,7 +14,6 @@ use std::cmp::Ordering;
 use packmaster_proto::control::{Beat, NodeReport};
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::{Context, GenerationJob, JobDone, Next, local_file};
 use crate::node::machines::generations::base_fetch::BaseFetch;
 use crate::node::machines::generations::fetch_server::FetchServer;
 use crate::node::machines::generations::old_files::OldFiles;
@@ -22,6 +21,7 @@ use crate::node::machines::generations::packing::PackRun;
 use crate::node::machines::generations::rebase::Rebase;
 use crate::node::machines::generations::rebase_stats::RebaseStats;
 use crate::node::machines::generations::tail_fetch::TailFetch;
+use crate::node::state::{Context, GenerationJob, JobDone, Next, local_file};
 use crate::pack::JobOutcome;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};

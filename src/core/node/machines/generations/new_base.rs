@@ -14,9 +14,9 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::GenerationRecord;
-use crate::node::ground::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
 use crate::node::machines::generations::base_fetch::partial_name;
 use crate::node::machines::generations::{building_name, file_name, file_of_base};
+use crate::node::state::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
 use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome, Past};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Generations, is_left};
 use crate::delays::{OLD_FILES_EVERY_MS, Retry};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, archive, local_file, peers, way_back};
+use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::disk_space;
 use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
 use crate::storage::task::generation_of;

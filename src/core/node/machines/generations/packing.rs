@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 use crate::control::{BuiltBase, Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
-    Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
-};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::{Advanced, NewBase, Useless};
+use crate::node::state::{
+    Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
+};
 use crate::pack::{Built, JobError};
 use crate::policy::disk_space::{self, TooLittle};
 use crate::replication::wire;

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
-    Context, Event, GenerationJob, Next, Purpose, Rebased, jobs, local_file, members, rechain_onto,
-};
 use crate::node::machines::generations::new_base::{Advanced, NewBase};
 use crate::node::machines::generations::tail_fetch::Goal;
 use crate::node::machines::generations::{Generations, file_of_base};
+use crate::node::state::{
+    Context, Event, GenerationJob, Next, Purpose, Rebased, jobs, local_file, members, rechain_onto,
+};
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;

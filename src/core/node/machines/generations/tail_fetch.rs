@@ -19,8 +19,8 @@ use crate::delays::{
     ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, bad, local_file};
 use crate::node::machines::generations::Generations;
+use crate::node::state::{Context, Handled, bad, local_file};
 use crate::replication::points;
 use crate::replication::transfer::Key;
 use crate::replication::wire::{self, Position};

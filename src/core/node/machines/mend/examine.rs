@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Mending, after_repair};
 use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, Retry};
-use crate::node::ground::{Context, Examination, Finding, JobDone, JobPurpose, jobs, local_file};
+use crate::node::state::{Context, Examination, Finding, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobError, JobOutcome, Mark};
 use crate::types::Seq;
 

@@ -11,8 +11,8 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::{Context, Handled, JobPurpose, bad, jobs, local_file};
 use crate::node::machines::mend::Mending;
+use crate::node::state::{Context, Handled, JobPurpose, bad, jobs, local_file};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::wire::{self, WireError};

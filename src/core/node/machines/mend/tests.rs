@@ -9,8 +9,8 @@ use prost::Message as _;
 
 use super::*;
 use crate::delays::DAMAGED_TAIL_PATIENCE_MS;
-use crate::node::ground::{Change, local_file, voter};
 use crate::node::machines::role::{Role, slave};
+use crate::node::state::{Change, local_file, voter};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
 use crate::node::{Action, Core, Input};
 use crate::pack::blocks::Lister;
@@ -619,7 +619,7 @@ fn a_node_with_damage_at_the_requested_place_refuses() {
 
 #[test]
 fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
-    use crate::node::ground::{JobPurpose, jobs};
+    use crate::node::state::{JobPurpose, jobs};
     let mut fixture = Fixture::new(3);
     let mut old = Shelf::create(&fixture.disk, "old").unwrap();
     for nth in 0..40u64 {

@@ -12,7 +12,7 @@ use packmaster_proto::control::{ProxyForgotten, ProxyReport};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
-use crate::node::ground::{Context, consensus, peers};
+use crate::node::state::{Context, consensus, peers};
 use crate::types::{BootId, Now};
 
 /// A proxy is forgotten after this many checks in a row that have not found it. Checks are counted instead of time, so that it does

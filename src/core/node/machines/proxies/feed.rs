@@ -16,7 +16,7 @@ use super::pieces::{Long, Next, Pieces};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, Unread};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Action, Context, Handled, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
+use crate::node::state::{Action, Context, Handled, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
 use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};

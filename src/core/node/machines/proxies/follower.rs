@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Ask, Limits};
-use crate::node::ground::{Action, Context, Handled, bad, peers, voter};
+use crate::node::state::{Action, Context, Handled, bad, peers, voter};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 

@@ -25,7 +25,7 @@ use self::follower::Follower;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Action, Context, Handled, bad, local_file, peers, voter};
+use crate::node::state::{Action, Context, Handled, bad, local_file, peers, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;

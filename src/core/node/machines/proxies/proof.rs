@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::newest;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::Context;
+use crate::node::state::Context;
 use crate::shelf::Shelf;
 use crate::types::{Chain, CommitId, Generation, Seq};
 

@@ -10,7 +10,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::{Restoring, start};
-use crate::node::ground::{Context, Handled, bad, jobs};
+use crate::node::state::{Context, Handled, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::restore::{COMPARED_BYTES_MAX, Done, Work};
 use crate::storage::CHECK_BLOCK;

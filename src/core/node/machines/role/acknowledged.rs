@@ -7,9 +7,9 @@ use crate::durus::Answer;
 use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
-use crate::node::ground::{Context, Event, local_file};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
 

@@ -17,9 +17,9 @@ use packmaster_proto::replication as pb;
 
 use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::durus::Answer;
-use crate::node::ground::{Context, Handled, voter};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Handled, voter};
 use crate::types::{BootId, Epoch, NodeId};
 
 /// Answers a master that asks whether it is still the master.

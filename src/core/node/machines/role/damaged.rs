@@ -1,8 +1,8 @@
 //! How damage in the current file affects the role of this node.
 
 use crate::delays::{DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS};
-use crate::node::ground::{Context, Purpose, local_file};
 use crate::node::machines::role::Role;
+use crate::node::state::{Context, Purpose, local_file};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;

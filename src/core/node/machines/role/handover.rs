@@ -9,8 +9,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
-use crate::node::ground::Context;
 use crate::node::machines::role::Role;
+use crate::node::state::Context;
 use crate::types::{NodeId, Now};
 
 /// The state on the master.

@@ -2,8 +2,8 @@
 
 use packmaster_proto::control::{Beat, NodeReport};
 
-use crate::node::ground::{Context, local_file, members};
 use crate::node::machines::role::Role;
+use crate::node::state::{Context, local_file, members};
 use crate::plausible::Claim;
 use crate::policy::disk_space;
 

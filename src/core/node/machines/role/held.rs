@@ -9,9 +9,9 @@ use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
 use crate::durus::{Answer, CommitAsk, Requested, Reservation};
-use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::{Asker, send_answer, send_sign_of_life};
+use crate::node::state::Context;
 use crate::types::{Oid, Seq};
 
 impl Role {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::CommitAsk;
-use crate::node::ground::Context;
 use crate::node::machines::role::Role;
 use crate::node::machines::role::serve::Asker;
+use crate::node::state::Context;
 use crate::shelf::Building;
 
 /// The commit whose transaction is being built.

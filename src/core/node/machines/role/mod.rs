@@ -21,9 +21,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{Mastership, State};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, consensus, local_file, members};
 use crate::node::machines::role::master::Master;
 use crate::node::machines::role::slave::Slave;
+use crate::node::state::{Context, consensus, local_file, members};
 use crate::replication::wire;
 use crate::types::NodeId;
 

@@ -1,7 +1,7 @@
 //! How far an elected master has come toward opening.
 
-use crate::node::ground::Context;
 use crate::node::machines::role::Role;
+use crate::node::state::Context;
 
 impl Role {
     /// Drops pieces of a transaction that does not follow this node's file any more, and notes the progress of an

@@ -4,10 +4,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
+use crate::node::machines::role::Role;
+use crate::node::state::{
     Change, Context, Event, Handled, LostPromise, Purpose, local_file, voter,
 };
-use crate::node::machines::role::Role;
 use crate::replication::wire::{self};
 use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;

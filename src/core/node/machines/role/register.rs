@@ -19,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use crate::control::PROXIES_MAX;
 use crate::durus::{Answer, BLOCK_SESSION, CommitAsk, Holder, OidUse, SessionKey, StillCached};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, bad, consensus};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::master::Master;
 use crate::node::machines::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Handled, bad, consensus};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 

@@ -16,11 +16,11 @@ use crate::durus::{
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, consensus, peers};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::acknowledged::told_to;
 use crate::node::machines::role::large_commits::is_large;
 use crate::node::machines::role::master::next_time_us;
+use crate::node::state::{Context, Handled, consensus, peers};
 use crate::plausible::{SESSION_MAX, within};
 use crate::replication::requests::{Reply, Request};
 use crate::shelf::{self, Building, TxMeta};

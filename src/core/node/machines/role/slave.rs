@@ -6,10 +6,10 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{
+use crate::node::machines::role::Role;
+use crate::node::state::{
     BadMessage, Context, Event, Handled, Piece, Purpose, bad, consensus, local_file, voter,
 };
-use crate::node::machines::role::Role;
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
 use crate::storage::loss::LossBound;

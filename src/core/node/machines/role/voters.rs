@@ -4,8 +4,8 @@
 use packmaster_proto::control::Beat;
 
 use crate::delays::SLAVE_STALLED_MS;
-use crate::node::ground::Context;
 use crate::node::machines::role::Role;
+use crate::node::state::Context;
 use crate::types::NodeId;
 
 impl Role {

@@ -4,7 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
-use crate::node::ground::{Change, Why, local_file};
+use crate::node::state::{Change, Why, local_file};
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
 use crate::node::{Core, Input, Setup, start};
 use crate::shelf::testing::{commit, get, put};

@@ -12,7 +12,7 @@ use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, consensus, local_file, members, peers, voter};
+use crate::node::state::{Context, Handled, consensus, local_file, members, peers, voter};
 use crate::plausible::Disbelieved;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};

@@ -18,7 +18,7 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Extent, FETCH_BYTES_MAX, Given, JobPurpose, jobs, local_file};
+use crate::node::state::{Context, Extent, FETCH_BYTES_MAX, Given, JobPurpose, jobs, local_file};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::requests::Reply;

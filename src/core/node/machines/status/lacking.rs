@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use packmaster_proto::control::Lacking;
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::Context;
+use crate::node::state::Context;
 use crate::types::{NodeId, Seq};
 
 /// By member: the transaction, and its time in microseconds since 1970.

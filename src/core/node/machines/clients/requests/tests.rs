@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::durus::{Answer, Ask};
 use crate::node::Core;
-use crate::node::ground::{Change, local_file};
+use crate::node::state::{Change, local_file};
 use crate::node::testing::{
     asked_for, elect_second, first_of_three, make_open_master, open_master, own_generation, says,
 };

@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::*;
 use crate::control::State;
-use crate::node::ground::local_file;
+use crate::node::state::local_file;
 use crate::node::testing::first_of_three;
 use crate::node::{Action, Core, Input};
 use crate::pack::Build;

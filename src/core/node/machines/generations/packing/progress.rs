@@ -4,9 +4,9 @@ use packmaster_proto::control::PackProgress;
 use serde::{Deserialize, Serialize};
 
 use super::{Building, Marking};
-use crate::node::ground::{Context, local_file};
 use crate::node::machines::generations::Generations;
 use crate::node::machines::generations::new_base::NewBase;
+use crate::node::state::{Context, local_file};
 use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::delays::Retry;
     use crate::node::Core;
-    use crate::node::ground::Next;
+    use crate::node::state::Next;
     use crate::node::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;

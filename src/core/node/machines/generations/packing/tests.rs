@@ -5,8 +5,8 @@ use packmaster_proto::control::{GenerationRecord, Opened, PackSeal, PackStart};
 use roaring::RoaringTreemap;
 
 use super::*;
-use crate::node::ground::local_file;
 use crate::node::machines::generations::file_name;
+use crate::node::state::local_file;
 use crate::node::testing::{
     asked_for, carry_out, decide, elect_second, first_of_three, make_open_master, own_generation,
 };

@@ -8,8 +8,8 @@ use packmaster_proto::replication::client_request::Ask;
 use packmaster_proto::replication::{ClientReply, ClientRequest, RegisterReply};
 
 use super::*;
-use crate::node::ground::local_file;
 use crate::node::machines::generations::{building_name, file_name};
+use crate::node::state::local_file;
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
 use crate::pack::{Build, Built};

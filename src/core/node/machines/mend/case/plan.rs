@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Case, RepairStage};
-use crate::node::ground::Context;
+use crate::node::state::Context;
 use crate::pack::{Blocks, Proof};
 use crate::shelf::Shelf;
 use crate::storage::CHECK_BLOCK;

@@ -6,8 +6,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::ground::{Action, Context};
 use crate::node::machines::role::Role;
+use crate::node::state::{Action, Context};
 use crate::types::{ConnId, NodeId};
 
 /// A read has this number plus its slave's id. Those of clients are lower, and those of proxies higher.

@@ -5,8 +5,8 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::mutants::Mutant;
-use crate::node::ground::{Context, local_file};
 use crate::node::machines::role::Role;
+use crate::node::state::{Context, local_file};
 use crate::replication::follower::{Brings, Plan};
 use crate::replication::wire;
 use crate::shelf::ShelfError;

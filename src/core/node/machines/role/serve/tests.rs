@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 use super::known_ahead;
 use crate::delays::Retry;
 use crate::durus::Holder;
-use crate::node::ground::{Purpose, consensus};
+use crate::node::state::{Purpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
 use crate::shelf::testing::commit;

@@ -4,9 +4,9 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Handled, local_file};
 use crate::node::machines::role::Role;
 use crate::node::machines::role::slave::is_in_file;
+use crate::node::state::{Context, Handled, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
 

@@ -6,7 +6,7 @@ use packmaster_proto::control::Seen;
 
 use super::reply;
 use crate::control::Refusal;
-use crate::node::ground::Context;
+use crate::node::state::Context;
 
 pub(super) struct Declined {
     why: Refusal,

@@ -9,7 +9,7 @@ use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
 use crate::failover::controller::may_drain;
-use crate::node::ground::{Context, consensus};
+use crate::node::state::{Context, consensus};
 use crate::types::NodeId;
 
 /// A scheduled time may have passed by this much, since clocks differ and requests take time.

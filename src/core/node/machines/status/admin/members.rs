@@ -12,8 +12,8 @@ use super::declined::Declined;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerStatus;
-use crate::node::ground::{Context, consensus, members, peers};
 use crate::node::machines::status::admin::{member_named, try_out};
+use crate::node::state::{Context, consensus, members, peers};
 use crate::policy::quorums::{self, Voters};
 use crate::types::{NodeId, Now};
 

@@ -7,7 +7,7 @@ use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 use super::{Asks, try_out};
 use crate::control::{self, Refusal};
 use crate::failover::controller::preflight;
-use crate::node::ground::{Context, consensus};
+use crate::node::state::{Context, consensus};
 
 pub(super) fn ask(
     restore: Restore,

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::durus::{Answer, Ask};
 use crate::mutants::{self, Mutant};
-use crate::node::ground::{Context, Event, local_file, peers};
+use crate::node::state::{Context, Event, local_file, peers};
 use crate::replication::requests::{Reply, Request};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};

@@ -5,7 +5,7 @@ use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, ST
 
 use crate::admin::done_reply;
 use crate::control::GenerationRecord;
-use crate::node::ground::{Context, Extent, Given};
+use crate::node::state::{Context, Extent, Given};
 use crate::replication::wire;
 
 /// `Extent::Committed` says that a majority has confirmed the end of the newest file.

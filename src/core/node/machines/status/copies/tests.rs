@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::node::ground::Change;
+use crate::node::state::Change;
 use crate::node::testing::{elect_second, first_of_three, own_generation};
 use crate::node::{Action, Core, Input};
 use crate::shelf::Shelf;

@@ -1,0 +1,107 @@
+//! What this node knows of the archive and of backups. The shell does the work: it reports with `ArchiveTurn`, and the answer says
+//! whether it is the archiver.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
+use packmaster_proto::control::{ArchiveReport, NodeReport};
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::done_reply;
+use crate::control::ARCHIVE_URL;
+use crate::delays::ARCHIVE_FAILED_MS;
+use crate::node::state::{Context, time};
+use crate::types::Now;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Archive {
+    /// The shell's last report, and when it came.
+    report: Option<(ArchiveReport, Now)>,
+    backup_wall_us: u64,
+    is_unseen: bool,
+}
+
+fn peers(cx: &Context) -> impl Iterator<Item = &NodeReport> {
+    cx.control
+        .members()
+        .filter_map(|member| cx.peers.health().beat(member.id))
+        .map(|beat| beat.report())
+}
+
+fn is_present(report: &ArchiveReport, cx: &Context) -> bool {
+    !cx.settings.archive_url.is_empty()
+        && report.url_changed == cx.control.setting_changed(ARCHIVE_URL)
+}
+
+fn own_report(cx: &Context) -> Option<&ArchiveReport> {
+    cx.archive.report.as_ref().map(|(report, _)| report).filter(|report| is_present(report, cx))
+}
+
+/// Of the node that has brought the present archive furthest.
+pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
+    let others = peers(cx)
+        .filter_map(|report| report.archive.as_ref())
+        .filter(|report| is_present(report, cx));
+    others
+        .chain(own_report(cx))
+        .max_by_key(|report| (report.generation, report.seq, report.wall_us))
+}
+
+/// Whether another node should rather be the archiver.
+pub fn has_failed(cx: &Context) -> bool {
+    let is_recent =
+        cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
+    is_recent && own_report(cx).is_some_and(|report| !report.error.is_empty())
+}
+
+pub fn put_report(report: &mut NodeReport, cx: &Context) {
+    report.archive = own_report(cx).cloned();
+    report.backup_wall_us = cx.archive.backup_wall_us;
+    report.is_archive_unseen =
+        cx.archive.is_unseen && cx.control.data_members().any(|member| member.id == cx.setup.id);
+}
+
+/// None if the request is about something else.
+pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
+    let done = done_reply(request.id, String::new(), Vec::new());
+    let turn = match &request.verb {
+        Some(Verb::ArchiveTurn(turn)) => turn,
+        Some(Verb::NoteBackup(_)) => {
+            cx.archive.backup_wall_us = cx.now.wall_us;
+            let noted = BackupNoted {
+                time: time::cluster_time(cx),
+                generation: cx.control.generation().map_or(0, |current| current.number.0),
+                restores: cx.control.restores().to_vec(),
+            };
+            return Some(AdminReply { data: noted.encode_to_vec().into(), ..done });
+        }
+        _ => return None,
+    };
+    cx.archive.is_unseen = turn.is_unseen;
+    if let Some(stored) = turn.stored.clone() {
+        // After a rescue, a position of the former cluster would hide all new reports.
+        let own = (cx.file.generation().0, cx.file.tip().seq.0);
+        let (generation, seq) = own.min((stored.generation, stored.seq));
+        let report = ArchiveReport { generation, seq, error: String::new(), ..*stored };
+        cx.archive.report = Some((report, cx.now));
+    }
+    if let Some(report) = turn.report.clone() {
+        cx.archive.report = Some((ArchiveReport { wall_us: cx.now.wall_us, ..report }, cx.now));
+    }
+    // A time that has not come yet would hide all later backups.
+    let known = peers(cx)
+        .map(|report| report.backup_wall_us)
+        .chain([turn.backup_wall_us, cx.archive.backup_wall_us]);
+    cx.archive.backup_wall_us =
+        known.filter(|wall_us| *wall_us <= cx.now.wall_us).max().unwrap_or(0);
+    let orders = ArchiveOrders {
+        url: cx.settings.archive_url.clone(),
+        url_changed: cx.control.setting_changed(ARCHIVE_URL),
+        is_archiver: cx.control.archiver() == Some(cx.setup.id),
+        settings: cx.control.settings().map(|(name, value)| (name.into(), value.into())).collect(),
+        known: newest_report(cx).cloned(),
+        backup_wall_us: cx.archive.backup_wall_us,
+        time: time::cluster_time(cx),
+    };
+    Some(AdminReply { data: orders.encode_to_vec().into(), ..done })
+}

@@ -1,0 +1,581 @@
+//! Drives Raft on this node: messages, campaigns, proposals, snapshots and compaction.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{
+    Asked, Beat, Command, Member as MemberMessage, MemberUp, OddityKind, Propose, RaftMessage,
+    RaftRecord, SnapshotPlace,
+};
+use prost::Message;
+
+use super::Consensus;
+use crate::control::{self, INSTALL_NEWER, Phase, Refusal, Settings, State};
+use crate::delays::{
+    CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS,
+};
+use crate::failover::controller::View;
+use crate::failover::health::PeerStatus;
+use crate::milestones::{self, Decided, Milestone};
+use crate::mutants::{self, Mutant};
+use crate::node::state::{
+    Action, Change, Context, Handled, REMEDY, bad, consensus, local_file, peers, voter,
+};
+use crate::plausible::{Claim, Disbelieved};
+use crate::raft::{Driver, DriverError, HEARTBEAT, Polled, asks_for_vote};
+use crate::replication::quorum::majority;
+use crate::storage::DiskError;
+use crate::types::NodeId;
+
+impl Consensus {
+    fn append_to_log(&mut self, command: &Command) -> Result<(), DriverError> {
+        // So every node that has a change of the members in its log knows that the one before it is committed (`raft::driver`).
+        if changes_members(command) && !self.driver.is_up_to_date() {
+            return Err(DriverError::Busy);
+        }
+        self.proposed = true;
+        self.driver.propose(command.encode_to_vec())
+    }
+}
+
+/// Gives a peer's message to Raft, unless this node must not take part or the message is implausible.
+pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> Handled {
+    if message.from != from.0 {
+        return bad(format!("a Raft message of node {}, sent by node {from}", message.from));
+    }
+    if cx.voter.rejoins() {
+        return Ok(());
+    }
+    let silent = voter::is_silent(cx);
+    let votes = Driver::is_about_votes(&message) && !mutants::broken(Mutant::UnprovedVotes);
+    if cx.voter.quarantined().is_some() || (silent && votes) {
+        return Ok(());
+    }
+    if let Err(number) = check_snapshot(&message) {
+        disbelieve(from, &number.to_string(), cx);
+        return Ok(());
+    }
+    if is_replaced_by(&message, cx) {
+        return Ok(());
+    }
+    leave_dead_leader(&message, cx);
+    match cx.raft.driver.step(&message) {
+        Ok(()) => {
+            if message.msg_type == HEARTBEAT {
+                cx.peers.claims_mut().withdraw(from, Claim::RaftLogForgotten);
+            }
+            Ok(())
+        }
+        Err(DriverError::Disbelieved { number, .. }) => {
+            disbelieve(from, &number.to_string(), cx);
+            Ok(())
+        }
+        Err(DriverError::Claimed { number, claim, .. }) => {
+            on_raft_claim(from, &message, (claim, &number), cx)
+        }
+        Err(error @ DriverError::Contradicts { .. }) => {
+            cx.peers.claims_mut().make(from, Claim::OtherLog, cx.now);
+            disbelieve(from, &error.to_string(), cx);
+            Ok(())
+        }
+        Err(error) => bad(error),
+    }
+}
+
+/// Whether the message has the command that replaces this disk by another one. A replaced disk must not acknowledge it: whoever then
+/// votes for this disk must lack that command, so a majority has to have it without this disk. See the model `raft_rejoin`.
+fn is_replaced_by(message: &RaftMessage, cx: &Context) -> bool {
+    // The leader may send entries from before this disk was let in. They are about earlier disks.
+    let entries = message.entries.iter().filter(|entry| entry.index > cx.raft.driver.applied());
+    let commands = entries.filter_map(|entry| Command::decode(&entry.data[..]).ok());
+    commands.filter_map(|command| command.kind).any(|kind| match kind {
+        CommandKind::DiskReplaced(it) => {
+            it.node == cx.setup.id.0 && it.disk_uuid[..] != cx.setup.disk_uuid
+        }
+        _ => false,
+    })
+}
+
+/// A follower that has a leader ignores vote requests. It forgets the leader only when a majority is known to find
+/// the leader's port closed. The vote request can arrive before the heartbeat in which the candidate reports that
+/// it finds the port closed. But a candidate has no leader, and this node itself knows that the port is closed. So
+/// the vote is judged like any other. The same holds for a leader that is overdue.
+fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
+    if !asks_for_vote(message) {
+        return;
+    }
+    let silence_ms = cx.setup.timing.silence_ms;
+    let is_dead = |id: &NodeId| {
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Refused
+            || cx.peers.health().is_overdue(*id)
+    };
+    if cx.raft.driver.leader().filter(is_dead).is_some() {
+        cx.raft.driver.forget_leader();
+        // If the candidate's log is too old, this node must campaign itself.
+        plan_campaign(1, cx);
+    }
+}
+
+/// Handles a claim that a single message does not prove (see "Claims" in `plausible`).
+fn on_raft_claim(
+    from: NodeId,
+    message: &RaftMessage,
+    (claim, number): (Claim, &Disbelieved),
+    cx: &mut Context,
+) -> Handled {
+    if !cx.peers.claims_mut().make(from, claim, cx.now) {
+        let what = number.to_string();
+        if claim != Claim::RaftLogForgotten {
+            disbelieve(from, &what, cx);
+        } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
+            slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is repeated";
+                "peer" => cx.control.name_of(from), "what" => what);
+            cx.beat_soon();
+        }
+        return Ok(());
+    }
+    if claim == Claim::FarAhead {
+        return Ok(cx.raft.driver.step_claimed(message)?);
+    }
+    let name = cx.control.name_of(from);
+    let why = format!(
+        "its Raft log is behind what it has acknowledged: it acknowledged index {} to {name}, the Raft leader, and the \
+         log ends at {}. The disk was reset or replaced. {REMEDY}",
+        number.theirs, number.ours
+    );
+    cx.voter.change(Change::Forgot(why));
+    slog::warn!(cx.log, "this node has forgotten what it acknowledged; it is quarantined";
+        "why" => cx.voter.why_quarantined());
+    voter::mark_amnesiac(cx);
+    Ok(())
+}
+
+/// Reports an implausible value from a peer in the log and in the status. The caller ignores the message.
+pub fn disbelieve(from: NodeId, what: &str, cx: &mut Context) {
+    if cx.peers.disbelieved_mut().note(from, OddityKind::Number, what, cx.now) {
+        slog::error!(cx.log, "a peer sends what can't be true; the message is ignored"; "node" => cx.control.name_of(from),
+            "what" => what);
+        cx.beat_soon();
+    }
+}
+
+/// The shell has noticed something unusual about a peer. If `what` is empty, it is over.
+pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context) {
+    if what.is_empty() {
+        return cx.peers.disbelieved_mut().forget(peer, kind);
+    }
+    if cx.peers.disbelieved_mut().note(peer, kind, what, cx.now) {
+        let node = cx.control.name_of(peer);
+        match kind {
+            OddityKind::Stranger => {
+                slog::warn!(cx.log, "another process claims to be a member; its connection is refused"; "node" => node,
+                    "what" => what);
+            }
+            OddityKind::Configuration => {
+                slog::warn!(cx.log, "a member has a different configuration"; "node" => node, "what" => what);
+            }
+            // These are logged where they are found.
+            OddityKind::Number | OddityKind::Unprotected | OddityKind::TurnsAway => {}
+        }
+        cx.beat_soon();
+    }
+}
+
+/// The shell has written the record with this number to the Raft log. If that failed, the process ends.
+pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context) {
+    cx.raft.persist_since = None;
+    match result {
+        Ok(()) => cx.raft.driver.persisted(number),
+        Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
+    }
+    // A member that leaves waits until this node has stored that.
+    if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
+        cx.beat_soon();
+    }
+}
+
+/// If a majority finds the port of the Raft leader closed or the leader overdue, its process is gone or stopped. Then a
+/// new leader is elected at once, without waiting for timeouts.
+fn replace_dead_leader(cx: &mut Context) {
+    let me = cx.setup.id;
+    let voters = cx.control.raft_voters();
+    if let Some(leader) = cx.raft.driver.leader().filter(|leader| *leader != me) {
+        let silence_ms = cx.setup.timing.silence_ms;
+        let opinions = cx.peers.health().count(me, leader, &voters, silence_ms, cx.now);
+        if opinions.refused + opinions.overdue < majority(voters.len()) {
+            cx.raft.campaign_due_us = None;
+            return;
+        }
+        cx.raft.driver.forget_leader();
+        plan_campaign(0, cx);
+    } else if cx.raft.driver.is_leader() {
+        cx.raft.campaign_due_us = None;
+    }
+    if let Some(due) = cx.raft.campaign_due_us
+        && cx.now.mono_us >= due
+        && !voter::is_silent(cx)
+    {
+        cx.raft.driver.campaign();
+        let again = CAMPAIGN_STEP_MS * 1000 * (voters.len() as u64 + 1);
+        cx.raft.campaign_due_us = Some(cx.now.mono_us + again);
+    }
+}
+
+/// Plans a campaign, at least `steps_min` steps from now. Living nodes with lower ids campaign first.
+fn plan_campaign(steps_min: u64, cx: &mut Context) {
+    let (me, silence_ms) = (cx.setup.id, cx.setup.timing.silence_ms);
+    let alive = |id: &NodeId| {
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Alive
+            && !cx.peers.health().is_overdue(*id)
+    };
+    let others = cx.control.raft_voters().into_iter();
+    let rank = others.filter(|id| *id < me).filter(alive).count() as u64;
+    let wait_us = rank.max(steps_min) * CAMPAIGN_STEP_MS * 1000;
+    cx.raft.campaign_due_us = Some(cx.now.mono_us + wait_us);
+}
+
+/// A Raft leader whose disk hangs still sends heartbeats, so no other node replaces it. But it applies nothing, so
+/// none of its decisions takes effect. Therefore it must resign by itself.
+fn yield_leadership(cx: &mut Context) {
+    let Some(ms) = local_file::stuck_ms(cx).filter(|_| cx.raft.driver.is_leader()) else { return };
+    if !cx.raft.yielded.is_due(YIELD_AGAIN_MS, cx.now) {
+        return;
+    }
+    let silence_ms = cx.setup.timing.silence_ms;
+    let fine = |id: &NodeId| {
+        let says = cx.peers.health().beat(*id);
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Alive
+            && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
+    };
+    let others = cx.control.raft_voters().into_iter();
+    let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };
+    slog::warn!(cx.log, "the disk hangs: this node asks another one to lead Raft"; "ms" => ms, "to" => to.0);
+    cx.raft.yielded = Retry::since(cx.now);
+    cx.raft.driver.transfer_leader(to);
+}
+
+/// The replicated state, and where in the log it was taken.
+pub fn snapshot_of_control(cx: &Context) -> Vec<u8> {
+    let (raft_index, raft_term) = (cx.raft.driver.applied(), cx.raft.driver.applied_term());
+    let place = SnapshotPlace { raft_index, raft_term };
+    [cx.control.encode(), place.encode_to_vec()].concat()
+}
+
+/// Replaces the applied entries by a snapshot, if there are many of them or the members have changed.
+pub fn compact_raft(cx: &mut Context) {
+    let applied = cx.raft.driver.applied();
+    let is_long = applied >= cx.raft.compacted_index + cx.setup.timing.raft_compact_every;
+    // A later start knows the members from the snapshot, whatever its configuration says by then.
+    let has_new_members = cx.control.members_changed() > cx.raft.compacted_index;
+    if is_long || has_new_members {
+        cx.raft.compacted_index = applied;
+        let snapshot = snapshot_of_control(cx);
+        cx.raft.driver.compact(applied, snapshot);
+    }
+}
+
+/// Creates a command that is based on the state as this node has applied it.
+fn command(kind: CommandKind, cx: &Context) -> Command {
+    // The age of an old generation counts from the election of the next one.
+    let may_switch = matches!(kind, CommandKind::Elect(_)) && cx.control.pack().is_some();
+    let at_wall_us = if may_switch { cx.clock.birth_us() } else { cx.now.wall_us };
+    control::command(cx.control.epoch(), at_wall_us, cx.setup.id, kind)
+}
+
+/// On the leader: proposes a command for an administrator who waits for the result. After an error the command is
+/// not in the log and never will be.
+pub fn propose_asked(asked: Asked, kind: CommandKind, cx: &mut Context) -> Result<(), Refusal> {
+    let command = Command { asked: Some(asked), ..command(kind, cx) };
+    propose_here(&command, cx)
+}
+
+fn propose_here(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
+    check_level(command, cx)?;
+    cx.raft.append_to_log(command).map_err(|error| format!("{error}; try again").into())
+}
+
+/// Refuses a command that the version of a member may not know (`control::levels`).
+pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
+    let known = |id| match id == cx.setup.id {
+        true => Some(cx.setup.command_level),
+        false => cx.peers.health().beat(id).map(|beat| beat.command_level),
+    };
+    let Some(member) = cx.control.member_below(command.level, known) else { return Ok(()) };
+    Err(format!(
+        "{} does not answer, or runs a version that does not know this command: see `packmaster ctl upgrade check`",
+        member.name
+    )
+    .into())
+}
+
+/// On the leader: takes a command from any node. A request for a pack is checked first (`Leading::decide`).
+pub fn consider(command: Command, cx: &mut Context) {
+    match &command.kind {
+        Some(CommandKind::PackStart(_)) => cx.raft.packs_asked.push(command),
+        _ => try_propose(&command, cx),
+    }
+}
+
+/// Proposes a command. If that fails, its sender proposes it again, until the state shows the effect.
+pub fn try_propose(command: &Command, cx: &mut Context) {
+    if let Err(error) = propose_here(command, cx) {
+        slog::debug!(cx.log, "not proposed"; "why" => %error);
+    }
+}
+
+/// Reports what was decided since the state `before`.
+pub fn tell_of_decisions(before: &State, cx: &Context) {
+    tell_of_bases(before, cx);
+    if before.pack_again().is_none() && cx.control.pack_again().is_some() {
+        slog::info!(cx.log, "pack: an election cancelled it; it starts again automatically");
+    }
+    let known = before.history().next_back().map_or(0, |entry| entry.number);
+    for entry in cx.control.history().filter(|entry| entry.number > known) {
+        let fencing = cx.control.fencing().filter(|it| it.epoch == entry.epoch);
+        let member = entry.node.and_then(|id| cx.control.member(id).or(before.member(id)));
+        milestones::reach(Milestone::Decided(Box::new(Decided {
+            number: entry.number,
+            wall_us: entry.wall_us,
+            epoch: entry.epoch,
+            what: entry.what.clone(),
+            why: entry.why.clone(),
+            asked_by: entry.asked_by.clone(),
+            node: member.map(|member| member.name.clone()),
+            clients_waited_us: entry.clients_waited_us,
+            reason: fencing.map(|it| it.reason),
+        })));
+    }
+}
+
+/// Logs which node's base was outvoted.
+fn tell_of_bases(before: &State, cx: &Context) {
+    let known: Vec<_> = before.odd_builds().collect();
+    for (node, odd) in cx.control.odd_builds().filter(|odd| !known.contains(odd)) {
+        slog::error!(cx.log, "pack: a node's base was outvoted: check or replace its disk and memory"; "node" => node.0,
+            "base" => %odd.base_hash);
+    }
+    let base = |state: &State| state.pack().and_then(|pack| Some((pack.id, pack.base_hash?)));
+    if let (Some((id, old)), Some((same, new))) = (base(before), base(&cx.control))
+        && id == same
+        && old != new
+    {
+        slog::warn!(cx.log, "pack: two equal bases have outvoted the first"; "first" => %old, "agreed" => %new);
+    }
+}
+
+// ---- deciding, on the leader ----
+
+pub fn view<'a>(own_beat: &'a Beat, cx: &'a Context) -> View<'a> {
+    View {
+        me: cx.setup.id,
+        now: cx.now,
+        state: &cx.control,
+        health: cx.peers.health(),
+        own_beat,
+        timing: &cx.setup.timing,
+    }
+}
+
+// ---- proposing ----
+
+/// Proposes a command if this node is the Raft leader, or sends it to the leader. The state shows whether it was
+/// applied.
+pub fn propose(kind: CommandKind, cx: &mut Context) {
+    let command = command(kind, cx);
+    match cx.raft.driver.leader() {
+        Some(leader) if leader == cx.setup.id => consider(command, cx),
+        // An older leader would drop the parts that it does not know.
+        Some(leader) if check_level(&command, cx).is_ok() => {
+            cx.send(leader, Kind::Propose(Propose { command: Some(command) }));
+        }
+        _ => {}
+    }
+}
+
+/// A peer asks this node, as the Raft leader, to propose a command.
+pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> Handled {
+    let mut command = propose.command.ok_or("propose without a command")?;
+    if !cx.raft.driver.is_leader() || !consensus::believes_proposal(from, &command, cx)? {
+        return Ok(());
+    }
+    // The command is decided here and now, so the leader's time counts: a time far ahead would stay in the state.
+    // No administrator waits for its result.
+    (command.at_wall_us, command.by, command.asked) = (cx.now.wall_us, from.0, None);
+    command.format = control::COMMAND_FORMAT;
+    consider(command, cx);
+    Ok(())
+}
+
+/// Announces this node's disk, and what its configuration says about it, to the cluster through Raft.
+pub fn poll_member_up(cx: &mut Context) {
+    let Some(known) = cx.control.member(cx.setup.id) else { return };
+    let me = &cx.setup.me;
+    let is_told = known.configured.as_ref().is_some_and(|told| {
+        told.name == me.name
+            && (&*told.durus, &*told.peer, &*told.http) == (&*me.durus, &*me.peer, &*me.http)
+            && (told.priority, told.may_be_master) == (me.priority, me.may_be_master)
+    });
+    let is_known = known.disk_uuid == Some(cx.setup.disk_uuid);
+    if is_known && is_told {
+        return tell_of_configuration(cx);
+    }
+    if cx.voter.quarantined().is_some() || cx.voter.is_unproved() {
+        return;
+    }
+    if known.disk_uuid.is_some() && !is_known {
+        voter::quarantine_amnesiac("the cluster knows another disk under its id", cx);
+        return;
+    }
+    if !cx.raft.member_up_sent.is_due(PROPOSE_AGAIN_MS, cx.now) || cx.raft.driver.leader().is_none()
+    {
+        return;
+    }
+    cx.raft.member_up_sent = Retry::since(cx.now);
+    let disk_uuid = bytes::Bytes::copy_from_slice(&cx.setup.disk_uuid);
+    let member = MemberMessage { disk_uuid, ..cx.setup.me.clone() };
+    propose(CommandKind::MemberUp(MemberUp { member: Some(member) }), cx);
+}
+
+/// Logs once what administrators have set to something else than this node's configuration.
+fn tell_of_configuration(cx: &mut Context) {
+    let changed = cx.control.members_changed();
+    if cx.raft.configuration_told == Some(changed) {
+        return;
+    }
+    cx.raft.configuration_told = Some(changed);
+    let me = cx.control.member(cx.setup.id).expect("this node is a member");
+    let differs = me.differs_from_configuration();
+    if !differs.is_empty() {
+        slog::info!(cx.log, "`ctl member set` has changed this node after its configuration was edited, so the change counts";
+            "changes" => differs);
+    }
+}
+
+// ---- applying ----
+
+/// Replaces the state with the leader's snapshot. Returns the state before, or None if the snapshot is unusable and
+/// this node stops.
+pub fn restore_control(snapshot: &[u8], cx: &mut Context) -> Option<State> {
+    let applied = cx.raft.driver.applied();
+    let decoded = State::decode(snapshot).map_err(|error| error.to_string()).and_then(|state| {
+        match state.applied() <= applied {
+            true => Ok(state),
+            false => {
+                Err(format!("its state is of index {}, and Raft is at {applied}", state.applied()))
+            }
+        }
+    });
+    match decoded {
+        Ok(state) => {
+            cx.raft.compacted_index = applied;
+            voter::on_restored_after_loss(cx);
+            Some(std::mem::replace(&mut cx.control, state))
+        }
+        Err(error) => {
+            cx.exit(&format!("can't read the leader's snapshot: {error}"), true);
+            None
+        }
+    }
+}
+
+/// Decodes a committed command. If this program does not know the command, the node stops.
+pub fn known_command(index: u64, bytes: &[u8], cx: &mut Context) -> Option<Command> {
+    let why = match Command::decode(bytes) {
+        Ok(Command { level, .. }) if level > cx.setup.command_level => {
+            format!("level {level}")
+        }
+        Ok(command) if command.kind.is_some() => return Some(command),
+        Ok(_) => "unknown kind".to_string(),
+        Err(error) => error.to_string(),
+    };
+    // The other nodes apply the command. If this node skipped it, its state would differ from then on, and nothing
+    // would show that.
+    let version = &cx.setup.version;
+    let why = format!(
+        "the cluster has agreed on a command that this node's program (version {version}) does not know (Raft index \
+         {index}: {why}): the program is older than the cluster's. {INSTALL_NEWER}"
+    );
+    cx.exit(&why, true);
+    None
+}
+
+/// Counts Raft's ticks, replaces a leader whose process is gone, and resigns if this node's disk hangs.
+pub fn poll_raft_clock(cx: &mut Context) {
+    if cx.now.mono_us >= cx.raft.tick_due_us {
+        peers::look_for_overdue((cx.now.mono_us - cx.raft.tick_due_us) / 1000, cx);
+        peers::check_flow(cx);
+        // Without ticks this node never campaigns.
+        if !voter::is_silent(cx) {
+            cx.raft.driver.tick();
+        }
+        // A late tick counts as one tick, so that a process that was suspended does not conclude that it has
+        // waited.
+        cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
+    }
+    peers::watch_master(cx);
+    replace_dead_leader(cx);
+    yield_leadership(cx);
+}
+
+/// What Raft wants done now. During an election, entries follow each other at once and clients wait for each one. So the
+/// commit index gets no record of its own then, which would stand in their way.
+pub fn poll_driver(cx: &mut Context) -> Polled {
+    if !cx.raft.driver.has_unwritten() {
+        cx.raft.all_given = cx.now;
+    }
+    let elects = cx.control.phase() != Phase::None && !cx.control.is_open();
+    let is_recent = cx.now.since_ms(cx.raft.all_given) < COMMIT_INDEX_WAIT_MS;
+    cx.raft.driver.let_commit_wait(elects && is_recent && !cx.stopping.is_leaving());
+    cx.raft.driver.poll()
+}
+
+/// Gives the shell a record for the Raft log, and sends messages that need not wait for it.
+pub fn keep_and_send(
+    persist: Option<(u64, RaftRecord)>,
+    messages: Vec<RaftMessage>,
+    cx: &mut Context,
+) {
+    if let Some((number, record)) = persist {
+        cx.raft.persist_since = Some(cx.now);
+        cx.out.push(Action::RaftPersist { number, record });
+    }
+    if cx.voter.rejoins() {
+        return; // it has nothing to say in Raft yet
+    }
+    for message in messages {
+        cx.send(NodeId(message.to), Kind::Raft(message));
+    }
+}
+
+/// Reads the settings from the replicated state.
+pub fn adopt_settings(cx: &mut Context) {
+    cx.settings = Settings::of(&cx.control);
+}
+
+fn changes_members(command: &Command) -> bool {
+    use CommandKind::{MemberAdded, MemberLeaves, MemberSet, MemberStep};
+    matches!(command.kind, Some(MemberAdded(_) | MemberLeaves(_) | MemberSet(_) | MemberStep(_)))
+}
+
+/// The data of a snapshot contains the Raft index and term at which it was taken. The message must name the same ones,
+/// because they become the end of this node's log. With wrong ones, no leader could ever continue this log.
+pub fn check_snapshot(message: &RaftMessage) -> Result<(), Disbelieved> {
+    let Some(snapshot) = &message.snapshot else { return Ok(()) };
+    let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
+    if place == SnapshotPlace::default() || mutants::broken(Mutant::FarIndexBelieved) {
+        return Ok(());
+    }
+    let both = [
+        ("snapshot index", snapshot.index, place.raft_index),
+        ("snapshot term", snapshot.term, place.raft_term),
+    ];
+    match both.into_iter().find(|(_, theirs, ours)| theirs != ours) {
+        Some((what, theirs, ours)) => Err(Disbelieved { what, theirs, ours }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod number_tests;

@@ -1,0 +1,109 @@
+//! Decides which proposals of other nodes the leader puts into the Raft log.
+//!
+//! An applied command cannot be taken back, and the replicated state does not know who has sent it. So the leader
+//! checks the sender: a node may only speak for itself, only the master decides about its epoch's file and oids, and
+//! the leader's own commands are accepted from no other node. Whatever can be checked with the state alone is checked
+//! there (`control::apply`).
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::{Command, RestoreSeal};
+
+use crate::node::state::{Context, Handled, consensus};
+use crate::plausible::{Disbelieved, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::types::NodeId;
+
+/// Whether to propose the command. If not, its sender will repeat it. `ctl status` names the sender of an
+/// implausible one.
+pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> Handled<bool> {
+    let number = match command.kind.as_ref() {
+        None => {
+            return Err("a command of an unknown kind".into());
+        }
+        Some(Kind::Fence(_) | Kind::Elect(_) | Kind::Opened(_) | Kind::Rejoin(_)) => {
+            return Err("only the Raft leader proposes fences, elections and openings".into());
+        }
+        Some(Kind::ArchiverNamed(_)) => {
+            return Err("only the Raft leader names the archiver".into());
+        }
+        Some(Kind::MemberStep(_)) => {
+            return Err("only the Raft leader changes the members step by step".into());
+        }
+        Some(
+            Kind::Setting(_)
+            | Kind::Pause(_)
+            | Kind::NodePause(_)
+            | Kind::NodeDrain(_)
+            | Kind::HookRan(_)
+            | Kind::PromoteSchedule(_)
+            | Kind::DiskReplaced(_)
+            | Kind::LossAccepted(_)
+            | Kind::MemberAdded(_)
+            | Kind::MemberLeaves(_)
+            | Kind::MemberSet(_)
+            | Kind::RestoreStart(_),
+        ) => {
+            return Err("only the Raft leader proposes what administrators request".into());
+        }
+        Some(Kind::MemberUp(up)) => {
+            let node = up.member.as_ref().map_or(0, |member| member.id);
+            speaks_for("member that comes up", node, from)
+        }
+        Some(Kind::Barrier(barrier)) => {
+            speaks_for("node that lost its promise", barrier.node, from)
+        }
+        Some(Kind::PackBase(base)) => speaks_for("node that built a base", base.node, from),
+        Some(Kind::PackReady(ready)) => speaks_for("node that is ready", ready.node, from),
+        Some(Kind::TailLost(lost)) => speaks_for("node that lost a tail", lost.node, from),
+        Some(Kind::RestoreSeal(RestoreSeal { seal: None, .. })) => {
+            return Err("a restore's seal without a seal".into());
+        }
+        Some(Kind::PackSeal(seal) | Kind::RestoreSeal(RestoreSeal { seal: Some(seal), .. })) => {
+            if !is_of_master(from, command, cx) {
+                return Ok(false);
+            }
+            // The state checks that P is not after F.
+            let told = cx.peers.health().beat(from).map_or(0, |beat| beat.written_seq);
+            let known = told.max(cx.file.tip().seq.0);
+            within("F of a seal", seal.cut_seq, known, SEQ_AHEAD_MAX)
+        }
+        Some(Kind::OidBlock(block)) => {
+            if !is_of_master(from, command, cx) {
+                return Ok(false);
+            }
+            // The first block begins above the oids of an imported file.
+            let known = cx.control.oid_limit().max(cx.file.shelf().next_free()).0;
+            within("oid limit", block.below, known, OID_AHEAD_MAX)
+        }
+        Some(Kind::ProxyEnrolled(_) | Kind::ProxyForgotten(_)) => {
+            return Ok(is_of_master(from, command, cx));
+        }
+        Some(Kind::PackStart(_) | Kind::PackCancel(_)) => Ok(()),
+    };
+    if let Err(number) = &number {
+        consensus::disbelieve(from, &number.to_string(), cx);
+    }
+    Ok(number.is_ok())
+}
+
+/// Whether the command, which only a master may send, comes from the elected master of this epoch. A master that
+/// was replaced in the meantime is only late, and a new leader may not have applied the election yet: neither is
+/// reported as implausible.
+fn is_of_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
+    let master = cx.control.master().map(|(master, _)| master);
+    let present = command.on_epoch == cx.control.epoch().0;
+    if let Some(ours) = master.filter(|master| *master != from && present) {
+        let number = Disbelieved { what: "master of the epoch", theirs: from.0, ours: ours.0 };
+        consensus::disbelieve(from, &number.to_string(), cx);
+    }
+    present && master == Some(from)
+}
+
+fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Disbelieved> {
+    match node == from.0 {
+        true => Ok(()),
+        false => Err(Disbelieved { what, theirs: node, ours: from.0 }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,220 @@
+//! What all machines of the core share during a step: the setup, the time, the parts of the node's state, and the list of
+//! actions. Its own methods only queue what leaves a machine: messages, disk tasks, events and the end of the process.
+
+use std::collections::VecDeque;
+
+use packmaster_proto::admin::AdminReply;
+use packmaster_proto::control::PeerMessage;
+use packmaster_proto::control::peer_message::Kind;
+use serde::{Deserialize, Serialize};
+use slog::Logger;
+
+use crate::clock::Clock;
+use crate::control::{Settings, State};
+use crate::node::state::local_file::{Acknowledged, Tasks};
+use crate::node::state::members::Members;
+use crate::node::state::stop::Stopping;
+use crate::node::state::{
+    Action, Consensus, Damage, Event, Jobs, LocalFile, Losses, Peers, Purpose, Setup, Voter,
+};
+use crate::replication::requests::{self, Reply, Request};
+use crate::storage::task::DiskTask;
+use crate::types::{NodeId, Now};
+
+/// Why a message of another node was not acted upon, for the log.
+#[derive(Debug)]
+pub struct BadMessage(String);
+
+/// The message is not acted upon.
+pub fn bad<T>(why: impl ToString) -> Handled<T> {
+    Err(BadMessage(why.to_string()))
+}
+
+impl BadMessage {
+    pub fn why(&self) -> &str {
+        &self.0
+    }
+}
+
+/// What a handler of messages returns. What it did before the error stays done.
+pub type Handled<T = ()> = Result<T, BadMessage>;
+
+impl<E: ToString> From<E> for BadMessage {
+    fn from(why: E) -> BadMessage {
+        BadMessage(why.to_string())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Context {
+    pub setup: Setup,
+    #[serde(skip, default = "crate::tape::no_log")]
+    pub log: Logger,
+    /// Its wall time is that of the majority's clocks.
+    pub now: Now,
+    pub clock: Clock,
+    /// The actions for the shell, in order.
+    #[serde(skip)]
+    pub out: Vec<Action>,
+    /// The replicated state, as far as this node has applied it, and its settings.
+    pub control: State,
+    pub settings: Settings,
+    pub raft: Consensus,
+    pub voter: Voter,
+    pub peers: Peers,
+    pub members: Members,
+    pub file: LocalFile,
+    pub acknowledged: Acknowledged,
+    pub losses: Losses,
+    pub damage: Damage,
+    pub tasks: Tasks,
+    pub jobs: Jobs,
+    pub archive: super::archive::Archive,
+    pub releases: super::way_back::Releases,
+    pub stopping: Stopping,
+    pub own: Own,
+}
+
+/// State that only `Context` itself uses.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Own {
+    /// Messages from this node to itself.
+    loopback: VecDeque<FromUs>,
+    /// There is news that other nodes wait for: the next heartbeat is sent early.
+    beat_soon: bool,
+    /// The controller must run again, if this node is the Raft leader.
+    decide_soon: bool,
+    events: VecDeque<Event>,
+    exited: bool,
+    #[serde(skip)]
+    end: Option<End>,
+}
+
+/// A message from this node to itself. Requests of its own clients to the master, and the answers, are not encoded.
+#[derive(Serialize, Deserialize)]
+pub enum FromUs {
+    Message(PeerMessage),
+    Request(Request),
+    Reply(Reply),
+}
+
+struct End {
+    /// The number of actions before the end.
+    after: usize,
+    action: Action,
+}
+
+impl Context {
+    /// Sends a message to a node. If it is this node, the message is handled in the same step, like any other.
+    pub fn send(&mut self, to: NodeId, kind: Kind) {
+        let message = PeerMessage { kind: Some(kind) };
+        if to == self.setup.id {
+            self.own.loopback.push_back(FromUs::Message(message));
+        } else {
+            self.out.push(Action::Send { to, message });
+        }
+    }
+
+    /// Sends a session's request to the master.
+    pub fn ask(&mut self, master: NodeId, request: Request) {
+        self.peers.flow_mut().on_request(self.now);
+        match master == self.setup.id {
+            true => self.own.loopback.push_back(FromUs::Request(request)),
+            false => self.send(master, Kind::ClientRequest(requests::put_request(request))),
+        }
+    }
+
+    pub fn reply(&mut self, to: NodeId, reply: Reply) {
+        match to == self.setup.id {
+            true => self.own.loopback.push_back(FromUs::Reply(reply)),
+            false => self.send(to, Kind::ClientReply(requests::put_reply(reply))),
+        }
+    }
+
+    /// Logs that a message was refused. The sender repeats it if necessary.
+    pub fn note_refused(&self, from: NodeId, done: Handled) {
+        if let Err(why) = done {
+            slog::warn!(self.log, "refused a peer's message"; "from" => from.0, "why" => why.0);
+        }
+    }
+
+    pub fn next_from_us(&mut self) -> Option<FromUs> {
+        self.own.loopback.pop_front()
+    }
+
+    /// Gives a task to the disk. Returns its number.
+    pub fn disk(&mut self, purpose: Purpose, work: DiskTask) -> u64 {
+        let task = self.tasks.begin(purpose, &work, self.now);
+        self.out.push(Action::Disk { task, work });
+        task
+    }
+
+    /// Answers a request of an administrator or a tool. `request` is the shell's number for it.
+    pub fn answer_request(&mut self, request: u64, reply: AdminReply) {
+        self.out.push(Action::AdminReply { request, reply });
+    }
+
+    pub fn beat_soon(&mut self) {
+        self.own.beat_soon = true;
+    }
+
+    pub fn is_beat_soon(&self) -> bool {
+        self.own.beat_soon
+    }
+
+    /// Lets the controller run in this step, if this node is the Raft leader.
+    pub fn decide_soon(&mut self) {
+        self.own.decide_soon = true;
+    }
+
+    /// Whether the controller must run, once.
+    pub fn take_decide_soon(&mut self) -> bool {
+        std::mem::take(&mut self.own.decide_soon)
+    }
+
+    pub fn beat_sent(&mut self) {
+        self.own.beat_soon = false;
+    }
+
+    /// Emits an event for other machines (see `events`).
+    pub fn tell(&mut self, event: Event) {
+        self.own.events.push_back(event);
+    }
+
+    pub fn next_event(&mut self) -> Option<Event> {
+        self.own.events.pop_front()
+    }
+
+    /// Ends this process. The shell logs the reason. Whatever the step requests after this is dropped.
+    pub fn exit(&mut self, reason: &str, failed: bool) {
+        self.end_with(Action::Exit { reason: reason.to_string(), failed });
+    }
+
+    /// Ends this process, and starts the node again.
+    pub fn start_again(&mut self, reason: &str) {
+        self.end_with(Action::StartAgain { reason: reason.to_string() });
+    }
+
+    fn end_with(&mut self, action: Action) {
+        let first = !std::mem::replace(&mut self.own.exited, true);
+        if first {
+            self.own.end = Some(End { after: self.out.len(), action });
+        }
+    }
+
+    pub fn is_exited(&self) -> bool {
+        self.own.exited
+    }
+
+    /// Drops the actions after `exit`, and returns the action that ends the process. None if it does not end.
+    pub fn ends(&mut self) -> Option<Action> {
+        let End { after, action } = self.own.end.take()?;
+        self.out.truncate(after);
+        Some(action)
+    }
+
+    /// Drops a value that grows with the database, outside of this step.
+    pub fn free(&mut self, large: impl Send + 'static) {
+        self.out.push(Action::Free(Box::new(large)));
+    }
+}

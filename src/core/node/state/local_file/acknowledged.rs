@@ -1,0 +1,84 @@
+//! What the cluster setting `durability` means for a node: what its clients may be told, and what it shows.
+//!
+//! `replication::quorum` defines the committed and the acknowledged position. They have these effects on a node:
+//!
+//! * A node shows what is committed. The master also shows what it has acknowledged, if that is more, because its own
+//!   clients must see their own commits.
+//! * A client of another node is told of its commit when that node shows it, so when it is committed, also with
+//!   `local`. If it were told earlier, its next command would have to wait for the same moment. So `local` can only
+//!   lose what clients of the master were told.
+//! * An acknowledgement is never taken back: the acknowledged position only increases, even if the setting changes.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::mutants;
+use crate::mutants::Mutant;
+use crate::node::state::Context;
+use crate::types::{Now, Seq};
+
+/// The times of acknowledged and uncommitted transactions are kept separately if they are at least this far apart.
+const TIMES_APART_MS: u64 = 20;
+
+/// Up to where clients may be told of transactions, and since when.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Acknowledged {
+    /// Clients may be told of transactions up to here. It can only be above `committed` with durability `local`, on a
+    /// node that is or was master.
+    upto: Seq,
+    /// Acknowledged transactions above the committed position: the last one of each moment, and when it was
+    /// acknowledged.
+    alone: VecDeque<(Seq, Now)>,
+    /// When `upto` last increased, or when the first commit began to wait for that.
+    moved: Now,
+}
+
+impl Acknowledged {
+    getters!(copy upto: Seq, moved: Now);
+    getters!(ref alone: VecDeque<(Seq, Now)>);
+
+    /// On the master: clients may be told of transactions at least up to `mark`.
+    pub fn advance(&mut self, mark: Seq, now: Now) {
+        if mark > self.upto {
+            (self.upto, self.moved) = (mark, now);
+        }
+    }
+
+    /// A commit begins to wait, and no other one does.
+    pub fn begin_wait(&mut self, now: Now) {
+        self.moved = now;
+    }
+
+    /// The file was cut back to `point`.
+    pub fn on_cut(&mut self, point: Seq) {
+        self.upto = self.upto.min(point);
+        self.alone.clear();
+    }
+}
+
+/// On a slave: the master has announced up to where clients may be told of committed transactions.
+pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
+    let committed = match mutants::broken(Mutant::AnnouncedBelieved) {
+        true => announced,
+        false => cx.file.committed,
+    };
+    cx.acknowledged.upto = cx.acknowledged.upto.max(announced.min(committed));
+}
+
+/// Notes since when the newest transactions have been acknowledged without being committed (durability `local`).
+pub fn note_alone(cx: &mut Context) {
+    let (committed, acknowledged, now) = (cx.file.committed, cx.acknowledged.upto, cx.now);
+    let alone = &mut cx.acknowledged.alone;
+    while alone.front().is_some_and(|(seq, _)| *seq <= committed) {
+        alone.pop_front();
+    }
+    if acknowledged <= committed {
+        return;
+    }
+    match alone.back_mut() {
+        Some((seq, at)) if now.since_ms(*at) < TIMES_APART_MS => *seq = acknowledged,
+        Some((seq, _)) if *seq >= acknowledged => {}
+        _ => alone.push_back((acknowledged, now)),
+    }
+}

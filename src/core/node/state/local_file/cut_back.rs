@@ -1,0 +1,84 @@
+//! Shows another node positions of the current file, to find the common point, and cuts the file back to that point.
+
+use super::LocalFile;
+use crate::mutants;
+use crate::mutants::Mutant;
+use crate::node::state::{Change, Context, Event, Purpose, local_file};
+use crate::replication::points;
+use crate::storage::task::DiskTask;
+use crate::types::{Seq, Tip};
+
+impl LocalFile {
+    /// The first positions to show a master that looks for the common point.
+    pub fn coarse_points(&self) -> Vec<Tip> {
+        self.tips_at(&points::coarse(self.shelf.cut(), self.shelf.tip().seq))
+    }
+
+    /// Leaves out transactions that the file does not have, or that cannot be read.
+    pub fn tips_at(&self, seqs: &[Seq]) -> Vec<Tip> {
+        seqs.iter().filter_map(|seq| self.shelf.tip_at(*seq).ok().flatten()).collect()
+    }
+}
+
+/// Cuts the file back to `point`. The removed part is kept as an orphan, whose header contains `whose` as the
+/// reason.
+pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
+    let tip = cx.file.shelf.tip();
+    let known = match mutants::broken(Mutant::LocalNeverCut) {
+        true => cx.file.committed.max(cx.acknowledged.upto()),
+        false => cx.file.committed,
+    };
+    if point.seq < known {
+        let why = format!(
+            "asked to cut back to seq {} for {whose}, but seq {} is known to be committed",
+            point.seq, cx.file.committed
+        );
+        cx.voter.change(Change::Contradicted(why));
+        slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator \
+            must look";
+            "why" => cx.voter.why_quarantined());
+        cx.beat_soon();
+        return;
+    }
+    let generation = cx.file.shelf.generation();
+    let keep_as = format!(
+        "orphans/g{:08}-seq{}-{}-{}.orphan",
+        generation.0,
+        point.seq.next(),
+        tip.seq,
+        &tip.chain.to_string()[..8]
+    );
+    let untold = cx.losses.untold();
+    let lost = local_file::note_lost(point.seq, &keep_as, cx);
+    let header = format!(
+        "packmaster orphan 1\ngeneration {generation}\nbase_hash {}\nafter {point}\nto {tip}\ncut_for {whose}\n\
+         cut_at_wall_us {}\n{lost}\n",
+        cx.file.shelf.base_hash(),
+        cx.now.wall_us,
+    );
+    slog::warn!(cx.log, "cut back to the common point; what was cut is kept";
+        "to" => %point, "from" => %tip, "orphan" => &keep_as, "for" => whose);
+    if let Err(error) = cx.file.shelf.cut_to(point.seq) {
+        if local_file::doubted(&error, cx) {
+            // After the repair the file is cut again, and the losses are counted again.
+            cx.losses.forget_newer(untold);
+            return;
+        }
+        cx.exit(&format!("can't read the file while cutting it back: {error}"), true);
+        return;
+    }
+    cx.file.checker.truncated(point.seq);
+    // The disk may still be writing transactions before the point. These are not durable yet.
+    if cx.file.durable.seq > point.seq && !mutants::broken(Mutant::CutStillDurable) {
+        cx.file.durable = point;
+    }
+    cx.file.held_nameless = None;
+    if let Some(next) = cx.file.next.take() {
+        local_file::remove(vec![next.shelf.name().to_string()], cx);
+    }
+    cx.tell(Event::Cut(point.seq));
+    cx.file.cutting = true;
+    let file = cx.file.shelf.file();
+    let work = DiskTask::CutBack { file, offset: point.offset, keep_as, header };
+    cx.disk(Purpose::CutBack, work);
+}

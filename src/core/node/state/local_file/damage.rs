@@ -1,0 +1,405 @@
+//! The blocks of the open data files that are damaged or doubtful. Any machine may find one, or wait for one. The machine
+//! `mend` repairs them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::control as pb;
+use serde::{Deserialize, Serialize};
+
+use super::LocalFile;
+use crate::delays::{
+    DAMAGE_RETURNS_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
+    REPAIR_SOON_MS,
+};
+use crate::durus::Unread;
+use crate::node::state::{Context, Event, Examination, local_file};
+use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of, is_lost_page};
+use crate::storage::{CHECK_BLOCK, DiskError};
+use crate::types::{Generation, NodeId, Now, Seq, Tip};
+
+/// Greatest number of doubtful blocks that are known at a time. Further ones are only noted when they are read again.
+const BAD_MAX: usize = 1 << 20;
+
+/// A doubtful block, and the state of its repair.
+#[derive(Serialize, Deserialize)]
+struct Bad {
+    since: Now,
+    /// The repair is not tried before this time, in microseconds of the monotonic clock.
+    due_us: u64,
+    pause_ms: u64,
+    /// What its repair waits for.
+    why: Why,
+}
+
+impl Bad {
+    fn may_try(&self, committed: Seq) -> bool {
+        !matches!(self.why, Why::Uncommitted(until) if until > committed)
+    }
+
+    fn is_beyond_repair(&self) -> bool {
+        matches!(self.why, Why::Nobody(_) | Why::Alone)
+    }
+}
+
+/// What the repair of a block waits for.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Why {
+    /// Not checked yet.
+    New,
+    /// The block is damaged, and not known to be committed before this seq is.
+    Uncommitted(Seq),
+    /// No peer could send the block. The texts are their answers.
+    Nobody(BTreeMap<NodeId, String>),
+    /// No other node has this file.
+    Alone,
+    /// Something on this node prevents the repair, but only for a moment.
+    Soon(String),
+    /// The same, but for longer.
+    Here(String),
+}
+
+/// The blocks that are damaged or doubtful.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Damage {
+    bad: BTreeMap<(Generation, u64), Bad>,
+    /// Blocks that were recently found right, or were repaired: when, and how often.
+    returned: BTreeMap<(Generation, u64), (Now, u32)>,
+    /// Of the current file. It may be outdated: see `garbage::examination`.
+    pub(super) examination: Option<Examination>,
+    found: u64,
+    repaired: u64,
+    vouched: u64,
+}
+
+impl Damage {
+    #[cfg(test)]
+    getters!(copy found: u64, repaired: u64, vouched: u64);
+
+    pub fn of(&self, generation: Generation) -> BTreeSet<u64> {
+        self.blocks(generation).collect()
+    }
+
+    /// Ascending.
+    pub fn blocks(&self, generation: Generation) -> impl Iterator<Item = u64> + '_ {
+        self.bad.range((generation, 0)..=(generation, u64::MAX)).map(|((_, block), _)| *block)
+    }
+
+    /// The first doubtful block between these offsets.
+    pub fn first_in(&self, generation: Generation, from: u64, to: u64) -> Option<u64> {
+        let first = from - from % CHECK_BLOCK;
+        let mut within = self.bad.range((generation, first)..(generation, to.max(first)));
+        within.next().map(|((_, block), _)| *block)
+    }
+
+    /// Whether one of these blocks can never be repaired, since this node is alone.
+    fn hopeless(&self, generation: Generation, blocks: &[u64]) -> bool {
+        let is = |block: &u64| {
+            self.bad.get(&(generation, *block)).is_some_and(|bad| bad.why == Why::Alone)
+        };
+        blocks.iter().any(is)
+    }
+
+    /// What a failed read means for the session that needs the record.
+    pub fn unread(&self, generation: Generation, error: &ShelfError) -> Unread {
+        match error.doubted() {
+            _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => Unread::NotCached,
+            _ if matches!(error, ShelfError::Io(error) if is_lost_page(error)) => Unread::Damaged,
+            Some(_) if !self.hopeless(generation, &error.blocks()) => Unread::Damaged,
+            Some(_) => Unread::Failed(format!(
+                "{error}: this node is alone, and nothing can repair it: restore its data directory from a backup, or \
+                 see `packmaster ctl status` for a way without one"
+            )),
+            None => Unread::Failed(error.to_string()),
+        }
+    }
+
+    /// The block whose repair is due first, and when, in microseconds of the monotonic clock.
+    pub fn first_due(&self, committed: Seq) -> Option<((Generation, u64), u64)> {
+        let waiting = self.bad.iter().filter(|(_, bad)| bad.may_try(committed));
+        waiting.map(|(key, bad)| (*key, bad.due_us)).min_by_key(|(_, due_us)| *due_us)
+    }
+
+    /// Ends all pauses between attempts to repair.
+    pub fn retry_now(&mut self, now: Now) {
+        for bad in self.bad.values_mut() {
+            (bad.due_us, bad.pause_ms) = (bad.due_us.min(now.mono_us), REPAIR_AGAIN_MS);
+        }
+    }
+
+    pub fn count_repaired(&mut self, blocks: u64) {
+        self.repaired += blocks;
+    }
+
+    pub fn count_vouched(&mut self, blocks: u64) {
+        self.vouched += blocks;
+    }
+
+    pub fn has_examination(&self) -> bool {
+        self.examination.is_some()
+    }
+
+    /// Returns the one before.
+    pub fn replace_examination(&mut self, new: Option<Examination>) -> Option<Examination> {
+        std::mem::replace(&mut self.examination, new)
+    }
+
+    /// Adds a block that may be damaged. If it was repaired only recently, it is tried after a pause.
+    pub fn add_doubt(&mut self, generation: Generation, block: u64, now: Now) {
+        let key = (generation, block);
+        if self.bad.contains_key(&key) {
+            return;
+        }
+        let returned = self.returned.get(&key);
+        let again = returned.filter(|(at, _)| now.since_ms(*at) < DAMAGE_RETURNS_MS);
+        let times = again.map_or(0, |(_, times)| *times);
+        let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
+        let due_us = now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
+        self.bad.insert(key, Bad { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why: Why::New });
+    }
+
+    /// These blocks are right now.
+    pub fn made_right(
+        &mut self,
+        generation: Generation,
+        blocks: impl Iterator<Item = u64>,
+        now: Now,
+    ) {
+        self.returned.retain(|_, (at, _)| now.since_ms(*at) < DAMAGE_RETURNS_MS);
+        for block in blocks {
+            self.bad.remove(&(generation, block));
+            let (at, times) = self.returned.entry((generation, block)).or_insert((now, 0));
+            (*at, *times) = (now, *times + 1);
+        }
+    }
+}
+
+impl LocalFile {
+    /// The open file of a generation.
+    pub fn shelf_of(&self, generation: Generation) -> Option<&Shelf> {
+        match generation == self.shelf.generation() {
+            true => Some(&self.shelf),
+            false => self.old.get(&generation),
+        }
+    }
+
+    fn shelves(&self) -> impl Iterator<Item = &Shelf> {
+        std::iter::once(&self.shelf).chain(self.old.values())
+    }
+}
+
+fn has_name(shelf: &Shelf, name: &str) -> bool {
+    shelf.name() == name || shelf.file().name() == name
+}
+
+pub fn is_of_current_file(error: &impl Doubtful, cx: &Context) -> bool {
+    error.doubted().is_some_and(|name| has_name(&cx.file.shelf, name))
+}
+
+/// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
+/// here.
+pub fn doubted(error: &impl Doubtful, cx: &mut Context) -> bool {
+    let Some(name) = error.doubted() else { return false };
+    let Some(shelf) = cx.file.shelves().find(|shelf| has_name(shelf, name)) else { return false };
+    let (generation, tip) = (shelf.generation(), shelf.tip());
+    let blocks: Vec<u64> = error.blocks().into_iter().filter(|at| *at < tip.offset).collect();
+    blocks.iter().for_each(|block| doubt(generation, *block, cx));
+    !blocks.is_empty()
+}
+
+pub fn doubt(generation: Generation, block: u64, cx: &mut Context) {
+    let key = (generation, block);
+    if cx.damage.bad.contains_key(&key) || cx.damage.bad.len() >= BAD_MAX {
+        return;
+    }
+    cx.damage.found += 1;
+    slog::warn!(cx.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
+        need it wait"; "generation" => generation.0, "offset" => block);
+    cx.damage.add_doubt(generation, block, cx.now);
+    cx.beat_soon();
+}
+
+/// Notes several blocks, with a single line in the log.
+pub fn doubt_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
+    let is_new = |block: &&u64| !cx.damage.bad.contains_key(&(generation, **block));
+    let new = blocks.iter().filter(is_new).count() as u64;
+    if new == 0 {
+        return;
+    }
+    cx.damage.found += new;
+    slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests that \
+        need them wait";
+        "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
+    blocks.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
+    cx.beat_soon();
+}
+
+/// Collects the doubts that the core's own reads have noted since the last call.
+pub fn note_doubts(cx: &mut Context) {
+    if !cx.file.shelves().any(Shelf::has_doubts) {
+        return;
+    }
+    let found: Vec<(Generation, BTreeSet<u64>)> =
+        cx.file.shelves().map(|shelf| (shelf.generation(), shelf.take_doubts())).collect();
+    for (generation, blocks) in found {
+        match blocks.first() {
+            Some(block) if blocks.len() == 1 => doubt(generation, *block, cx),
+            _ => doubt_more(generation, &blocks, cx),
+        }
+    }
+}
+
+/// Removes doubts about files that are closed, and about ends of files that were cut off. Also those about
+/// older files that no node can repair: the current file does not depend on them, and each read of them still fails.
+pub fn forget_gone(cx: &mut Context) {
+    if cx.damage.bad.is_empty() {
+        return;
+    }
+    // Two open files can have the same generation: a blank one, and the one that was fetched to replace it.
+    let mut ends: BTreeMap<Generation, u64> = BTreeMap::new();
+    for shelf in cx.file.shelves() {
+        let end = ends.entry(shelf.generation()).or_default();
+        *end = shelf.tip().offset.max(*end);
+    }
+    let before = cx.damage.bad.len();
+    let current = cx.file.shelf.generation();
+    cx.damage.bad.retain(|(generation, block), bad| {
+        ends.get(generation).is_some_and(|end| block < end)
+            && (*generation == current || !bad.is_beyond_repair())
+    });
+    if cx.damage.bad.len() < before {
+        // What has waited for these blocks finds its data in the current file.
+        cx.tell(Event::Repaired);
+    }
+}
+
+/// The repair of these blocks must wait.
+pub fn put_off(generation: Generation, blocks: &BTreeSet<u64>, why: Why, cx: &mut Context) {
+    let now = cx.now;
+    let mut has_changed = false;
+    for block in blocks {
+        let Some(bad) = cx.damage.bad.get_mut(&(generation, *block)) else { continue };
+        let soon = matches!(why, Why::Uncommitted(_) | Why::Soon(_));
+        let ms = if soon { REPAIR_SOON_MS } else { bad.pause_ms };
+        if !soon {
+            bad.pause_ms = (2 * bad.pause_ms).min(REPAIR_AGAIN_MS_MAX);
+        }
+        bad.due_us = now.mono_us + 1000 * ms;
+        has_changed |= bad.why != why;
+        bad.why = why.clone();
+    }
+    if has_changed {
+        let text = why_text(&why, cx);
+        slog::warn!(cx.log, "a damaged block is not repaired yet"; "generation" => generation.0,
+            "offset" => blocks.first().copied().unwrap_or(0), "blocks" => blocks.len(), "why" => text);
+        cx.beat_soon();
+    }
+}
+
+/// The first damaged block of the current file, from offset `from` on, that cannot be repaired before more is
+/// committed, and has waited for that for at least `waited_ms`.
+pub fn uncommitted_damage(from: u64, waited_ms: u64, cx: &Context) -> Option<u64> {
+    let generation = cx.file.shelf.generation();
+    let mut bad = cx.damage.bad.range((generation, from)..=(generation, u64::MAX));
+    let stands = |bad: &Bad| {
+        matches!(bad.why, Why::Uncommitted(_)) && cx.now.since_ms(bad.since) >= waited_ms
+    };
+    bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
+}
+
+/// The offset of the first doubtful block in the current file.
+pub fn bad_from(cx: &Context) -> Option<u64> {
+    cx.damage.first_in(cx.file.shelf.generation(), 0, u64::MAX)
+}
+
+/// Whether damage was found just now. Usually it is repaired in a moment, and then the node is sound again.
+pub fn is_just_damaged(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| bad.why == Why::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS)
+}
+
+/// Whether a block of the current file is known to be damaged for `ms` milliseconds, and its repair has failed or
+/// cannot begin.
+pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| {
+        !matches!(bad.why, Why::New | Why::Soon(_)) && cx.now.since_ms(bad.since) >= ms
+    })
+}
+
+/// Whether no peer could send one of the blocks.
+pub fn nobody_repairs(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    all.any(|(_, bad)| bad.is_beyond_repair())
+}
+
+/// Whether the current file is damaged, and no peer could send any of the blocks.
+pub fn is_beyond_repair(cx: &Context) -> bool {
+    let generation = cx.file.shelf.generation();
+    let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
+    bad_from(cx).is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
+}
+
+fn why_text(why: &Why, cx: &Context) -> String {
+    match why {
+        Why::New => "being repaired".into(),
+        Why::Uncommitted(_) => {
+            "its data is not known to be committed: it waits for that, or for an election".into()
+        }
+        Why::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
+        Why::Nobody(said) => {
+            let each = said.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
+            each.collect::<Vec<_>>().join("; ")
+        }
+        Why::Alone => "this node is alone, and only a backup has the same bytes".into(),
+        Why::Soon(what) | Why::Here(what) => what.clone(),
+    }
+}
+
+pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
+    let Damage { bad, found, repaired, vouched, .. } = &cx.damage;
+    if *found == 0 {
+        return None;
+    }
+    let mut report = pb::Rot {
+        found_blocks: *found,
+        repaired_blocks: *repaired,
+        vouched_blocks: *vouched,
+        bad: Vec::new(),
+    };
+    for ((generation, offset), it) in bad {
+        if let Some(last) = report.bad.last_mut().filter(|last| last.generation == generation.0) {
+            last.blocks += 1;
+            continue;
+        }
+        let me = cx.setup.id;
+        let others = cx.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
+        let waits_for = match &it.why {
+            Why::New | Why::Nobody(_) => others.collect(),
+            _ => Vec::new(),
+        };
+        let is_current = *generation == cx.file.shelf.generation();
+        let (content, words) =
+            if is_current { local_file::damage_content(cx) } else { Default::default() };
+        report.bad.push(pb::BadBlocks {
+            generation: generation.0,
+            offset: *offset,
+            blocks: 1,
+            why: why_text(&it.why, cx) + &words,
+            waits_for,
+            content: content.into(),
+        });
+    }
+    Some(report)
+}
+
+/// A slave reports that the data after this transaction has a wrong chain.
+pub fn doubt_after(tip: &Tip, cx: &mut Context) {
+    if tip.offset < cx.file.durable.offset && cx.file.shelf.find(tip).unwrap_or(false) {
+        let generation = cx.file.shelf.generation();
+        let first = blocks_of(tip.offset, tip.offset + 1).next();
+        first.into_iter().for_each(|block| doubt(generation, block, cx));
+    }
+}

@@ -1,0 +1,156 @@
+//! The next generation's file, from the end of its build until it becomes the current file. It follows the current file
+//! in small steps. A node whose next file is not complete at the switch continues, and flips later.
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use super::LocalFile;
+use crate::delays::{FOLLOW_BATCH_US, FOLLOW_EVERY_US};
+use crate::node::state::local_file::Long;
+use crate::node::state::{Context, Purpose, rechain_onto};
+use crate::shelf::Shelf;
+use crate::storage::task::DiskTask;
+use crate::types::{Chain, Generation, Now, Seq, Tip};
+
+/// Unless the next file lacks only what was just appended, it is re-chained in steps of this many bytes, with pauses of
+/// `FOLLOW_EVERY_US`, because the core's thread must also answer clients. (A step takes about 0.6 ms in every 2 ms.)
+pub const FOLLOW_BYTES: u64 = 64 << 10;
+/// A promise or an election does this many steps at once (1 MiB) if this node has not reported yet that it is ready.
+/// The other nodes do not rely on it then, and all that the file lacks could block the node for long.
+const AT_ONCE_STEPS: u64 = 16;
+/// After this node has reported that it is ready, it does this many steps at once, without pauses: an election may wait
+/// for it.
+const READY_STEPS: u64 = 4;
+
+/// The next generation's file, following the current one.
+#[derive(Serialize, Deserialize)]
+pub struct Next {
+    pub shelf: Shelf,
+    pub durable: Tip,
+    /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not contain that.
+    pub removed: Option<RoaringTreemap>,
+    /// This node has reported that this file is complete.
+    pub said_ready: bool,
+    /// When the last step was made.
+    pub followed: Now,
+    /// A transaction that takes several steps.
+    pub long: Option<Long>,
+    /// The last step made no progress, because the current file cannot be read.
+    pub stuck: bool,
+}
+
+impl Next {
+    pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> Next {
+        let durable = shelf.tip();
+        let (said_ready, followed, long, stuck) = (false, now, None, false);
+        Next { shelf, durable, removed, said_ready, followed, long, stuck }
+    }
+
+    /// Progress: the last transaction, and how many bytes of the next one are done.
+    fn at(&self) -> (Seq, usize) {
+        (self.shelf.tip().seq, self.long.as_ref().map_or(0, Long::done))
+    }
+}
+
+impl LocalFile {
+    /// Whether the next file, which this node has reported as ready, will soon be complete again.
+    pub fn next_is_coming(&self) -> bool {
+        let is_coming = |next: &Next| next.said_ready && !next.stuck;
+        self.next.as_ref().is_some_and(is_coming) && self.next_complete().is_none()
+    }
+
+    /// Generation and base hash of the next file, if it has everything that the current file has.
+    pub fn next_complete(&self) -> Option<(Generation, Chain)> {
+        let next = self.next.as_ref()?;
+        (next.shelf.tip().seq == self.shelf.tip().seq)
+            .then(|| (next.shelf.generation(), next.shelf.base_hash()))
+    }
+
+    /// The last transaction of the next file, and how many bytes of the one after it are done.
+    pub fn next_at(&self) -> Option<(Seq, usize)> {
+        self.next.as_ref().map(Next::at)
+    }
+
+    pub fn begin_next(&mut self, next: Next) {
+        self.next = Some(next);
+    }
+
+    pub fn take_next(&mut self) -> Option<Next> {
+        self.next.take()
+    }
+
+    /// This node has reported that the next file is complete.
+    pub fn note_said_ready(&mut self) {
+        self.next.as_mut().expect("complete").said_ready = true;
+    }
+}
+
+/// A longer transaction is re-chained in several steps, even if an election waits for it.
+pub fn at_once_bytes(cx: &Context) -> u64 {
+    AT_ONCE_STEPS * cx.setup.follow_bytes
+}
+
+/// Makes the next step if it is due.
+pub fn poll_follow(cx: &mut Context) {
+    if follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us) {
+        let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
+        let steps = if said_ready { READY_STEPS } else { 1 };
+        follow_next(steps * cx.setup.follow_bytes, cx);
+    }
+}
+
+/// When the next step is due, in microseconds of the monotonic clock. What was just appended is re-chained at once, or
+/// with the next batch.
+pub fn follow_due_us(cx: &Context) -> Option<u64> {
+    let next = cx.file.next.as_ref()?;
+    let end = cx.file.shelf.end_of(next.shelf.tip().seq)?;
+    match cx.file.shelf.tip().offset - end {
+        0 => None,
+        lacking if lacking < cx.setup.follow_bytes && follows_in_batches(cx) => {
+            Some(next.followed.mono_us + FOLLOW_BATCH_US)
+        }
+        lacking if lacking < cx.setup.follow_bytes => Some(cx.now.mono_us),
+        _ if next.said_ready && !next.stuck => Some(cx.now.mono_us),
+        _ => Some(next.followed.mono_us + FOLLOW_EVERY_US),
+    }
+}
+
+/// Whether this node only waits for the others to build. Then its next file may lack the newest transactions, so that
+/// not every commit waits for the syncs of two files. A promise re-chains the rest (`follow_at_once`).
+pub fn follows_in_batches(cx: &Context) -> bool {
+    cx.file.next.as_ref().is_some_and(|next| next.said_ready && !next.stuck)
+        && cx.control.pack().is_some_and(|pack| pack.ready.contains(&cx.setup.id))
+        && cx.control.fencing().is_none()
+        && cx.voter.promised() <= cx.control.epoch()
+}
+
+/// Re-chains what the next file lacks: all of it if this node has reported that it is ready, otherwise a bounded
+/// part.
+pub fn follow_at_once(cx: &mut Context) {
+    let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
+    let bytes = at_once_bytes(cx);
+    follow_next(if said_ready { u64::MAX } else { bytes }, cx);
+}
+
+/// Re-chains up to `bytes_max` bytes of what the next file lacks.
+pub fn follow_next(bytes_max: u64, cx: &mut Context) {
+    let long_min = at_once_bytes(cx);
+    let Some(next) = &mut cx.file.next else { return };
+    next.followed = cx.now;
+    let before = next.at();
+    let done = rechain_onto(&cx.file.shelf, &mut next.shelf, &mut next.long, bytes_max, long_min);
+    next.stuck = next.at() == before && next.shelf.tip().seq < cx.file.shelf.tip().seq;
+    let Some((tip, offset, bytes)) = done else { return };
+    // Indexes the file step by step, so that little is left to do at the flip.
+    next.shelf.index_to(cx.file.committed.min(tip.seq));
+    let (file, generation) = (next.shelf.file(), next.shelf.generation());
+    let work = DiskTask::Append { file, offset, bytes };
+    cx.disk(Purpose::AppendNext { generation, tip }, work);
+}
+
+/// Whether the next file's generation was elected.
+pub fn next_is_elected(cx: &Context) -> bool {
+    let next = cx.file.next.as_ref().map(|next| (next.shelf.generation(), next.shelf.base_hash()));
+    let current = cx.control.generation().map(|it| (it.number, it.base_hash));
+    next.is_some() && next == current
+}

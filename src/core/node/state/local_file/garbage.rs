@@ -1,0 +1,91 @@
+//! What is known about damage of the current file that no node can repair: whether a pack can do without it. The machine
+//! `mend` examines it. Packs, elections and the status use the result.
+
+use std::sync::Arc;
+
+use packmaster_proto::control::DamageContent;
+use serde::{Deserialize, Serialize};
+
+use crate::node::state::{Context, local_file};
+use crate::shelf::Detour;
+use crate::types::Seq;
+
+/// The way around the damaged blocks, and what was found on it.
+#[derive(Serialize, Deserialize)]
+pub struct Examination {
+    pub detour: Arc<Detour>,
+    pub finding: Finding,
+}
+
+/// What the damaged blocks hold.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub enum Finding {
+    /// It is not known yet.
+    Pending,
+    /// A pack needs none of their bytes.
+    Garbage,
+    /// A pack fails with this error.
+    Needed(String),
+}
+
+/// The examination, if it is of the damage that is known now.
+pub fn examination(cx: &Context) -> Option<&Examination> {
+    let (shelf, examination) = (&cx.file.shelf, cx.damage.examination.as_ref()?);
+    examination.detour.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
+}
+
+/// The way around all damage, for a job that reads the state after this transaction.
+pub fn detour_at(seq: Seq, cx: &Context) -> Option<Arc<Detour>> {
+    let detour = &examination(cx)?.detour;
+    (cx.file.shelf.end_of(seq)? >= detour.valid_from).then(|| detour.clone())
+}
+
+/// Whether a pack has to wait, because damage is still being repaired or examined.
+pub fn is_damage_open(cx: &Context) -> bool {
+    local_file::bad_from(cx).is_some()
+        && examination(cx).is_none_or(|found| found.finding == Finding::Pending)
+}
+
+pub fn holds_only_garbage(cx: &Context) -> bool {
+    examination(cx).is_some_and(|found| found.finding == Finding::Garbage)
+}
+
+/// The first damaged block that an election must take into account. Damage that a pack removes does not count: a
+/// pack needs a master, and ends with an election.
+pub fn bad_for_election(cx: &Context) -> Option<u64> {
+    let is_packed = examination(cx).is_some() && cx.file.next_complete().is_some();
+    local_file::bad_from(cx).filter(|_| !holds_only_garbage(cx) && !is_packed)
+}
+
+pub fn note_finding(finding: Finding, cx: &mut Context) {
+    let Some(examination) = &mut cx.damage.examination else { return };
+    if examination.finding == finding {
+        return;
+    }
+    match &finding {
+        Finding::Needed(why) => {
+            slog::error!(cx.log, "no node can repair the damage, and a pack cannot remove it"; "why" => why);
+        }
+        Finding::Garbage => {
+            slog::warn!(
+                cx.log,
+                "no node can repair the damage, but it holds only garbage: a pack removes it"
+            );
+        }
+        Finding::Pending => {}
+    }
+    examination.finding = finding;
+    cx.beat_soon();
+}
+
+/// For the heartbeat: what the damaged blocks of the current file hold, also as words to add to a sentence.
+pub(super) fn damage_content(cx: &Context) -> (DamageContent, String) {
+    match examination(cx).map(|found| &found.finding) {
+        None => (DamageContent::Repairing, String::new()),
+        Some(Finding::Pending) => {
+            (DamageContent::Examining, "; the node examines whether it is garbage".into())
+        }
+        Some(Finding::Garbage) => (DamageContent::Garbage, "; it holds only garbage".into()),
+        Some(Finding::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
+    }
+}

@@ -1,0 +1,148 @@
+//! Counts the clients' transactions that are cut from this node's file, and reports them to the cluster through Raft
+//! (`control::losses`).
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::TailLost;
+use packmaster_proto::control::command::Kind as CommandKind;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{LOSS_AGAIN_MS, Retry};
+use crate::node::state::{Context, consensus};
+use crate::shelf::Kind;
+use crate::storage::{Disk, DiskError};
+use crate::types::{Epoch, NodeId, Seq};
+
+/// When the end of the file is cut off, at most this many of its transactions are counted, the newest ones.
+const COUNTED_MAX: u64 = 10_000;
+
+/// Begins a line in the header of an orphan file. Five numbers follow: an epoch, how many transactions of clients it
+/// has, the seq after which the file was cut, the newest seq of these transactions, and the time in microseconds since
+/// 1970.
+const COMMITS: &str = "commits_of_epoch ";
+
+/// At a start the headers of the newest orphan files are read: of at most this many files, and at most this many bytes
+/// of each.
+const ORPHANS_READ_MAX: usize = 32;
+
+const HEAD_BYTES: u64 = 4096;
+
+/// Greatest number of losses that wait to be reported.
+const UNTOLD_MAX: usize = 64;
+
+/// What was cut from this node's file and is not in the replicated state yet.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Losses {
+    untold: Vec<TailLost>,
+    sent: Retry,
+}
+
+impl Losses {
+    /// `untold`: losses that earlier processes of this node have not reported.
+    pub fn new(untold: Vec<TailLost>) -> Losses {
+        Losses { untold, sent: Retry::default() }
+    }
+
+    /// How many losses must still be reported.
+    pub fn untold(&self) -> usize {
+        self.untold.len()
+    }
+
+    /// Drops all losses but the first `untold` ones, since the cut did not happen.
+    pub fn forget_newer(&mut self, untold: usize) {
+        self.untold.truncate(untold);
+    }
+}
+
+/// Counts the clients' transactions after `point`. The file is about to be cut back to there, or to be replaced by
+/// one that has nothing of it after `point`. `kept` is the file that keeps the removed part. Returns lines for the
+/// header of that file, which tell the node's next process what it may still have to report.
+pub fn note_lost(point: Seq, kept: &str, cx: &mut Context) -> String {
+    let mut lost: BTreeMap<Epoch, (u64, Seq)> = BTreeMap::new();
+    let tip = cx.file.shelf.tip();
+    let first = Seq(point.0.max(tip.seq.0.saturating_sub(COUNTED_MAX)) + 1);
+    for seq in (first.0..=tip.seq.0).map(Seq) {
+        let Ok(Some(meta)) = cx.file.shelf.meta_at(seq) else { continue };
+        if let Kind::Commit = meta.kind {
+            let (count, newest) = lost.entry(meta.epoch).or_default();
+            *count += 1;
+            *newest = seq;
+        }
+    }
+    let mut lines = String::new();
+    for (epoch, (transactions, newest)) in lost {
+        let (at_wall_us, after_seq) = (cx.now.wall_us, point.0);
+        lines += &format!("{COMMITS}{epoch} {transactions} {after_seq} {newest} {at_wall_us}\n");
+        if cx.losses.untold.len() < UNTOLD_MAX {
+            cx.losses.untold.push(TailLost {
+                node: cx.setup.id.0,
+                epoch: epoch.0,
+                transactions,
+                after_seq,
+                to_seq: newest.0,
+                kept: kept.to_string(),
+                at_wall_us,
+            });
+        }
+    }
+    lines
+}
+
+/// Reports what was cut off to the cluster, until the replicated state contains it. The state decides whether any
+/// of it was acknowledged.
+pub fn poll_losses(cx: &mut Context) {
+    // The orphan file that the report names must exist by then.
+    if cx.losses.untold.is_empty() || cx.file.cutting {
+        return;
+    }
+    let control = &cx.control;
+    // This node's copy of the state may not have reached the end of that epoch yet.
+    let is_over = |lost: &TailLost| control.epoch().0 > lost.epoch;
+    cx.losses.untold.retain(|lost| !is_over(lost) || control.may_be_lost(lost).is_ok());
+    let due = cx.losses.sent.is_due(LOSS_AGAIN_MS, cx.now);
+    if !due || cx.raft.driver().leader().is_none() {
+        return;
+    }
+    let judged: Vec<TailLost> =
+        cx.losses.untold.iter().filter(|lost| is_over(lost)).cloned().collect();
+    if !judged.is_empty() {
+        cx.losses.sent = Retry::since(cx.now);
+    }
+    for lost in judged {
+        consensus::propose(CommandKind::TailLost(lost), cx);
+    }
+}
+
+/// What earlier processes of this node have cut off, according to the headers of the newest orphan files. The state
+/// knows most of it already. An unreadable header is skipped, since it only serves to inform people.
+pub fn cut_before(disk: &dyn Disk, node: NodeId) -> Result<Vec<TailLost>, DiskError> {
+    let names = disk.list()?.into_iter().filter(|name| name.ends_with(".orphan"));
+    let mut names: Vec<String> = names.collect();
+    names.sort();
+    let newest = names.split_off(names.len().saturating_sub(ORPHANS_READ_MAX));
+    Ok(newest.iter().flat_map(|name| lines_of(disk, name, node).unwrap_or_default()).collect())
+}
+
+fn lines_of(disk: &dyn Disk, name: &str, node: NodeId) -> Result<Vec<TailLost>, DiskError> {
+    let file = disk.open(name)?;
+    let mut head = vec![0; file.len()?.min(HEAD_BYTES) as usize];
+    file.read_at(0, &mut head)?;
+    let text = String::from_utf8_lossy(&head);
+    let header = text.split("\n\n").next().unwrap_or_default();
+    let lines = header.lines().filter_map(|line| line.strip_prefix(COMMITS));
+    Ok(lines.filter_map(|line| get_line(line, name, node)).collect())
+}
+
+fn get_line(line: &str, kept: &str, node: NodeId) -> Option<TailLost> {
+    let mut numbers = line.split(' ').map(|number| number.parse::<u64>().ok());
+    let mut next = || numbers.next().flatten();
+    Some(TailLost {
+        node: node.0,
+        epoch: next()?,
+        transactions: next()?,
+        after_seq: next()?,
+        to_seq: next()?,
+        at_wall_us: next()?,
+        kept: kept.to_string(),
+    })
+}

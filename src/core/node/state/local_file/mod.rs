@@ -1,0 +1,312 @@
+//! This node's current data file: how far it is written, durable, committed and verified.
+
+mod acknowledged;
+mod cut_back;
+mod damage;
+mod follow;
+mod garbage;
+mod losses;
+mod rechain;
+mod served;
+mod tasks;
+mod transfer;
+
+use std::collections::BTreeMap;
+
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, rechain::*,
+    served::*, tasks::*, transfer::*,
+};
+use crate::durus::{CommitCheck, CommitChecker, CommitContext, CommitRequest, OidPool};
+use crate::node::state::{Context, Handled, members};
+use crate::replication::transfer::Incoming;
+use crate::replication::wire::Position;
+use crate::shelf::Shelf;
+use crate::storage::task::DiskTask;
+use crate::types::{Chain, Epoch, Generation, Now, Oid, Seq, Tip};
+
+/// The current data file with its positions, and the open files of other generations.
+#[derive(Serialize, Deserialize)]
+pub struct LocalFile {
+    shelf: Shelf,
+    /// How far the disk has confirmed the current file.
+    durable: Tip,
+    /// The machines have not been told of `durable` yet.
+    durable_is_new: bool,
+    /// How far the current file is known to be committed, because a chain has matched.
+    committed: Seq,
+    /// Epoch of the newest epoch start that is committed and applied here.
+    applied_epoch: Epoch,
+    /// How far the file was verified against its chain, and when, in microseconds since 1970.
+    verified: (Seq, u64),
+    /// How far the file was last noted as synced (`storage::synced`).
+    synced_noted: Option<SyncedNoted>,
+    /// The disk is cutting back the file. Nothing is appended in the meantime.
+    cutting: bool,
+    /// The next generation's file, which follows the current one during a pack.
+    next: Option<Next>,
+    /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
+    dropped: Option<RoaringTreemap>,
+    /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
+    revived: Option<RoaringTreemap>,
+    /// Open files of older generations, for nodes that still need them.
+    old: BTreeMap<Generation, Shelf>,
+    /// The block hashes of the bases that are here, by generation.
+    lists: BTreeMap<Generation, (Chain, Listed)>,
+    /// Finds conflicts and repeated commits among the newest transactions.
+    checker: CommitChecker,
+    /// What has arrived of a transaction that is sent in pieces.
+    incoming: Incoming,
+    /// If the current file has lost its name: why it cannot be restored.
+    nameless: Option<String>,
+    /// What was written to the current file while it had no name. It counts as durable when the file has its name
+    /// again.
+    held_nameless: Option<(Generation, Tip)>,
+    /// Bytes of file data that this process has received from other nodes.
+    fetched_bytes: u64,
+    /// The same for repairs.
+    repair_bytes: u64,
+    /// Free bytes on the disk when it was last checked; None if that is unknown.
+    free_bytes: Option<u64>,
+}
+
+impl LocalFile {
+    /// The file must be durable, and verified at `verified_wall_us` (microseconds since 1970), or None if some blocks
+    /// are doubtful or were not read.
+    pub fn new(shelf: Shelf, checker: CommitChecker, verified_wall_us: Option<u64>) -> LocalFile {
+        let tip = shelf.tip();
+        LocalFile {
+            durable: tip,
+            durable_is_new: false,
+            committed: shelf.cut(),
+            applied_epoch: Epoch(0),
+            verified: verified_wall_us.map_or_else(Default::default, |at| (tip.seq, at)),
+            synced_noted: None,
+            cutting: false,
+            next: None,
+            dropped: None,
+            revived: None,
+            old: BTreeMap::new(),
+            lists: BTreeMap::new(),
+            checker,
+            incoming: Incoming::default(),
+            nameless: None,
+            held_nameless: None,
+            fetched_bytes: 0,
+            repair_bytes: 0,
+            free_bytes: None,
+            shelf,
+        }
+    }
+
+    getters!(as_ref next: Next, dropped: RoaringTreemap, nameless: String);
+    getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
+    getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
+    getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
+    getters!(ref lists: BTreeMap<Generation, (Chain, Listed)>, checker: CommitChecker);
+    getters!(ref incoming: Incoming);
+
+    pub fn shelf_mut(&mut self) -> &mut Shelf {
+        &mut self.shelf
+    }
+
+    pub fn incoming_mut(&mut self) -> &mut Incoming {
+        &mut self.incoming
+    }
+
+    pub fn tip(&self) -> Tip {
+        self.shelf.tip()
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.shelf.generation()
+    }
+
+    pub fn base_hash(&self) -> Chain {
+        self.shelf.base_hash()
+    }
+
+    /// The file, if it is exactly as the start has verified it.
+    pub fn into_untouched(self) -> Option<Shelf> {
+        let tip = self.shelf.tip();
+        let is_unused =
+            self.applied_epoch == Epoch(0) && self.fetched_bytes + self.repair_bytes == 0;
+        let is_same =
+            (self.durable, self.verified.0, self.shelf.indexed()) == (tip, tip.seq, tip.seq);
+        let is_sound = self.verified.1 != 0 && !self.shelf.has_doubts() && self.nameless.is_none();
+        (is_unused && is_same && is_sound).then_some(self.shelf)
+    }
+
+    /// The file is known to be committed at least up to `seq`.
+    pub fn commit_to(&mut self, seq: Seq) {
+        self.committed = self.committed.max(seq);
+    }
+
+    /// A file with another history is about to replace this one. It is committed up to `end`.
+    pub fn jump_to(&mut self, end: Seq) {
+        self.committed = end;
+        self.checker.jumped(end);
+    }
+
+    /// The disk has finished a cut. Everything before it was written before it, and nothing was appended since.
+    pub fn end_cut(&mut self) {
+        (self.cutting, self.durable) = (false, self.shelf.tip());
+    }
+
+    pub fn note_applied_epoch(&mut self, epoch: Epoch) {
+        self.applied_epoch = epoch;
+    }
+
+    pub fn note_verified(&mut self, seq: Seq, now: Now) {
+        self.verified = (seq, now.wall_us);
+    }
+
+    pub fn note_free_bytes(&mut self, bytes: Option<u64>) {
+        self.free_bytes = bytes;
+    }
+
+    pub fn note_dropped(&mut self, dead: Option<RoaringTreemap>) {
+        self.dropped = dead;
+    }
+
+    pub fn note_revived(&mut self, oids: Option<RoaringTreemap>) {
+        self.revived = oids;
+    }
+
+    /// Whether a restore is about to give this oid back to its former object.
+    pub fn is_revived(&self, oid: Oid) -> bool {
+        self.revived.as_ref().is_some_and(|oids| oids.contains(oid.0))
+    }
+
+    /// Returns what counts as durable now, if the file has its name again.
+    pub fn note_nameless(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
+        self.nameless = why;
+        self.held_nameless.take_if(|_| self.nameless.is_none())
+    }
+
+    pub fn count_repair(&mut self, bytes: u64) {
+        self.repair_bytes += bytes;
+    }
+
+    pub fn count_fetched(&mut self, bytes: u64) {
+        self.fetched_bytes += bytes;
+    }
+
+    pub fn check_commit(
+        &mut self,
+        request: &CommitRequest<'_>,
+        acknowledged: Seq,
+        restored: Seq,
+        pool: &OidPool,
+    ) -> Handled<CommitCheck> {
+        let (exists, stored) = (&|oid| self.shelf.contains(oid), &|oid| self.shelf.load(oid));
+        let (dead, revived) = (self.dropped.as_ref(), self.revived.as_ref());
+        let context = CommitContext { acknowledged, exists, pool, dead, stored, restored, revived };
+        Ok(self.checker.check(request, &context)?)
+    }
+
+    pub fn forget_incoming(&mut self) {
+        self.incoming = Incoming::default();
+    }
+
+    /// Bytes that were committed since the last pack.
+    pub fn tail_bytes(&self) -> u64 {
+        self.shelf.tip().offset.saturating_sub(self.shelf.base_end())
+    }
+
+    /// If the current file has no name, what is durable up to `tip` does not count yet. Then this notes it for later
+    /// and returns true.
+    pub fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
+        if self.nameless.is_none() {
+            return false;
+        }
+        self.held_nameless = Some((generation, tip));
+        true
+    }
+
+    pub fn is_nameless(&self) -> bool {
+        self.nameless.is_some()
+    }
+
+    /// Used for the status, and as the reason why another node should be master.
+    pub fn nameless_text(&self) -> Option<String> {
+        let why = self.nameless.as_ref()?;
+        Some(format!("its data file has lost its name, and can't be restored: {why}"))
+    }
+
+    /// The durable position in the current file.
+    pub fn position(&self) -> Position {
+        Position {
+            generation: self.shelf.generation(),
+            base_hash: self.shelf.base_hash(),
+            tip: self.durable,
+        }
+    }
+}
+
+/// Makes `shelf` the current file: at once in memory, and on the disk before anything is appended to it.
+pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
+    let target = shelf.name().to_string();
+    // Includes transactions that only this node has acknowledged (durability `local`).
+    let shown = cx.file.committed.max(cx.file.shelf.indexed()).min(shelf.tip().seq);
+    shelf.index_to(shown);
+    shelf.cache_records(cx.setup.record_cache_bytes);
+    let mut old = std::mem::replace(&mut cx.file.shelf, shelf);
+    old.cache_records(0);
+    old.keep_reads(false);
+    cx.file.shelf.keep_reads(true);
+    cx.file.durable = durable;
+    cx.disk(Purpose::Flip, DiskTask::Flip { target });
+    // The disk does this after the flip and before any append. The note about the old file does not apply to the
+    // new one.
+    note_synced_at_once(cx);
+    cx.file.old.insert(old.generation(), old);
+}
+
+/// Checks that no position is after the end of the current file.
+pub fn assert_frontiers(cx: &Context) {
+    let tip = cx.file.shelf.tip();
+    assert!(
+        cx.file.shelf.cut() <= tip.seq
+            && cx.file.durable.seq <= tip.seq
+            && cx.file.committed <= tip.seq
+            && cx.acknowledged.upto() <= tip.seq,
+        "positions out of order: cut {} committed {} acknowledged {} durable {} tip {}",
+        cx.file.shelf.cut(),
+        cx.file.committed,
+        cx.acknowledged.upto(),
+        cx.file.durable,
+        tip
+    );
+}
+
+/// Whether this node's file has the generation and the base that were elected last.
+pub fn is_current_file(cx: &Context) -> bool {
+    !members::is_witness(cx)
+        && cx.control.generation().is_some_and(|current| {
+            (current.number, current.base_hash)
+                == (cx.file.shelf.generation(), cx.file.shelf.base_hash())
+        })
+}
+
+#[cfg(test)]
+impl LocalFile {
+    pub fn set_committed(&mut self, seq: Seq) {
+        self.committed = seq;
+    }
+
+    pub fn set_durable(&mut self, tip: Tip) {
+        self.durable = tip;
+    }
+
+    pub fn begin_cut(&mut self) {
+        self.cutting = true;
+    }
+
+    pub fn next_mut(&mut self) -> Option<&mut Next> {
+        self.next.as_mut()
+    }
+}

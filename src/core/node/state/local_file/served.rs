@@ -1,0 +1,144 @@
+//! The files that other nodes and tools may read from this node, and the lists of their bases' block hashes.
+
+use std::sync::Arc;
+
+use packmaster_proto::admin::STALE_FILE;
+use serde::{Deserialize, Serialize};
+
+use super::LocalFile;
+use crate::control::Refusal;
+use crate::node::state::{Context, local_file, members};
+use crate::pack::Blocks;
+use crate::shelf::{Shelf, blocks_of};
+use crate::types::{Chain, Generation, Seq};
+
+/// A file that tools may copy.
+pub struct Given {
+    pub generation: Generation,
+    pub name: String,
+    /// Bytes that tools can see.
+    pub len: u64,
+}
+
+impl Given {
+    /// The number by which tools name it.
+    pub fn id(&self) -> u32 {
+        self.generation.0 as u32 & !STALE_FILE
+    }
+}
+
+/// How much of the current file tools can see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    /// What this node knows to be committed.
+    Committed,
+    /// All transactions on its disk. An election may cut off the last ones.
+    Held,
+}
+
+/// Greatest number of bytes of a file in one answer, whatever is asked for.
+pub const FETCH_BYTES_MAX: u32 = 1 << 20;
+
+/// What this node has of the list of a base's block hashes.
+#[derive(Serialize, Deserialize)]
+pub enum Listed {
+    Counting {
+        job: u64,
+    },
+    Here(Arc<Blocks>),
+    /// This node's own base does not have the agreed blocks.
+    Damaged(Blocks),
+}
+
+impl LocalFile {
+    /// The last transaction that is committed and on this node's disk, and the offset of its end.
+    pub fn committed_end(&self) -> (Seq, u64) {
+        let (seq, shelf) = (self.committed.min(self.durable.seq), &self.shelf);
+        (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
+    }
+
+    /// Keeps the list of the blocks of a base that is here.
+    pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<Blocks>) {
+        self.put_list(generation, base, Listed::Here(blocks));
+    }
+
+    /// The list of a base's blocks, if it is here.
+    pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<Blocks>> {
+        match self.lists.get(&generation) {
+            Some((of, Listed::Here(blocks))) if *of == base => Some(blocks.clone()),
+            _ => None,
+        }
+    }
+
+    /// Removes the lists of files that are gone.
+    pub fn drop_lists_below(&mut self, generation: Generation) {
+        self.lists.retain(|of, _| *of >= generation);
+    }
+
+    pub fn put_list(&mut self, generation: Generation, base: Chain, listed: Listed) {
+        self.lists.insert(generation, (base, listed));
+    }
+
+    pub fn drop_list(&mut self, generation: Generation) {
+        self.lists.remove(&generation);
+    }
+
+    pub fn keep_old(&mut self, generation: Generation, shelf: Shelf) {
+        self.old.insert(generation, shelf);
+    }
+
+    pub fn take_old(&mut self, generation: Generation) -> Option<Shelf> {
+        self.old.remove(&generation)
+    }
+
+    pub fn close_old(&mut self, is_it: impl Fn(&str) -> bool) {
+        self.old.retain(|_, shelf| !is_it(shelf.name()));
+    }
+}
+
+/// Whether tools may copy this node's files.
+pub fn may_give(extent: Extent, cx: &Context) -> Result<(), Refusal> {
+    let shelf = &cx.file.shelf;
+    let recovers = cx.voter.recovering().is_some();
+    // A new disk, and one that has lost its file, begin with a blank file that is not the database.
+    let is_placeholder = || (recovers || shelf.tip().seq == Seq(0)) && shelf.is_blank();
+    let why = match extent {
+        _ if members::is_witness(cx) => "is a witness, and has no data".to_owned(),
+        Extent::Held if is_placeholder() => "has no data yet".to_owned(),
+        Extent::Committed if cx.voter.quarantined().is_some() => {
+            format!("is quarantined ({})", cx.voter.why_quarantined())
+        }
+        Extent::Committed if recovers => "has lost data, and is fetching it again".to_owned(),
+        Extent::Held | Extent::Committed => return Ok(()),
+    };
+    Err(format!("{} {why}: ask another node", cx.setup.me.name).into())
+}
+
+/// The file with this base, if it is here and this node may serve it.
+pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option<&'a Shelf> {
+    // A node that has lost data itself is no source for others.
+    if cx.voter.quarantined().is_some() || cx.voter.recovering().is_some() {
+        return None;
+    }
+    let is_it = |shelf: &&Shelf| {
+        shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
+    };
+    // Nodes that lack the state of a restore fetch its base before the election.
+    let next = cx.file.next.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
+    [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_it)
+}
+
+/// The agreed list of a base has arrived, and this node's own list was another one. The blocks that differ are
+/// doubtful.
+pub fn doubt_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
+    let Some((of, Listed::Damaged(ours))) = cx.file.lists.get(&generation) else {
+        return;
+    };
+    if *of != base {
+        return;
+    }
+    let wrong = agreed.differing(ours);
+    for (from, to) in wrong {
+        blocks_of(from, to).for_each(|block| local_file::doubt(generation, block, cx));
+    }
+}

@@ -1,0 +1,294 @@
+//! The disk tasks that the core has started, and what to do when they are done.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::LocalFile;
+use crate::delays::{DISK_STUCK_MS, NOTE_SYNCED_MS};
+use crate::milestones::{self, Milestone};
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, Event};
+use crate::shelf::ParsedTx;
+use crate::storage::task::DiskTask;
+use crate::types::{Epoch, Generation, Now, Tip};
+
+/// A disk is slow if most sampled appends wait this long. The alert `PackmasterSlowDisk` has the same limit.
+const SLOW_MS: u64 = 100;
+/// Older samples say nothing about the disk.
+const SAMPLE_AGE_MS_MAX: u64 = 60_000;
+
+/// Why a task was started.
+#[derive(Serialize, Deserialize)]
+pub enum Purpose {
+    /// Transactions were appended to the current file, up to `tip`.
+    Append {
+        generation: Generation,
+        tip: Tip,
+    },
+    /// The same for the next generation's file.
+    AppendNext {
+        generation: Generation,
+        tip: Tip,
+    },
+    Promise {
+        epoch: Epoch,
+    },
+    CutBack,
+    Flip,
+    /// A built or fetched base gets its name.
+    BaseNamed,
+    /// The file for a base that is being fetched is created.
+    BaseFile {
+        fetch: u64,
+    },
+    BaseBlock {
+        fetch: u64,
+        block: u64,
+    },
+    /// The mark `recovering` is removed.
+    Recovered,
+    /// The mark `rejoining` is removed.
+    Rejoined,
+    /// The first promise of a new cluster is stored.
+    Founded,
+    /// This disk is marked so that the next process begins with an empty Raft log.
+    Outdated,
+    /// Damaged blocks are repaired.
+    Mend,
+    /// Damaged blocks are restored from other damaged files.
+    Restore,
+    /// The names of all files are checked.
+    Names,
+    /// Nothing follows, for example after a file was removed.
+    Housekeeping,
+}
+
+/// The last note of how far the file is synced, and when it was written.
+#[derive(Serialize, Deserialize)]
+pub struct SyncedNoted {
+    generation: Generation,
+    offset: u64,
+    at: Now,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Task {
+    purpose: Purpose,
+    since: Now,
+    bytes: u64,
+}
+
+/// The disk tasks that have not ended, by number. A process never uses a number twice.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Tasks {
+    begun: u64,
+    /// Unfinished tasks. The disk does them in this order.
+    under_way: BTreeMap<u64, Task>,
+    /// Bytes that all unfinished tasks write.
+    bytes: u64,
+    /// When the last task ended. The next one has waited until then.
+    ended: Now,
+    /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of them.
+    samples_ms: [u64; 5],
+    /// When the newest of them ended.
+    sampled: Now,
+}
+
+impl Tasks {
+    pub fn has(&self, is_it: impl Fn(&Purpose) -> bool) -> bool {
+        self.under_way.values().any(|task| is_it(&task.purpose))
+    }
+
+    /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
+    /// it was given.
+    pub fn late_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
+        let bytes_ms = match mutants::broken(Mutant::DiskStuckByClock) {
+            true => 0,
+            false => self.bytes * 1000 / bytes_per_s_min.max(1),
+        };
+        let Some((_, oldest)) = self.under_way.first_key_value() else { return 0 };
+        let took_ms = now.since_ms(oldest.since).min(now.since_ms(self.ended));
+        took_ms.saturating_sub(bytes_ms)
+    }
+
+    /// Returns the number of the task.
+    pub fn begin(&mut self, purpose: Purpose, work: &DiskTask, now: Now) -> u64 {
+        self.begun += 1;
+        let bytes = match work {
+            DiskTask::Append { bytes, .. } => bytes.len() as u64,
+            // Other tasks write little.
+            _ => 0,
+        };
+        self.bytes += bytes;
+        self.under_way.insert(self.begun, Task { purpose, since: now, bytes });
+        self.begun
+    }
+
+    /// Returns why the task was started; None if there is no such task.
+    pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<Purpose> {
+        let task = self.under_way.remove(&task)?;
+        self.ended = now;
+        if task.bytes > 0 && task.since.mono_us >= self.sampled.mono_us {
+            let bytes_ms = self.bytes * 1000 / bytes_per_s_min.max(1);
+            self.samples_ms.rotate_right(1);
+            self.samples_ms[0] = now.since_ms(task.since).saturating_sub(bytes_ms);
+            self.sampled = now;
+        }
+        self.bytes -= task.bytes;
+        Some(task.purpose)
+    }
+
+    /// The median time of recent appends, if the disk is slow. Only the status uses it.
+    pub fn slow_ms(&self, now: Now) -> Option<u64> {
+        let mut samples = self.samples_ms;
+        samples.sort_unstable();
+        let median = samples[samples.len() / 2];
+        (median >= SLOW_MS && now.since_ms(self.sampled) < SAMPLE_AGE_MS_MAX).then_some(median)
+    }
+}
+
+impl LocalFile {
+    /// Appends a verified transaction to the current file in memory. `write_appended` then sends the bytes to the disk.
+    pub fn extend(&mut self, tx: &ParsedTx, bytes: Bytes) {
+        self.checker.appended(tx, &bytes, &|oid| self.shelf.contains(oid));
+        self.shelf.append(tx, bytes);
+        milestones::reach(Milestone::Appended(tx.meta.commit_id, tx.meta.seq));
+    }
+
+    /// The disk has everything up to `tip` in the file of `generation`, which may not be the current one any more.
+    pub fn on_appended(&mut self, generation: Generation, tip: Tip) {
+        if generation != self.shelf.generation() {
+            // The bytes were written to the old file before the flip. The new file has its own copy.
+            if let Some(old) = self.old.get_mut(&generation) {
+                old.written_to(tip.offset);
+            }
+            return;
+        }
+        if tip.seq > self.shelf.tip().seq {
+            return; // It was cut back in the meantime.
+        }
+        if self.hold_nameless(generation, tip) {
+            return;
+        }
+        self.shelf.written_to(tip.offset);
+        self.durable = tip;
+        milestones::reach(Milestone::Durable(tip.seq));
+        self.durable_is_new = true;
+    }
+
+    /// The disk has everything up to `tip` in the next generation's file.
+    pub fn on_next_appended(&mut self, generation: Generation, tip: Tip) {
+        match &mut self.next {
+            Some(next) if next.shelf.generation() == generation => {
+                next.shelf.written_to(tip.offset);
+                next.durable = tip;
+            }
+            // The file has become the current one in the meantime.
+            _ => self.on_appended(generation, tip),
+        }
+    }
+}
+
+/// Writes `bytes`, which must be everything that was appended since `offset`.
+pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
+    let tip = cx.file.shelf.tip();
+    assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
+    let purpose = Purpose::Append { generation: cx.file.shelf.generation(), tip };
+    let file = cx.file.shelf.file();
+    cx.disk(purpose, DiskTask::Append { file, offset, bytes });
+}
+
+/// Notes how far the file is synced, at most once per `NOTE_SYNCED_MS`. The next start need not write these bytes
+/// again (`storage::synced`). The disk's thread writes the note after the sync that it describes. The first note of
+/// a generation is written at once, since without one the whole file would be written again.
+pub fn note_synced(cx: &mut Context) {
+    let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
+    let is_enough = |noted: &SyncedNoted| {
+        noted.generation == generation
+            && (noted.offset == offset || cx.now.since_ms(noted.at) < NOTE_SYNCED_MS)
+    };
+    // During a cut, the durable position is about to decrease.
+    if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
+        return;
+    }
+    cx.file.synced_noted = Some(SyncedNoted { generation, offset, at: cx.now });
+    let work = DiskTask::NoteSynced { generation, offset };
+    cx.disk(Purpose::Housekeeping, work);
+}
+
+pub fn note_synced_at_once(cx: &mut Context) {
+    cx.file.synced_noted = None;
+    note_synced(cx);
+}
+
+/// Tells the machines once about all appends that the disk has finished in this round.
+pub fn poll_durable(cx: &mut Context) {
+    if std::mem::take(&mut cx.file.durable_is_new) {
+        cx.tell(Event::Durable);
+    }
+}
+
+pub fn remove(names: Vec<String>, cx: &mut Context) {
+    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+}
+
+/// How long the disk has not finished its tasks, if that is too long.
+pub fn stuck_ms(cx: &Context) -> Option<u64> {
+    let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
+    let late_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
+    Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
+}
+
+/// The disk has finished a task, or failed. None: it belongs to nobody.
+pub fn end_task(task: u64, cx: &mut Context) -> Option<Purpose> {
+    cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
+}
+
+/// How long appends take, if that is worth a report.
+pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
+    cx.tasks.slow_ms(cx.now).filter(|_| cx.setup.timing.reports_times)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Disk;
+    use crate::storage::mem::MemDisk;
+
+    /// A master that wrote a large transaction to a slow disk was replaced, because its disk seemed to hang. The next
+    /// master had the same problem.
+    #[test]
+    fn a_disk_gets_the_time_that_its_bytes_need() {
+        let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
+        let file = MemDisk::default().create("current").unwrap();
+        let mut tasks = Tasks::default();
+        let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
+        let task = tasks.begin(Purpose::Housekeeping, &append, at(0));
+        assert_eq!(tasks.late_ms(at(3000), 1000), 0);
+        assert_eq!(tasks.late_ms(at(5000), 1000), 1000);
+        // The time of the second task begins when the first one has ended.
+        let short = DiskTask::Remove { names: Vec::new() };
+        tasks.begin(Purpose::Housekeeping, &short, at(100));
+        tasks.end(task, at(5000), 1000);
+        assert_eq!(tasks.late_ms(at(5000), 1000), 0);
+        assert_eq!(tasks.late_ms(at(7000), 1000), 2000);
+    }
+
+    #[test]
+    fn one_slow_sync_does_not_make_a_slow_disk() {
+        let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: 0 };
+        let file = MemDisk::default().create("current").unwrap();
+        let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
+        let mut tasks = Tasks::default();
+        let slow = [0, 1000, 2000].map(|ms| {
+            for task in [(); 8].map(|()| tasks.begin(Purpose::Housekeeping, &append, at(ms))) {
+                tasks.end(task, at(ms + 300), 1 << 20);
+            }
+            tasks.slow_ms(at(ms + 300))
+        });
+        assert_eq!(slow, [None, None, Some(300)]);
+        assert_eq!(tasks.slow_ms(at(2300 + SAMPLE_AGE_MS_MAX)), None);
+    }
+}

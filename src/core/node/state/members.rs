@@ -1,0 +1,450 @@
+//! What this node does when the members of the cluster change.
+
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::control::command::Kind;
+use packmaster_proto::control::peer_message::Kind as MessageKind;
+use packmaster_proto::control::{
+    Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberChange, MemberSet, OddityKind,
+    PeerMessage,
+};
+
+use crate::control::{Member, PROVISIONAL_ID_MIN};
+use crate::delays::NEWCOMER_MS;
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Action, Context, consensus, peers, voter};
+use crate::policy::quorums;
+use crate::replication::quorum::majority;
+use crate::types::{NodeId, Now};
+
+/// Why the process of a removed node ends.
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data directory still has its \
+    data. To join, it needs an empty directory, and an id that no node ever had";
+
+/// Why no machine gets a message.
+pub enum Ignored {
+    NoMember,
+    OtherDisk,
+    /// It belongs to the cluster that a rescue has begun from this one.
+    InSuccessor,
+}
+
+/// What this node has heard of nodes, disks and addresses that the replicated state does not have.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Members {
+    /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
+    other_disks: BTreeMap<NodeId, OtherDisk>,
+    /// Members whose last heartbeat came from the cluster that a rescue has begun from this one. They may have kept their disks.
+    in_successor: BTreeSet<NodeId>,
+    /// Nodes that ask to join, as they describe themselves, and when they last did.
+    newcomers: BTreeMap<NodeId, (MemberMessage, Now)>,
+    /// Members that have reported another address than the cluster knows, and are not let in there yet.
+    moved: BTreeMap<NodeId, Moved>,
+    /// Where a second process of a member ran while the member answered. Only an administrator can move the member there.
+    twins: BTreeMap<NodeId, String>,
+    /// Newer members of which other nodes have told.
+    hinted: BTreeMap<NodeId, MemberMessage>,
+    /// The shell has been told whom to connect to.
+    connected: bool,
+}
+
+/// Greatest number of remembered newcomers, since anybody can claim to be one.
+const NEWCOMERS_MAX: usize = 16;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct OtherDisk {
+    pub uuid: [u8; 16],
+    /// The node has no memory of what was said under its id, so the disk can replace the known one.
+    pub can_replace: bool,
+    /// It has formed a cluster of its own.
+    pub is_alone: bool,
+    /// When it last said so.
+    pub heard: Now,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Moved {
+    pub peer: String,
+    /// Its certificate proves that it is this member.
+    pub certified: bool,
+    /// When it last said so.
+    pub heard: Now,
+}
+
+impl Members {
+    getters!(ref newcomers: BTreeMap<NodeId, (MemberMessage, Now)>);
+    getters!(ref hinted: BTreeMap<NodeId, MemberMessage>);
+
+    /// A node that is no member wants to connect.
+    fn on_newcomer(&mut self, member: MemberMessage, now: Now) {
+        self.newcomers.retain(|_, (earlier, _)| earlier.name != member.name);
+        self.newcomers.insert(NodeId(member.id), (member, now));
+        while self.newcomers.len() > NEWCOMERS_MAX {
+            self.newcomers.pop_last();
+        }
+    }
+
+    /// A member has sent this from another disk than the cluster knows.
+    fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], said: PeerMessage, now: Now) {
+        if let Some(MessageKind::Beat(beat)) = said.kind {
+            let disk = OtherDisk {
+                uuid,
+                can_replace: beat.rejoins,
+                is_alone: is_alone(&beat),
+                heard: now,
+            };
+            self.other_disks.insert(from, disk);
+        }
+    }
+}
+
+/// Checks the sender of a message, and notes that it was heard. Returns the message if it is to be handled.
+pub fn admit(
+    from: NodeId,
+    from_disk: [u8; 16],
+    message: PeerMessage,
+    cx: &mut Context,
+) -> Result<PeerMessage, Ignored> {
+    let Some(member) = cx.control.member(from) else {
+        // If this node is behind, a newer member may be the Raft leader, who sends what it lacks.
+        let may_lead = cx.control.may_be_newer(from)
+            && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
+        return if may_lead { Ok(message) } else { Err(Ignored::NoMember) };
+    };
+    let known_disk = member.disk_uuid;
+    if let Some(MessageKind::Beat(beat)) = &message.kind {
+        match known_disk.is_some() && voter::is_of_successor(beat, cx) {
+            true => cx.members.in_successor.insert(from),
+            false => cx.members.in_successor.remove(&from),
+        };
+        if let Some(known) = known_disk.filter(|known| *known != from_disk) {
+            voter::judge_other_disk(from, known, from_disk, beat, cx);
+        }
+    }
+    let is_newer = voter::newer_disk(from, cx) == Some(from_disk)
+        && !mutants::broken(Mutant::NewerDiskRefused);
+    // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The same
+    // holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the successor.
+    let has_left = cx.members.in_successor.contains(&from);
+    if known_disk.is_some_and(|known| (known != from_disk && !is_newer) || has_left)
+        && !mutants::broken(Mutant::WipedBelieved)
+    {
+        if let Some(MessageKind::Beat(beat)) = &message.kind {
+            voter::on_successor(from, beat, cx);
+        }
+        cx.members.on_other_disk(from, from_disk, message, cx.now);
+        return Err(if has_left { Ignored::InSuccessor } else { Ignored::OtherDisk });
+    }
+    peers::on_message(from, &message, cx);
+    Ok(message)
+}
+
+/// A change of the members was applied, or a state with other members than before.
+pub fn on_members_changed(cx: &mut Context) {
+    let (voters, learners) = (cx.control.raft_voters(), cx.control.raft_learners());
+    cx.raft.driver_mut().set_members(&voters, &learners, cx.control.last_node());
+    let me = cx.setup.id;
+    let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);
+    cx.peers.health_mut().set_peers(others, cx.now);
+    cx.members.newcomers.retain(|id, (it, _)| {
+        *id > cx.control.last_node() && cx.control.member_by_name(&it.name).is_none()
+    });
+    connect(cx);
+    cx.beat_soon();
+}
+
+/// Connects to all members. If this node is behind, that includes newer members that it has only heard of: one of them may be the
+/// Raft leader.
+fn connect(cx: &mut Context) {
+    cx.members.hinted.retain(|id, _| cx.control.may_be_newer(*id));
+    let origin = cx.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
+    let hinted = cx.members.hinted.values().cloned();
+    let members = cx.control.members().map(Member::message).chain(hinted).collect();
+    let has_state = cx.control.applied() > 0;
+    let last_node = if has_state { cx.control.last_node().0 } else { 0 };
+    cx.out.push(Action::Connect { members, origin, last_node });
+    cx.members.connected = true;
+}
+
+/// A process at another address says that it is this member, and has moved. One that still answers at its known address has not.
+pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx: &mut Context) {
+    let Some(member) = cx.control.member(node) else { return };
+    if peers::is_heard(node, cx) {
+        let what = format!(
+            "from {peer}, although {} still answers at {}: it may be a copy of the node's directory",
+            member.name, member.peer
+        );
+        cx.members.twins.insert(node, peer);
+        return consensus::on_peer_odd(node, OddityKind::Stranger, &what, cx);
+    }
+    if member.disk_uuid == Some(disk) && cx.members.twins.get(&node) != Some(&peer) {
+        cx.members.moved.insert(node, Moved { peer, certified, heard: cx.now });
+        cx.beat_soon();
+    }
+}
+
+/// Members that wait to be found at a new address, with that address.
+pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &Moved)> {
+    cx.members.moved.iter().filter_map(|(id, moved)| {
+        let member = cx.control.member(*id)?;
+        let is_new = cx.now.since_ms(moved.heard) < NEWCOMER_MS && member.peer != moved.peer;
+        (is_new && !peers::is_heard(*id, cx)).then_some((member, moved))
+    })
+}
+
+/// On the Raft leader: agrees on the new address of a member whose certificate proves that it is there. Without TLS, an administrator
+/// has to say so.
+pub fn let_moved_in(cx: &mut Context) {
+    let found = waiting_elsewhere(cx).find(|(_, moved)| moved.certified);
+    let Some((id, peer)) = found.map(|(member, moved)| (member.id, moved.peer.clone())) else {
+        return;
+    };
+    // It says so again if this is refused.
+    cx.members.moved.remove(&id);
+    let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
+    let reason = "it reports that it has moved, and has its certificate".to_owned();
+    let (after, asked_by) = (cx.control.members_changed(), "automatic".to_owned());
+    consensus::propose(
+        Kind::MemberSet(MemberSet { node: id.0, asked_by, after, reason, change }),
+        cx,
+    );
+}
+
+/// Sessions may have been told of commits that are given up, or wait for them. They end with their process.
+pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
+    let is_mine = (accepted.node, accepted.boot) == (cx.setup.id.0, cx.setup.boot.0);
+    if is_mine && !mutants::broken(Mutant::SessionsOutliveLoss) {
+        cx.start_again("commits were given up, so its clients must connect again");
+    }
+}
+
+/// The disk on which this member runs now, if it is another one than the cluster knows.
+pub fn other_disk(id: NodeId, cx: &Context) -> Option<OtherDisk> {
+    let known = cx.control.member(id)?.disk_uuid;
+    let disk = cx.members.other_disks.get(&id)?;
+    let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;
+    (is_there && known != Some(disk.uuid)).then_some(*disk)
+}
+
+/// Whether the sender has a Raft log in which it is the only member.
+fn is_alone(beat: &Beat) -> bool {
+    beat.views.is_empty() && !beat.rejoins && beat.promised > 0
+}
+
+/// Whether this other member takes itself for the only one. It never learns better by itself.
+pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
+    let same_disk = || cx.peers.health().beat(id).is_some_and(is_alone) && peers::is_heard(id, cx);
+    other_disk(id, cx).map_or_else(same_disk, |disk| disk.is_alone)
+}
+
+/// The other data voters that are not in step. While there is one, this member's disk may have commits that only one other has.
+pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
+    let view = consensus::view(own, cx);
+    let voters = cx.control.voters();
+    // Each of two voters has every commit, and without the other one there may be no master to be in step with.
+    let is_sound = |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();
+    let has_all = |id: NodeId| {
+        view.is_alive(id)
+            && view.beat(id).is_some_and(|beat| beat.in_step || beat.open || is_sound(beat))
+    };
+    voters.iter().copied().filter(|id| *id != member && !has_all(*id)).collect()
+}
+
+/// On the Raft leader, with `repair.replaced_disk = automatic`: lets a new disk in, if `ctl member replace` would do so without
+/// force, and no majority has heard from the old one for `repair.replace_after`.
+pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
+    let Some(after_ms) = cx.settings.replace_after_ms else { return };
+    let (me, voters) = (cx.setup.id, cx.control.raft_voters());
+    let replaced = cx.control.members().find_map(|member| {
+        let disk = other_disk(member.id, cx).filter(|disk| disk.can_replace)?;
+        let unheard = cx.peers.health().count(me, member.id, &voters, after_ms, cx.now);
+        let is_safe =
+            cx.control.voters() != [member.id] && others_behind(member.id, own, cx).is_empty();
+        (is_safe && unheard.silent >= majority(voters.len())).then_some(DiskReplaced {
+            node: member.id.0,
+            was: member.disk_uuid?.to_vec().into(),
+            disk_uuid: disk.uuid.to_vec().into(),
+            asked_by: "automatic".into(),
+            reason: "repair.replaced_disk is automatic".into(),
+        })
+    });
+    if let Some(replaced) = replaced.filter(|_| !cx.control.paused()) {
+        // It reports again if this is refused.
+        cx.members.other_disks.remove(&NodeId(replaced.node));
+        consensus::propose(Kind::DiskReplaced(replaced), cx);
+    }
+}
+
+/// A node that this one does not know wants to connect. It may wait to be added. But without a Raft leader, this node may be
+/// behind, and the other one a newer member that knows more.
+pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
+    if last_node > 0 {
+        voter::on_cluster_found(&member.name, cx);
+    }
+    let is_alone = cx.control.raft_voters() == [cx.setup.id]
+        && cx.control.is_open()
+        && cx.raft.driver().is_up_to_date();
+    if is_alone && last_node > cx.control.last_node().0 && cx.voter.quarantined().is_none() {
+        // Only this node could have given out that id.
+        voter::quarantine_amnesiac(
+            "another node of this cluster knows of members that were added later",
+            cx,
+        );
+        return cx.start_again("its directory is a copy from before the cluster grew");
+    }
+    let is_provisional = member.id >= PROVISIONAL_ID_MIN;
+    if is_provisional && cx.control.members().any(|it| it.answers_to(&member.name)) {
+        return; // the answer to its hello has told it its id
+    }
+    if present_leader(cx).is_none() && !is_provisional {
+        on_hints(vec![member.clone()], cx);
+    }
+    cx.members.on_newcomer(member, cx.now);
+}
+
+/// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and when this
+/// node follows a leader that is a member, because then it learns of all others from the log.
+pub fn poll_connections(cx: &mut Context) {
+    let is_member = |leader: NodeId| cx.control.member(leader).is_some();
+    let has_hints = !cx.members.hinted.is_empty() && present_leader(cx).is_some_and(is_member);
+    if has_hints {
+        cx.members.hinted.clear();
+    }
+    if has_hints || !cx.members.connected {
+        connect(cx);
+    }
+}
+
+/// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last leader for ever.
+fn present_leader(cx: &Context) -> Option<NodeId> {
+    let leads = |id: NodeId| cx.peers.health().beat(id).is_none_or(|beat| beat.raft_leader == id.0);
+    cx.raft
+        .driver()
+        .leader()
+        .filter(|id| *id == cx.setup.id || (peers::is_heard(*id, cx) && leads(*id)))
+}
+
+/// Another node has told which members it knows. Ids are never given twice. So if it has none with this node's id, although later ones
+/// were given, this node was removed.
+pub fn on_members_told(members: Vec<MemberMessage>, last_node: u64, cx: &mut Context) {
+    let me = cx.setup.id.0;
+    if last_node >= me && members.iter().all(|member| member.id != me) && !cx.is_exited() {
+        return cx.exit(REMOVED, false);
+    }
+    on_hints(members, cx);
+}
+
+/// These nodes may be members that this node does not know yet. This is only used to connect.
+fn on_hints(members: Vec<MemberMessage>, cx: &mut Context) {
+    let has_changed = |member: &MemberMessage| {
+        let id = NodeId(member.id);
+        cx.control.may_be_newer(id) && !cx.members.hinted.contains_key(&id)
+    };
+    let newer: Vec<MemberMessage> = members.into_iter().filter(has_changed).collect();
+    if newer.is_empty() {
+        return;
+    }
+    cx.members.hinted.extend(newer.into_iter().map(|member| (NodeId(member.id), member)));
+    while cx.members.hinted.len() > NEWCOMERS_MAX {
+        cx.members.hinted.pop_last();
+    }
+    connect(cx);
+}
+
+/// Whether the remaining voters know that this node no longer counts. Until then, they may need its vote to learn that.
+fn is_removal_known(cx: &Context) -> bool {
+    let heard = cx.control.raft_voters().into_iter().filter(|id| peers::is_heard(*id, cx));
+    let beats = heard.filter_map(|id| cx.peers.health().beat(id));
+    quorums::have_stored(beats, cx.control.members_changed())
+}
+
+/// Ends the process if this node was removed from the cluster.
+pub fn poll_removed(cx: &mut Context) {
+    let me = cx.setup.id;
+    let is_gone = cx.control.applied() > 0
+        && match cx.control.member(me) {
+            None => me <= cx.control.last_node(),
+            Some(_) => {
+                cx.control.is_leaving(me)
+                    && !cx.control.raft_voters().contains(&me)
+                    && !cx.control.voters().contains(&me)
+                    && (is_removal_known(cx) || mutants::broken(Mutant::LeavesUnknown))
+            }
+        };
+    if is_gone && !cx.is_exited() {
+        cx.exit(REMOVED, false);
+    }
+}
+
+/// Whether this node votes in Raft only. Its data file stays empty.
+pub fn is_witness(cx: &Context) -> bool {
+    cx.control.is_witness(cx.setup.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use packmaster_proto::control::{
+        Elect, FenceCommand, MemberLeaves, MemberRole, MemberStep, Opened, Reason,
+    };
+
+    use super::*;
+    use crate::node::testing::{decide, elect_second, first_of_three, own_generation};
+    use crate::storage::mem::MemDisk;
+    use crate::types::Now;
+
+    /// (Regression: the copy took the member's place as soon as that was restarted.)
+    #[test]
+    fn a_copy_that_ran_beside_its_member_has_not_moved() {
+        let (now, node) = (Now { mono_us: 1, wall_us: 1 }, NodeId(2));
+        let mut core = first_of_three(Arc::new(MemDisk::default()), now);
+        let member =
+            MemberMessage { disk_uuid: vec![2; 16].into(), ..core.cx.setup.members[1].clone() };
+        decide(
+            &mut core,
+            Kind::MemberUp(packmaster_proto::control::MemberUp { member: Some(member) }),
+        );
+        core.cx.peers.health_mut().on_beat(node, Beat::default(), now);
+        on_moved(node, [2; 16], "copy:1".into(), true, &mut core.cx);
+        core.cx.now.mono_us += 10_000_000;
+        for (peer, waiting) in [("copy:1", 0), ("new:1", 1)] {
+            on_moved(node, [2; 16], peer.into(), true, &mut core.cx);
+            assert_eq!(waiting_elsewhere(&core.cx).count(), waiting, "{peer}");
+        }
+    }
+
+    #[test]
+    fn a_removed_node_stays_until_a_remaining_voter_knows_of_it() {
+        let now = Now { mono_us: 1, wall_us: 1 };
+        let mut core = first_of_three(Arc::new(MemDisk::default()), now);
+        let generation = own_generation(&core);
+        elect_second(&mut core, 1, generation);
+        decide(&mut core, Kind::MemberLeaves(MemberLeaves { node: 1, ..Default::default() }));
+        let (epoch, voters, reason) = (2, vec![2, 3], Reason::Members.into());
+        let elect = Elect {
+            epoch,
+            voters: voters.clone(),
+            ..core.cx.control.message().mastership.unwrap()
+        };
+        decide(
+            &mut core,
+            Kind::Fence(FenceCommand { epoch, voters, reason, ..Default::default() }),
+        );
+        decide(&mut core, Kind::Elect(elect));
+        decide(&mut core, Kind::Opened(Opened { epoch, seq: 1, ..Default::default() }));
+        let (role, after) = (MemberRole::RaftLearner.into(), core.cx.control.members_changed());
+        decide(&mut core, Kind::MemberStep(MemberStep { node: 1, role, after }));
+        let step = core.cx.control.applied();
+        for (raft_applied, raft_commit_unstored, ends) in
+            [(step - 1, false, false), (step, true, false), (step, false, true)]
+        {
+            let beat = Beat { raft_applied, raft_commit_unstored, ..Beat::default() };
+            core.cx.peers.health_mut().on_heard(NodeId(2), now);
+            core.cx.peers.health_mut().on_beat(NodeId(2), beat, now);
+            poll_removed(&mut core.cx);
+            assert_eq!(core.cx.is_exited(), ends);
+        }
+    }
+}

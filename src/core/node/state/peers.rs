@@ -1,0 +1,235 @@
+//! What this node knows of the other nodes.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage, Pulse};
+use packmaster_proto::replication::Register;
+use serde::{Deserialize, Serialize};
+
+use crate::durus::{Answer, Holder};
+use crate::failover::flow::Flow;
+use crate::failover::health::{Health, PeerStatus};
+use crate::failover::watch::Finding;
+use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
+use crate::node::state::{Context, consensus};
+use crate::plausible::{Claims, Memory, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::replication::quorum::Durability;
+use crate::types::{Epoch, NodeId, Now, Seq};
+
+mod flow;
+
+pub use flow::{check_flow, flow_report};
+
+#[derive(Serialize, Deserialize)]
+pub struct Peers {
+    health: Health,
+    flow: Flow,
+    checked: flow::Checked,
+    /// What peers claim, if a single message does not prove it.
+    claims: Claims,
+    /// Implausible values from peers, and anything else that is unusual about them.
+    disbelieved: Memory,
+    /// Registrations that arrived before this node opened as master.
+    early_registers: BTreeMap<Holder, (NodeId, Register)>,
+    /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
+    awaited: BTreeMap<NodeId, Seq>,
+    /// The time of the first step. Opening the files comes before it, and nobody can connect meanwhile.
+    listens_since: Option<Now>,
+    /// What the others are told of this node's certificate. None without TLS.
+    certificate: Option<CertificateReport>,
+    /// None unless `serve` or `join` has begun this node.
+    enrolment: Option<EnrolmentReport>,
+}
+
+impl Peers {
+    pub fn new(ids: impl Iterator<Item = NodeId>, now: Now) -> Peers {
+        let health = Health::new(ids, now);
+        Peers {
+            health,
+            flow: Flow::default(),
+            checked: flow::Checked::default(),
+            claims: Claims::default(),
+            disbelieved: Memory::default(),
+            early_registers: BTreeMap::new(),
+            awaited: BTreeMap::new(),
+            listens_since: None,
+            certificate: None,
+            enrolment: None,
+        }
+    }
+
+    /// For how long other nodes have been able to connect. To be called from the first step on.
+    pub(super) fn listened_ms(&mut self, now: Now) -> u64 {
+        now.since_ms(*self.listens_since.get_or_insert(now))
+    }
+
+    getters!(as_ref certificate: CertificateReport);
+    getters!(as_ref enrolment: EnrolmentReport);
+    getters!(ref health: Health, claims: Claims, disbelieved: Memory);
+    getters!(ref awaited: BTreeMap<NodeId, Seq>);
+
+    pub fn health_mut(&mut self) -> &mut Health {
+        &mut self.health
+    }
+
+    pub fn flow_mut(&mut self) -> &mut Flow {
+        &mut self.flow
+    }
+
+    /// Whether heartbeats pass between this node and the peer, but data does not.
+    pub fn is_stalled(&self, peer: NodeId) -> bool {
+        self.checked.stalled.contains(&peer)
+    }
+
+    pub fn claims_mut(&mut self) -> &mut Claims {
+        &mut self.claims
+    }
+
+    pub fn disbelieved_mut(&mut self) -> &mut Memory {
+        &mut self.disbelieved
+    }
+
+    pub fn early_registers_mut(&mut self) -> &mut BTreeMap<Holder, (NodeId, Register)> {
+        &mut self.early_registers
+    }
+
+    /// This master has given `node` an answer, after which its client may wait for this transaction.
+    pub fn note_awaited(&mut self, node: NodeId, seq: Seq) {
+        let awaited = self.awaited.entry(node).or_default();
+        *awaited = seq.max(*awaited);
+    }
+}
+
+/// Notes the sign of life that each message is, and answers the question for one.
+pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
+    // It does not count as heard, so a peer whose heartbeats do not arrive is still silent.
+    if let Some(Kind::Keepalive(keepalive)) = &message.kind {
+        return cx.peers.flow.on_keepalive(from, keepalive, cx.now);
+    }
+    let Some(Kind::Pulse(pulse)) = message.kind else {
+        cx.peers.flow.on_message(from, lane(message, SMALL_COMMIT_BYTES_MAX));
+        if is_for_clients(message) {
+            cx.peers.health.on_busy(from);
+        }
+        return cx.peers.health.on_heard(from, cx.now);
+    };
+    cx.peers.health.on_pulse(from, pulse, cx.now);
+    if pulse.asks {
+        cx.send(from, Kind::Pulse(Pulse { answers: true, ..Pulse::default() }));
+    }
+}
+
+/// Asks a silent master, and tells the others if it is overdue.
+pub fn watch_master(cx: &mut Context) {
+    let master = cx
+        .control
+        .master()
+        .map(|(id, _)| id)
+        .filter(|id| *id != cx.setup.id && cx.control.is_open());
+    let is_cheap = cx.settings.durability != Durability::Local && cx.control.pack().is_none();
+    match cx.peers.health.watch_master(master, is_cheap, &cx.setup.timing, cx.now).zip(master) {
+        Some((Finding::Ask, master)) => {
+            cx.send(master, Kind::Pulse(Pulse { asks: true, ..Pulse::default() }))
+        }
+        Some((Finding::Overdue { limit_ms }, master)) => {
+            tell_overdue(master, limit_ms, cx);
+            cx.decide_soon();
+        }
+        None => {}
+    }
+}
+
+fn tell_overdue(peer: NodeId, limit_ms: u64, cx: &mut Context) {
+    slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.name_of(peer), "limit_ms" => limit_ms);
+    cx.beat_soon();
+}
+
+/// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
+pub fn look_for_overdue(late_ms: u64, cx: &mut Context) {
+    // With this setting, a needless election would lose what the master has acknowledged alone in the meantime.
+    if cx.settings.durability == Durability::Local {
+        return;
+    }
+    for (peer, limit_ms) in cx.peers.health.on_tick(late_ms, &cx.setup.timing, cx.now) {
+        tell_overdue(peer, limit_ms, cx);
+    }
+}
+
+/// The elected master, if this node follows its epoch.
+pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
+    let (master, _) = cx.control.master()?;
+    let epoch = cx.control.epoch();
+    (cx.voter.promised() == epoch).then_some((epoch, master))
+}
+
+/// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names. So an
+/// implausible answer is ignored, and the request is repeated.
+pub fn believes_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool {
+    let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
+    let known = written.max(cx.file.tip().seq.0);
+    let number = match answer {
+        Answer::Synced(seq)
+        | Answer::Reserved(seq)
+        | Answer::Committed(seq)
+        | Answer::Root(seq) => within("seq of an answer", seq.0, known, SEQ_AHEAD_MAX),
+        Answer::Conflict { changed_by, .. } => {
+            within("seq of a conflict", changed_by.0, known, SEQ_AHEAD_MAX)
+        }
+        Answer::Oids(oids) => {
+            let greatest = oids.iter().copied().max().unwrap_or_default();
+            within("oid", greatest.0, cx.control.oid_limit().0, OID_AHEAD_MAX)
+        }
+        _ => Ok(()),
+    };
+    number.map_err(|number| consensus::disbelieve(from, &number.to_string(), cx)).is_ok()
+}
+
+pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
+    cx.peers.enrolment = Some(report);
+    cx.beat_soon();
+}
+
+pub fn on_certificate(report: CertificateReport, cx: &mut Context) {
+    cx.peers.certificate = Some(report);
+    cx.beat_soon();
+}
+
+/// Whether requests can be expected to reach this master, and its answers to come back.
+pub fn reaches_master(master: NodeId, cx: &Context) -> bool {
+    let is_overdue = cx.setup.timing.stall_ms.is_some() && cx.peers.health.is_overdue(master);
+    (master == cx.setup.id || is_heard(master, cx)) && !is_overdue && !cx.peers.checked.is_cut_off
+}
+
+/// Whether the peer was heard from recently, and its port does not refuse connections.
+pub fn is_heard(peer: NodeId, cx: &Context) -> bool {
+    cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use packmaster_proto::control::Beat;
+
+    use crate::node::{Input, testing};
+    use crate::storage::mem::MemDisk;
+    use crate::types::{NodeId, Now};
+
+    /// A starting process accepts connections before it can say hello.
+    #[test]
+    fn a_closed_port_that_accepts_again_has_another_process() {
+        let at = |ms: u64| Now { mono_us: ms * 1000, wall_us: ms * 1000 };
+        let peer = NodeId(2);
+        for refused in [true, false] {
+            let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(1));
+            core.cx.peers.health_mut().on_beat(peer, Beat::default(), at(1));
+            core.step(at(2), Input::PeerDown { peer, refused }, &mut Vec::new());
+            for input in [Input::PeerUnusable { peer }, Input::PeerUp { peer }] {
+                core.step(at(3), input, &mut Vec::new());
+                let is_believed = core.cx.peers.health().beat(peer).is_some();
+                assert_eq!(is_believed, !refused, "the earlier heartbeat, refused: {refused}");
+            }
+        }
+    }
+}

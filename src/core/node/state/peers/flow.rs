@@ -1,0 +1,155 @@
+//! Sends keepalives and probes, and tells `failover::flow` what this node observes.
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Beat, FlowReport, Keepalive, Lane, Rot};
+use serde::{Deserialize, Serialize};
+
+use super::followed_master;
+use crate::delays::Retry;
+use crate::failover::flow::{FlowLimits, Need, Observed};
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, local_file, members, voter};
+use crate::policy::links::Links;
+use crate::replication::quorum::Durability;
+use crate::types::{NodeId, Now};
+
+/// A peer counts as heard if its last message is at most this many heartbeat intervals old.
+const HEARD_BEATS: u64 = 4;
+/// It does not depend on the configuration, which may differ between the two ends of a link.
+const KEEPALIVE_EVERY_MS: u64 = 300;
+
+/// The result of the last check.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Checked {
+    at: Now,
+    keepalive: Retry,
+    /// This node cannot serve, because data does not flow to or from the master. The master itself may be this node.
+    pub(super) is_cut_off: bool,
+    /// The peers with which this node has a stalled link, by the report of either end.
+    pub(super) stalled: Vec<NodeId>,
+}
+
+/// For this node's heartbeats. None if it does not judge links.
+pub fn flow_report(cx: &Context) -> Option<FlowReport> {
+    let (timing, health) = (&cx.setup.timing, &cx.peers.health);
+    let is_heard =
+        |id| health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.heard) < timing.silence_ms);
+    Some(cx.peers.flow.report(is_heard, FlowLimits::of(timing)?, cx.now))
+}
+
+/// To be called at every tick of Raft.
+pub fn check_flow(cx: &mut Context) {
+    let Some((before, limits)) = flow_report(cx).zip(FlowLimits::of(&cx.setup.timing)) else {
+        return;
+    };
+    observe(&before, limits, cx);
+    send_keepalives(cx);
+    let own =
+        Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
+    judge(&own, cx);
+    if own.flow != Some(before) {
+        cx.beat_soon();
+    }
+}
+
+fn others(cx: &Context) -> Vec<NodeId> {
+    cx.control.members().map(|member| member.id).filter(|id| *id != cx.setup.id).collect()
+}
+
+fn recent_beat(id: NodeId, cx: &Context) -> Option<&Beat> {
+    cx.peers.health.recent_beat(id, cx.setup.timing.silence_ms, cx.now)
+}
+
+fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
+    let (now, timing) = (cx.now, &cx.setup.timing);
+    // Time in which this node itself has stalled does not count.
+    let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
+    cx.peers.checked.at = now;
+    let heard_ms = HEARD_BEATS * timing.beat_ms;
+    // The others may ignore a node that takes no part, and a new one.
+    let peers = if voter::is_silent(cx) { Vec::new() } else { others(cx) };
+    cx.peers.flow.retain(|id| peers.contains(&id));
+    let reports = peers.iter().filter_map(|id| recent_beat(*id, cx)?.flow.as_ref());
+    let is_in_doubt =
+        reports.chain([own]).any(|flow| flow.clients_wait || !flow.suspected.is_empty());
+    for id in peers {
+        let peer = cx.peers.health.peer(id).filter(|peer| now.since_ms(peer.heard) < heard_ms);
+        let Some((beat, _)) = peer.and_then(|peer| peer.beat.as_ref()) else { continue };
+        // A peer of 0.3.0 sends no keepalives, and neither does one that does not know this member yet.
+        if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
+            continue;
+        }
+        let observed = Observed { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
+        cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
+    }
+}
+
+/// What this node waits for from this peer. Nothing if its own disk or the master's can be the reason for a delay.
+fn need(id: NodeId, beat: &Beat, cx: &Context) -> Need {
+    if cx.control.fencing().is_some() {
+        return Need::AsBefore;
+    }
+    let tip = cx.file.tip().seq;
+    let is_master =
+        followed_master(cx).is_some_and(|(epoch, master)| (epoch.0, master) == (beat.promised, id));
+    let is_behind = is_master && beat.open && beat.written_seq > tip.0;
+    let is_damaged = |rot: Option<&Rot>| rot.is_some_and(|rot| !rot.bad.is_empty());
+    let is_ready = || {
+        !members::is_witness(cx)
+            && local_file::is_current_file(cx)
+            && !cx.file.cutting()
+            && cx.file.durable().seq == tip
+            && !is_damaged(beat.rot.as_deref())
+            && !is_damaged(local_file::rot_report(cx).as_ref())
+    };
+    match is_behind && is_ready() {
+        true => Need::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes))),
+        false => Need::Nothing,
+    }
+}
+
+fn send_keepalives(cx: &mut Context) {
+    let is_due = cx.peers.checked.keepalive.take(KEEPALIVE_EVERY_MS, cx.now);
+    for id in others(cx) {
+        let is_heard = super::is_heard(id, cx) || mutants::broken(Mutant::DeafPeerIgnored);
+        let beat = cx.peers.health.beat(id).filter(|_| is_heard);
+        // A peer of 0.3.0 would close the connection.
+        let Some(flow) = beat.and_then(|beat| beat.flow.as_ref()) else { continue };
+        if flow.wants_probes.contains(&cx.setup.id.0)
+            && let Some(probe) = cx.peers.flow.take_probe(id, cx.now)
+        {
+            cx.send(id, Kind::Keepalive(probe));
+        }
+        // Heartbeats do this for the lane `Control`.
+        for lane in [Lane::Live, Lane::Requests].into_iter().filter(|_| is_due) {
+            cx.send(id, Kind::Keepalive(Keepalive { lane: lane.into(), ..Keepalive::default() }));
+        }
+    }
+}
+
+fn judge(own: &Beat, cx: &mut Context) {
+    let me = cx.setup.id;
+    let beat = |id| if id == me { Some(own) } else { recent_beat(id, cx) };
+    let links = Links { beat, silence_ms: cx.setup.timing.silence_ms };
+    let stalled = Vec::from_iter(others(cx).into_iter().filter(|id| links.is_stalled(me, *id)));
+    let is_local = cx.settings.durability == Durability::Local;
+    let is_cut_off = cx.control.master().is_some_and(|(master, _)| {
+        stalled.contains(&master) || links.stop_master(master, &cx.control.voters(), is_local)
+    });
+    for id in others(cx) {
+        let peer = || cx.control.name_of(id);
+        match (cx.peers.checked.stalled.contains(&id), stalled.contains(&id)) {
+            (false, true) => {
+                slog::warn!(cx.log, "data does not flow between this node and another, although heartbeats do. \
+                Check the MTU and the firewalls between them"; "peer" => peer())
+            }
+            (true, false) if super::is_heard(id, cx) => {
+                slog::info!(cx.log, "data flows again"; "peer" => peer())
+            }
+            _ => {}
+        }
+    }
+    cx.peers.checked.is_cut_off = is_cut_off && !mutants::broken(Mutant::StalledStaysInStep);
+    cx.peers.checked.stalled =
+        if mutants::broken(Mutant::StalledStaysInStep) { Vec::new() } else { stalled };
+}

@@ -1,0 +1,30 @@
+//! The time that this node's decisions use (`crate::clock`).
+
+use packmaster_proto::admin::ClusterTime;
+use packmaster_proto::control::NodeReport;
+
+use crate::node::state::Context;
+use crate::types::Now;
+
+/// Begins a step, for which this node's own clocks show `own`.
+pub fn advance(own: Now, cx: &mut Context) {
+    if cx.clock.tick(own) {
+        let me = cx.setup.id;
+        let voters =
+            if cx.setup.timing.reports_times { cx.control.raft_voters() } else { vec![me] };
+        cx.clock.compare(me, &voters, cx.file.shelf().last_time_us());
+    }
+    cx.now = cx.clock.now();
+}
+
+/// For the shell and for tools.
+pub fn cluster_time(cx: &Context) -> Option<ClusterTime> {
+    Some(ClusterTime { wall_us: cx.now.wall_us, ages_wall_us: cx.clock.ages_us() })
+}
+
+pub fn put_report(report: &mut NodeReport, cx: &Context) {
+    if cx.setup.timing.reports_times {
+        report.age_lag_ms = (cx.now.wall_us - cx.clock.ages_us()) / 1000;
+        report.clock_doubt = cx.clock.doubt().unwrap_or_default();
+    }
+}

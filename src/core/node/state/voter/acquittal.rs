@@ -1,0 +1,73 @@
+//! Ends a quarantine that 0.2.0 has stored because of an accuser with an old state.
+//!
+//! That version believed a member that knew a former disk (`disks`), and its mark `AMNESIAC` does not say why it was made. If the other
+//! nodes have a Raft leader, the node comes back like any outdated one (`outdated`). If they need its vote for that, the mark is removed
+//! when all of this holds:
+//!
+//! * The disk has replaced another one, and the replicated state has it. No other disk was accused wrongly.
+//! * All other voters answer, and no member that answers accuses it. An accusation that stands confirms the mark, and so does this version
+//!   whenever it makes one (`CONFIRMED`). A confirmed mark ends only by a rejoin.
+//! * Its Raft log has everything that any of them has applied.
+//!
+//! An accuser forgets acknowledgements when it restarts, so the mark may be right all the same. Therefore the node counts as recovering
+//! until its file has as much as that of any voter that counts. No election can choose less meanwhile (`failover::election`).
+
+use packmaster_proto::control::Beat;
+
+use crate::node::state::{Change, Context, Purpose, members, peers, voter};
+use crate::replication::wire::{self, Position};
+use crate::storage::loss::LossBound;
+use crate::storage::task::{AMNESIAC, DiskTask};
+use crate::types::NodeId;
+
+/// Ends the quarantine if its mark is not confirmed, and is disproved.
+pub fn acquit_if_disproved(cx: &mut Context) {
+    if cx.voter.is_amnesia_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
+        return;
+    }
+    let me = cx.setup.id;
+    let bound = cx.control.member(me).and_then(|member| member.disk_uuid);
+    if bound != Some(cx.setup.disk_uuid) || !cx.control.replacements().may_concern(me) {
+        return;
+    }
+    let Some(beats) = beats_of_voters(cx) else { return };
+    if beats.iter().any(|beat| beat.raft_applied > cx.raft.driver().last_index()) {
+        return;
+    }
+    let counting = beats.iter().filter(|beat| beat.quarantined.is_none() && !beat.rejoins);
+    let positions =
+        counting.filter_map(|beat| wire::position("position", beat.position.as_ref()).ok());
+    if let Some(greatest) = positions.max_by_key(|position| position.tip.order()) {
+        recover_up_to(greatest, cx);
+    }
+    slog::warn!(
+        cx.log,
+        "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it lacks"
+    );
+    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
+    voter::take_part(Change::Acquitted, cx);
+    cx.beat_soon();
+}
+
+/// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
+fn beats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
+    let mut asked: Vec<NodeId> = cx.control.raft_voters();
+    if asked == [cx.setup.id] {
+        asked = cx.control.members().map(|member| member.id).collect();
+    }
+    asked.retain(|id| *id != cx.setup.id);
+    let beat = |id: &NodeId| cx.peers.health().beat(*id).filter(|_| peers::is_heard(*id, cx));
+    asked.iter().map(beat).collect::<Option<Vec<_>>>().filter(|beats| !beats.is_empty())
+}
+
+fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
+    let own = cx.voter.recovering.map_or(Some(cx.file.durable()), |loss| loss.bound);
+    // A loss without a bound covers everything already.
+    if members::is_witness(cx) || own.is_none_or(|own| own.order() >= tip.order()) {
+        return;
+    }
+    let epoch = cx.voter.promised.max(tip.epoch);
+    let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
+    cx.voter.begin_recovery(loss);
+    cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+}

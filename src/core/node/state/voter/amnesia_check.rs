@@ -1,0 +1,275 @@
+//! Finds out whether this disk was reset to an earlier state.
+//!
+//! A disk can return to an earlier state, for example if an image or a snapshot of a virtual machine is restored. Then
+//! this node has forgotten what it promised and acknowledged since, and nothing on the disk shows that. But other nodes
+//! may know:
+//!
+//! * Every node tells in its heartbeats what it knows of each other node: the greatest epoch that the other has
+//!   promised durably, and the greatest seq that it has acknowledged to the master of an epoch. A process forgets this
+//!   when it ends. Therefore each election names, through Raft, the members whose promises it was based on, and the
+//!   replicated state keeps the newest such election of each member. A node whose own disk is below any of this
+//!   quarantines itself, and leaves a file on the disk that tells later processes.
+//! * After a start a node is *unproved*: it neither votes, promises nor acknowledges until it has heard every other
+//!   member once, and has applied as much of the Raft log as they had. Once it has heard a majority (itself included),
+//!   it waits for silent members only as long as it takes to consider a node dead. So a cluster starts with any
+//!   majority. Without a majority it waits, however long that takes. (What only an absent member remembers is not
+//!   known; see TESTING.md.) For the Raft log it waits without a time limit, as long as the other nodes can elect a
+//!   leader, who will send it. If they need this node's vote for that, it votes without the log.
+//!
+//! This never accuses a sound disk: everything that is compared was durable on it before another node heard of it, and
+//! neither a promise nor, within an epoch, an acknowledged position ever goes back. But a message may be wrong or
+//! forged. So an accusation counts only if its sender repeats it (see "Claims" in `plausible`). A promise counts only
+//! if this node's applied log has the fence of its epoch, which was committed before any node promised. While an
+//! accusation is unsettled, an unproved node stays unproved, and a node that already takes part neither votes, reports,
+//! acknowledges nor confirms. The next heartbeat of the same peer settles the accusation, or it expires. So a forged
+//! heartbeat silences a node for at most a second.
+//!
+//! A claim is about one disk, and lapses when a committed command replaces that disk (`disks`). A claim about a disk that
+//! has rejoined needs no such rule: the node has promised the epoch of its barrier, which is at least every earlier
+//! one, and counts as recovering until the next.
+//!
+//! A node that knows that its file is damaged (`recovering`) is not accused of lacking what it acknowledged. It counts
+//! for nothing until it has restored everything, including what the others have heard of it in the current epoch.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::{Beat, PeerView};
+use serde::{Deserialize, Serialize};
+
+use super::Voter;
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Change, Context, Purpose, REMEDY, Trust, consensus, voter};
+use crate::plausible::{Claim, EPOCH_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::replication::quorum::majority;
+use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
+use crate::types::{Epoch, NodeId, Now, Seq};
+
+/// The check of a node that has just started.
+#[derive(Serialize, Deserialize)]
+pub struct AmnesiaCheck {
+    since: Now,
+    /// The last seq of the file at the start. What the node fetches later does not show that the disk remembers its
+    /// acknowledgements.
+    had: Seq,
+    /// By member: how far it had applied the Raft log, according to its last heartbeat.
+    heard: BTreeMap<NodeId, u64>,
+}
+
+impl AmnesiaCheck {
+    pub fn new(now: Now, had: Seq) -> AmnesiaCheck {
+        AmnesiaCheck { since: now, had, heard: BTreeMap::new() }
+    }
+}
+
+/// The result of comparing this node's disk with a peer's view of this node.
+enum View {
+    Fine,
+    /// This node must first apply more of the Raft log.
+    Unsettled,
+    /// This disk lacks something that the peer has heard of. The text says what.
+    Below(String),
+}
+
+impl Voter {
+    /// Whether the amnesia check after the start has not ended yet, so that this node takes no part.
+    pub fn is_unproved(&self) -> bool {
+        self.is_checking() || self.lost_promise.is_some() || self.rejoins()
+    }
+
+    fn is_checking(&self) -> bool {
+        self.amnesia_check.is_some() && !mutants::broken(Mutant::AmnesiacTakesPart)
+    }
+}
+
+/// Whether another node claims that this node has forgotten something, and the claim is not settled.
+pub fn is_accused(cx: &Context) -> bool {
+    [Claim::DiskForgotten, Claim::Unsettled, Claim::RaftLogForgotten]
+        .iter()
+        .any(|claim| cx.peers.claims().is_made(*claim, cx.now))
+        && !mutants::broken(Mutant::AmnesiacTakesPart)
+        && !mutants::broken(Mutant::AccusedTakesPart)
+}
+
+/// Whether this node must not send anything that counts: no vote, report, acknowledgement or confirmation.
+pub fn is_silent(cx: &Context) -> bool {
+    cx.voter.quarantined().is_some()
+        || cx.voter.rejoins()
+        || cx.voter.is_checking()
+        || is_accused(cx)
+}
+
+/// Whether a peer has heard that this node's file went beyond `durable` in the history of `epoch`.
+pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
+    let me = cx.setup.id;
+    let others = cx.control.members().filter(|member| member.id != me);
+    others.filter_map(|member| Some((member.id, cx.peers.health().beat(member.id)?))).any(
+        |(id, beat)| {
+            beat.views.iter().filter(|view| view.node == me.0).any(|view| {
+                view.acked_epoch == epoch.0
+                && view.acked_seq > durable.0
+                // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
+&& (view.acked_seq <= beat.written_seq || cx.control.is_witness(id))
+            })
+        },
+    )
+}
+
+/// What this node knows of the others, from their messages and from the replicated state.
+pub fn views(cx: &Context) -> Vec<PeerView> {
+    let mut views = cx.peers.health().views(cx.now);
+    for view in &mut views {
+        let id = NodeId(view.node);
+        view.promised = view.promised.max(cx.control.promise_of(id).0);
+        voter::bind_to_disk(view, cx);
+    }
+    views
+}
+
+/// Compares this node's disk with a peer's view of this node.
+pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
+    let me = cx.setup.id.0;
+    let view = beat.views.iter().find(|view| view.node == me).cloned();
+    let view = view.map_or(View::Fine, |view| judge_view(from, beat, &view, cx));
+    match view {
+        View::Fine => {
+            cx.peers.claims_mut().withdraw(from, Claim::DiskForgotten);
+            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
+        }
+        View::Unsettled => {
+            cx.peers.claims_mut().make(from, Claim::Unsettled, cx.now);
+        }
+        View::Below(why) => {
+            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
+            let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
+            if stands || mutants::broken(Mutant::ViewBelieved) {
+                quarantine_amnesiac(&why, cx);
+            }
+        }
+    }
+    if let Some(proof) = &mut cx.voter.amnesia_check {
+        proof.heard.insert(from, beat.raft_applied);
+    }
+}
+
+fn judge_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> View {
+    if cx.voter.lost_promise.is_some() {
+        return View::Fine; // this node knows that it has lost its promise
+    }
+    let (promised, fenced) = (cx.voter.promise_durable.0, cx.control.epoch().0);
+    let name = cx.control.name_of(from);
+    if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
+        if voter::is_about_former_disk(beat, view, cx) {
+            voter::find_leader_for(beat, cx);
+            return View::Fine;
+        }
+        // Without a Raft log, this node cannot tell an old state. The leader either sends the log, or makes the same claim.
+        if cx.voter.rejoins() && beat.raft_leader != from.0 {
+            return View::Unsettled;
+        }
+        return View::Below(format!("{name} knows another disk under its id"));
+    }
+    if view.promised > promised {
+        if view.promised <= fenced || mutants::broken(Mutant::ViewBelieved) {
+            return View::Below(format!(
+                "{name} has heard that it promised epoch {}; its disk has {promised}",
+                view.promised
+            ));
+        }
+        let far = within("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
+        if let Err(number) = far {
+            consensus::disbelieve(from, &number.to_string(), cx);
+        }
+        return View::Unsettled;
+    }
+    let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |proof| proof.had);
+    let below = view.acked_epoch == promised
+        // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
+        // behind the old one, which has what was acknowledged (simulator, seed 543).
+        && view.acked_seq > tip.0
+        && (cx.voter.recovering.is_none() || mutants::broken(Mutant::RecoveringAccused))
+        && !cx.file.cutting()
+        && !mutants::broken(Mutant::LostAcknowledged);
+    if !below {
+        return View::Fine;
+    }
+    // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
+    if view.acked_seq > beat.written_seq
+        && !cx.control.is_witness(from)
+        && !mutants::broken(Mutant::ViewBelieved)
+    {
+        let (theirs, ours) = (view.acked_seq, beat.written_seq);
+        if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
+            consensus::disbelieve(from, &number.to_string(), cx);
+        }
+        return View::Fine;
+    }
+    View::Below(format!(
+        "{name} has heard that it had seq {} of epoch {promised}; its disk has {tip}",
+        view.acked_seq
+    ))
+}
+
+/// Checks whether an election has counted a promise of this node that its disk lacks.
+pub fn check_elected_on_me(cx: &mut Context) {
+    let counted = cx.control.promise_of(cx.setup.id);
+    if counted > cx.voter.promise_durable && cx.voter.lost_promise.is_none() {
+        let why = format!(
+            "the election of epoch {counted} counted its promise; its disk has {}",
+            cx.voter.promise_durable
+        );
+        quarantine_amnesiac(&why, cx);
+    }
+}
+
+/// The disk lacks something that this node has promised or acknowledged. `why` names it.
+pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
+    let is_known = !matches!(cx.voter.trust, Trust::Sound | Trust::Suspected(_));
+    if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
+        return;
+    }
+    let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
+    cx.voter.change(Change::Forgot(text));
+    slog::warn!(cx.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
+        "what_to_do" => REMEDY);
+    mark_amnesiac(cx);
+}
+
+/// Also tells the next process of this node. By then, the nodes that remember may have been restarted.
+pub fn mark_amnesiac(cx: &mut Context) {
+    for name in [CONFIRMED, AMNESIAC] {
+        cx.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
+    }
+    cx.beat_soon();
+}
+
+/// Ends the amnesia check if this node may take part.
+pub fn poll_amnesia_check(cx: &mut Context) {
+    let Some(proof) = &cx.voter.amnesia_check else { return };
+    let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);
+    let heard_all = cx.control.members().all(|member| heard(member.id))
+        || mutants::broken(Mutant::ProvedUnheard);
+    let applied = cx.raft.driver().applied();
+    let caught_up = proof.heard.values().all(|theirs| applied >= *theirs)
+        || mutants::broken(Mutant::ProvedWithoutLog);
+    let known = heard_all && caught_up;
+    let silence_ms = cx.setup.timing.silence_ms;
+    let waited = cx.now.since_ms(proof.since) >= silence_ms;
+    // Learners cannot elect a leader. If they counted, two of three voters could wait for each other.
+    let voters = cx.control.raft_voters();
+    let most = majority(voters.len());
+    let others: Vec<NodeId> =
+        proof.heard.keys().copied().filter(|id| voters.contains(id)).collect();
+    let mine = usize::from(voters.contains(&cx.setup.id));
+    let majority_heard = others.len() + mine >= most || mutants::broken(Mutant::ProvedByTimeAlone);
+    let is_needed = !cx.peers.health().elect_among(&others, most, silence_ms, cx.now)
+        || mutants::broken(Mutant::LogNotAwaited);
+    let waited_enough = waited && majority_heard && (caught_up || is_needed);
+    if is_accused(cx) || !(known || waited_enough) {
+        return;
+    }
+    slog::debug!(cx.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
+    voter::take_part(Change::Checked, cx);
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,37 @@
+//! How a node that has lost its promise gets it back.
+//!
+//! The promise says below which epoch this node takes nothing. A node promises an epoch only after the epoch's fence was
+//! committed in Raft. So everything that earlier processes of this node can have promised is in the Raft log before any command
+//! that this process proposes. It proposes a barrier, and when its own state has applied it, it promises the epoch of that state.
+//! Until then it takes no part in elections of a master and acknowledges nothing. Its votes in Raft are in the Raft log, which it
+//! still has.
+//!
+//! A new member has never acknowledged anything, so the promise is all that it needs.
+//!
+//! A disk without a promise may also have an older data file, for example if an administrator has restored only that one from a
+//! backup. So the end of the file does not count before the next epoch, as after a loss of data (`storage::loss`).
+
+use packmaster_proto::control::Barrier;
+use packmaster_proto::control::command::Kind as CommandKind;
+
+use crate::delays::PROPOSE_AGAIN_MS;
+use crate::node::state::{Context, LostPromise, Purpose, consensus, members};
+use crate::storage::task::{DiskTask, RECOVERING};
+
+/// Proposes a barrier if this node has lost its promise.
+pub fn poll_barrier(cx: &mut Context) {
+    // A witness has acknowledged no data, so it has none to recover.
+    if cx.voter.recovering.is_some() && cx.control.mastership().is_some() && members::is_witness(cx)
+    {
+        cx.voter.recovering = None;
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
+    }
+    let Some(LostPromise::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise else {
+        return;
+    };
+    if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {
+        return;
+    }
+    let (node, boot) = (cx.setup.id.0, cx.setup.boot.0);
+    consensus::propose(CommandKind::Barrier(Barrier { node, boot }), cx);
+}

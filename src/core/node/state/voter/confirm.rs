@@ -1,0 +1,28 @@
+//! Decides whether this node confirms an epoch for a sync (`role::confirm`).
+
+use super::is_accused;
+use crate::durus::Ask;
+use crate::mutants::{self, Mutant};
+use crate::node::state::Context;
+use crate::replication::requests::Request;
+use crate::types::{Epoch, NodeId};
+
+/// Whether this node is certain that it has promised `epoch`, and no newer one.
+pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
+    // A node that may have forgotten a newer promise must not confirm an older mastership.
+    let proved = !cx.voter.is_unproved() || mutants::broken(Mutant::UnprovedConfirms);
+    let sound = cx.voter.quarantined().is_none() || mutants::broken(Mutant::SuspectConfirms);
+    // A late request of an earlier epoch must not be answered for this one. The master may be the same process,
+    // whose rounds begin again with each epoch.
+    let of_this_epoch =
+        epoch == cx.voter.promised() || mutants::broken(Mutant::ConfirmOfNewerEpoch);
+    of_this_epoch && sound && proved && !is_accused(cx)
+}
+
+/// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
+pub fn ask_master(master: NodeId, mut request: Request, cx: &mut Context) {
+    if let Ask::Sync | Ask::ConfirmedSync = request.ask {
+        request.ask = if confirms(request.epoch, cx) { Ask::ConfirmedSync } else { Ask::Sync };
+    }
+    cx.ask(master, request);
+}

@@ -1,0 +1,124 @@
+//! Decides who is right when two nodes know different disks of a member.
+//!
+//! A node that was away has an old state. It accuses members whose disks were replaced since, and does not listen to them. Both end
+//! when the state of the accused member has a committed replacement of the very disk that the accuser knows, later than the accuser's
+//! state (`control::replacements`):
+//!
+//! * The accused member ignores everything that the accuser says about it. This needs only what 0.2.0 sends as well.
+//! * The accuser finds the replacement in the member's heartbeats. It withdraws its claims, and listens to the new disk, which may be the
+//!   Raft leader or need its vote. That is safe: the model `raft_rejoin` lets a node hear both disks until it has the replacement.
+//!
+//! A greater term or index proves nothing. A majority that was rolled back to its old disks soon has greater ones, and then the accuser
+//! is right.
+
+use bytes::Bytes;
+use packmaster_proto::control::{Beat, PeerView, Replacements};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::LEAD_FOR_STALE_MS;
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, members, peers};
+use crate::types::NodeId;
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct NewerDisk {
+    /// The disk that this node's state had for the member.
+    replaces: [u8; 16],
+    uuid: [u8; 16],
+}
+
+/// Whether the sender of `beat` knows a disk of this node that was replaced after the sender's state.
+pub(super) fn is_about_former_disk(beat: &Beat, view: &PeerView, cx: &Context) -> bool {
+    let me = cx.setup.id;
+    let bound = cx.control.member(me).and_then(|member| member.disk_uuid);
+    if bound != Some(cx.setup.disk_uuid) || !has_same_rescues(beat, cx) {
+        return false;
+    }
+    if mutants::broken(Mutant::ClaimLapsesByIndex) {
+        return cx.raft.driver().applied() > beat.raft_applied;
+    }
+    outdates(cx.control.replacements(), me, &view.disk_uuid, beat.raft_applied)
+}
+
+/// A heartbeat has come from `disk`, although this node's state has the disk `known` for its sender.
+pub fn judge_other_disk(
+    from: NodeId,
+    known: [u8; 16],
+    disk: [u8; 16],
+    beat: &Beat,
+    cx: &mut Context,
+) {
+    // Without a Raft log, it knows nothing of replacements.
+    if beat.rejoins {
+        return;
+    }
+    let applied = cx.raft.driver().applied();
+    let is_newer = match &beat.replacements {
+        Some(theirs) => outdates(theirs, from, &known, applied),
+        // 0.2.0 does not tell. A disk that was replaced never applies its replacement, so it is ahead only after a rollback.
+        None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
+    };
+    if is_newer && has_same_rescues(beat, cx) {
+        cx.voter.newer_disks.insert(from, NewerDisk { replaces: known, uuid: disk });
+    } else if newer_disk(from, cx) == Some(disk) {
+        cx.voter.newer_disks.remove(&from);
+    }
+}
+
+/// The disk that has replaced the one in this node's state, by a command that this node has yet to apply.
+pub fn newer_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> {
+    let newer = cx.voter.newer_disks.get(&id)?;
+    (cx.control.member(id)?.disk_uuid == Some(newer.replaces)).then_some(newer.uuid)
+}
+
+/// Names the disk that a view is about, or takes its claims out if that disk was replaced.
+pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
+    let id = NodeId(view.node);
+    if newer_disk(id, cx).is_some() {
+        (view.promised, view.acked_epoch, view.acked_seq) = (0, 0, 0);
+        return;
+    }
+    // A node of 0.2.0 believes any accuser. So this one first hears what the member says about its disk.
+    let answers = peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some();
+    if answers || members::other_disk(id, cx).is_some() {
+        let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
+        view.disk_uuid = disk.map(|uuid| Bytes::copy_from_slice(&uuid)).unwrap_or_default();
+    }
+}
+
+/// A member of 0.2.0 that knows a former disk of the Raft leader never listens to it. So a voter whose disk it knows must lead.
+pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
+    if stale.replacements.is_some() || stale.quarantined.is_some() || !cx.raft.driver().is_leader()
+    {
+        return;
+    }
+    let is_known = |id: NodeId| {
+        let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
+        let view = stale.views.iter().find(|view| view.node == id.0);
+        view.zip(disk).is_some_and(|(view, disk)| view.disk_uuid[..] == disk)
+    };
+    let takes_part = |id: NodeId| {
+        peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part)
+    };
+    let heir = cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
+    if let Some(heir) = heir
+        && cx.voter.led_for_stale.take(LEAD_FOR_STALE_MS, cx.now)
+    {
+        slog::info!(cx.log, "a member does not know this node's disk yet, so another node is asked to lead Raft";
+            "to" => cx.control.name_of(heir));
+        cx.raft.driver_mut().transfer_leader(heir);
+    }
+}
+
+/// Raft indexes of a cluster and of its successor cannot be compared.
+fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
+    let ours = cx.control.rescues().iter().map(|id| &id[..]);
+    beat.rescues.iter().map(|id| &id[..]).eq(ours)
+}
+
+fn outdates(replacements: &Replacements, node: NodeId, disk: &[u8], applied: u64) -> bool {
+    replacements.outdates(node, disk, applied) && !mutants::broken(Mutant::StaleClaimBelieved)
+}
+
+#[cfg(test)]
+mod tests;

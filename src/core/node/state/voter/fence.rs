@@ -1,0 +1,151 @@
+//! Promises and position reports: what a voter does in an election.
+//!
+//! A fence stops appends at once in memory. The promise is written to the disk after everything that was appended
+//! before, in the same queue. So when the promise is durable, these appends are durable, too. Only then is the position
+//! read and reported.
+
+use packmaster_proto::control::{FenceReport, Quarantine, QuarantineCause};
+
+use super::Voter;
+use crate::admin::advice::begin_anew;
+use crate::control::EPOCH_MAX;
+use crate::failover::election::Report;
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, Event, Handled, consensus, voter};
+use crate::plausible::{Disbelieved, EPOCH_AHEAD_MAX, within};
+use crate::replication::wire::{self, Position};
+use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
+
+impl Voter {
+    /// Why this node's report about its file does not count; None if it does.
+    pub fn told_quarantine(&self) -> Option<Quarantine> {
+        let unrestored = self.unrestored_at.map(|offset| {
+            format!(
+                "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing is \
+                 deleted: the rest of the file is in orphans/"
+            )
+        });
+        let (cause, why) = match (self.quarantined(), self.recovering) {
+            (Some(quarantined), _) => return Some(quarantined.clone()),
+            (None, None) => return None,
+            (None, Some(_)) if self.awaits_epoch.is_some() => (
+                QuarantineCause::AwaitsEpoch,
+                "recovering: everything that its file had lost is restored. It counts again from the next epoch on, which the \
+                 Raft leader begins within a minute",
+            ),
+            (None, Some(_)) => (
+                QuarantineCause::Recovering,
+                unrestored.as_deref().unwrap_or(
+                    "recovering: its file was damaged or lost, and it is fetching what it lacks",
+                ),
+            ),
+        };
+        Some(Quarantine { cause: cause.into(), why: why.into() })
+    }
+}
+
+/// Whether an epoch in a message is plausible. A promise cannot be taken back, and the next fence uses the epoch
+/// after the greatest promise. So an epoch is accepted only if its fence is in this node's applied log, or if it is
+/// close to the epochs that this node knows. Otherwise the caller ignores the message, and the status names its
+/// sender.
+pub fn believes_epoch(from: NodeId, what: &'static str, epoch: Epoch, cx: &mut Context) -> bool {
+    let ours = cx.voter.promised.max(cx.control.epoch());
+    let ahead = match mutants::broken(Mutant::FarEpochBelieved) {
+        true => EPOCH_MAX,
+        false => EPOCH_AHEAD_MAX,
+    };
+    let near = within(what, epoch.0, ours.0, ahead);
+    if near.is_ok() && epoch.0 < EPOCH_MAX {
+        return true;
+    }
+    let number = Disbelieved { what, theirs: epoch.0, ours: ours.0 };
+    consensus::disbelieve(from, &number.to_string(), cx);
+    false
+}
+
+/// For the only node of a cluster: if its file is not the one that the cluster has decided on, why the node cannot
+/// continue, and which command begins anew on this file. This is known only when the whole Raft log is applied,
+/// since a start repeats the fences of the past. In a cluster of several nodes, the others have the right file.
+pub fn other_file(cx: &Context) -> Option<String> {
+    let alone = cx.control.voters() == [cx.setup.id] && cx.raft.driver().is_up_to_date();
+    let current = cx.control.generation().filter(|_| alone)?;
+    let file = cx.file.position();
+    let is_older = file.generation < current.number;
+    // Beside a witness or a learner, the only voter has a blank file while it restores its own.
+    let is_lost = cx.voter.recovering.is_some() && cx.file.shelf().is_placeholder();
+    if is_older || is_lost || file.same_file(current.number, current.base_hash) {
+        return None;
+    }
+    let command = begin_anew(&cx.setup.process);
+    Some(format!(
+        "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with base \
+         {}): it was packed, adopted or replaced while the node was stopped. To begin anew on this file, with all \
+         that it holds: {command}",
+        file.generation, file.base_hash, current.number, current.base_hash
+    ))
+}
+
+/// While this node recovers: the greatest position that it can ever have acknowledged; None if that is unknown. It
+/// is also unknown if other nodes have heard of a greater one, since the file was then too short before the damage
+/// was found.
+pub fn bound(cx: &Context) -> Option<Position> {
+    let loss = cx.voter.recovering.filter(|_| cx.voter.quarantined().is_none())?;
+    let tip = loss.bound.filter(|tip| !voter::is_remembered_beyond(loss.epoch, tip.seq, cx))?;
+    let known = Some(loss.generation).filter(|generation| generation.0 != u64::MAX);
+    let (generation, base_hash) = (known.unwrap_or_default(), Chain::default());
+    Some(Position { generation, base_hash, tip })
+}
+
+/// Whether the generation in a report agrees with the heartbeats of the same process. This matters only for the
+/// first election: it fixes the number of the first generation for ever, and nothing is agreed yet that the number
+/// could be compared with. If they differ, the report is ignored, and the controller asks again.
+fn agrees_with_beat(from: NodeId, report: &Report, cx: &mut Context) -> bool {
+    if cx.control.generation().is_some() || from == cx.setup.id {
+        return true;
+    }
+    let beat = cx.peers.health().beat(from).filter(|beat| beat.boot == report.boot.0);
+    let told = beat.and_then(|beat| beat.position.as_ref()).map(|it| it.generation);
+    let theirs = report.position.generation.0;
+    if let Some(ours) = told.filter(|told| *told != theirs) {
+        let number = Disbelieved { what: "generation of its file", theirs, ours };
+        consensus::disbelieve(from, &number.to_string(), cx);
+    }
+    told == Some(theirs)
+}
+
+/// A voter has reported its position to this node as the Raft leader.
+pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> Handled {
+    let text = |error: wire::WireError| format!("fence report: {error}");
+    let next = match report.next_generation {
+        0 => None,
+        number => {
+            let base = wire::chain("next base hash", &report.next_base_hash).map_err(text)?;
+            Some((PackId(report.next_pack), Generation(number), base))
+        }
+    };
+    let report = Report {
+        epoch: Epoch(report.epoch),
+        boot: BootId(report.boot),
+        position: wire::position("position", report.position.as_ref()).map_err(text)?,
+        quarantined: report.quarantined,
+        next,
+        blank: report.blank,
+        may_be_master: report.may_be_master,
+        failing: report.failing,
+        bad_from: report.bad_from.checked_sub(1),
+        recovering: report.recovering,
+        bound: match &report.bound {
+            None => None,
+            some => Some(wire::position("bound", some.as_ref()).map_err(text)?),
+        },
+    };
+    if !agrees_with_beat(from, &report, cx) {
+        return Ok(());
+    }
+    cx.tell(Event::Reported(from, Box::new(report)));
+    cx.decide_soon();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! This node's promises, and whether it may vote and acknowledge.
+
+mod acquittal;
+mod amnesia_check;
+mod barrier;
+mod confirm;
+mod disks;
+mod fence;
+mod new_disk;
+mod outdated;
+mod rejoin;
+mod standing;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    acquittal::*, amnesia_check::*, barrier::*, confirm::*, disks::*, fence::*, new_disk::*,
+    outdated::*, rejoin::*, standing::*,
+};
+use crate::delays::Retry;
+use crate::node::state::{Context, Event};
+use crate::storage::loss::LossBound;
+use crate::types::{BootId, Epoch, NodeId};
+
+/// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
+/// after a full stop.
+pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If it \
+    does not although they have one, move its data directory away, start the node with an empty one, and let it in with \
+    `packmaster ctl member replace`. If they have none, see `packmaster ctl status`";
+
+/// What this node has promised, and the reasons why it may not vote or acknowledge at present.
+#[derive(Serialize, Deserialize)]
+pub struct Voter {
+    /// The newest epoch that this node has promised: it takes nothing of older epochs. A crash can undo everything
+    /// after `promise_durable`.
+    promised: Epoch,
+    promise_durable: Epoch,
+    /// The Raft leader that waits for this node's position in this epoch. It gets the report when the promise is
+    /// durable.
+    fence_asked_by: Option<(Epoch, NodeId)>,
+    trust: Trust,
+    raft_log: RaftMemory,
+    /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does vote in Raft.
+    lost_promise: Option<LostPromise>,
+    /// Runs after a start. Until it has ended, this node takes no part, since the others may know of promises that this
+    /// disk lacks.
+    amnesia_check: Option<AmnesiaCheck>,
+    /// This disk has lost data that this node may have acknowledged. Until all of it is restored, nothing that this
+    /// node acknowledges counts.
+    recovering: Option<LossBound>,
+    /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
+    /// proves that nothing is missing.
+    awaits_epoch: Option<Epoch>,
+    /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
+    unrestored_at: Option<u64>,
+    /// Members that have lost their Raft log: the process whose `Rejoin` was applied here.
+    rejoined: BTreeMap<NodeId, BootId>,
+    /// On the leader: when each of them was last helped.
+    rejoin_helped: BTreeMap<NodeId, Retry>,
+    /// Members whose disks were replaced by commands that this node has not applied yet.
+    newer_disks: BTreeMap<NodeId, NewerDisk>,
+    /// When this node last gave up leading Raft, since a member did not know its disk.
+    led_for_stale: Retry,
+}
+
+impl Voter {
+    /// As the start has found the disk.
+    pub fn new(
+        promised: Epoch,
+        trust: Trust,
+        raft_log: RaftMemory,
+        is_promise_lost: bool,
+        amnesia_check: Option<AmnesiaCheck>,
+        recovering: Option<LossBound>,
+    ) -> Voter {
+        let lost = LostPromise::Unknown { barrier_proposed: Retry::default() };
+        Voter {
+            promised,
+            promise_durable: promised,
+            fence_asked_by: None,
+            trust,
+            raft_log,
+            lost_promise: is_promise_lost.then_some(lost),
+            amnesia_check,
+            recovering,
+            awaits_epoch: None,
+            unrestored_at: None,
+            rejoined: BTreeMap::new(),
+            rejoin_helped: BTreeMap::new(),
+            newer_disks: BTreeMap::new(),
+            led_for_stale: Retry::default(),
+        }
+    }
+
+    getters!(copy promised: Epoch, promise_durable: Epoch, lost_promise: Option<LostPromise>);
+    getters!(copy recovering: Option<LossBound>, awaits_epoch: Option<Epoch>);
+    getters!(copy unrestored_at: Option<u64>);
+
+    pub fn promise(&mut self, epoch: Epoch) {
+        self.promised = epoch;
+    }
+
+    /// `leader` gets a report as soon as the promise of `epoch` is durable.
+    pub fn report_later(&mut self, epoch: Epoch, leader: NodeId) {
+        self.fence_asked_by = Some((epoch, leader));
+    }
+
+    /// Until all of this loss is restored, nothing that this node acknowledges counts.
+    pub fn begin_recovery(&mut self, loss: LossBound) {
+        self.recovering = Some(loss);
+    }
+
+    pub fn end_recovery(&mut self) {
+        (self.recovering, self.awaits_epoch) = (None, None);
+    }
+
+    /// Returns whether that is news.
+    pub fn note_awaits_epoch(&mut self, epoch: Option<Epoch>) -> bool {
+        std::mem::replace(&mut self.awaits_epoch, epoch) != epoch
+    }
+
+    /// Returns whether that is news.
+    pub fn note_unrestored_at(&mut self, offset: Option<u64>) -> bool {
+        std::mem::replace(&mut self.unrestored_at, offset) != offset
+    }
+}
+
+/// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.
+pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
+    cx.voter.promise_durable = epoch;
+    if matches!(cx.voter.lost_promise, Some(LostPromise::Written)) {
+        cx.voter.change(Change::PromiseReplaced);
+        cx.tell(Event::TakesPart);
+    }
+    cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
+}
+
+/// Applies a change that ends a reason for silence.
+fn take_part(change: Change, cx: &mut Context) {
+    cx.voter.change(change);
+    cx.raft.tick_now(cx.now);
+    cx.tell(Event::TakesPart);
+}

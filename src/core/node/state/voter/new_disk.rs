@@ -1,0 +1,90 @@
+//! How a node begins whose disk has never taken part in a cluster.
+//!
+//! Its Raft log is empty, and it has no promise. That alone does not show that the cluster is new: an administrator may have
+//! replaced the disk of a member, or removed its directory. A vote of such a node could elect a Raft leader without committed
+//! commands, and several of them could form a second cluster beside the survivors. So a node with a new disk first takes no part:
+//!
+//! * If all members report that they have never voted nor acknowledged anything in Raft, and that their configurations list the same
+//!   members, the cluster is new. The node stores the promise of epoch 0, which ends this state durably, and takes part.
+//! * Otherwise there is a cluster, or was one. The node is treated like one that has lost its Raft log and its promise
+//!   (`rejoin`, `barrier`), and fetches its data from the others. If the cluster knows another disk under its id, it waits until an
+//!   administrator says that this one replaces it (`ctl member replace`).
+//!
+//! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the node also waits for a
+//! moment (`FOUND_AFTER_MS`), and forms no cluster if a node connects that belongs to one.
+//!
+//! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other member
+//! answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or all members still
+//! report that they are new.
+
+use crate::node::state::{Change, Context, Purpose, RaftMemory, voter};
+use crate::storage::promise;
+use crate::storage::task::DiskTask;
+use crate::types::{Epoch, NodeId};
+
+/// Whether this node has never voted nor acknowledged anything in Raft, and no earlier process has either.
+pub fn is_blank_in_raft(cx: &Context) -> bool {
+    cx.raft.driver().is_blank() && cx.voter.raft_log != RaftMemory::Lost
+}
+
+/// Takes part in forming a cluster if all members are new.
+pub fn poll_new_disk(cx: &mut Context) {
+    if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, Purpose::Founded)) {
+        return;
+    }
+    let is_early = cx.peers.listened_ms(cx.now) < cx.setup.found_after_ms;
+    if is_early || cx.voter.raft_log == RaftMemory::Newcomer {
+        return;
+    }
+    let others = cx.control.members().filter(|member| member.id != cx.setup.id);
+    let founders = founders(cx);
+    let is_blank = |id| {
+        let beat = cx.peers.health().beat(id);
+        beat.is_some_and(|beat| beat.raft_blank && beat.founders == founders)
+    };
+    if others.map(|member| member.id).all(is_blank) {
+        cx.disk(Purpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
+    }
+}
+
+/// The first members, if the cluster is new.
+pub fn founders(cx: &Context) -> Vec<u64> {
+    cx.control.members().map(|member| member.id.0).collect()
+}
+
+/// For the status: why the cluster cannot begin, if that is the configuration's fault.
+pub fn other_founders(cx: &Context) -> Option<String> {
+    let ours = founders(cx);
+    let differs = |id: &NodeId| {
+        let beat = cx.peers.health().beat(*id);
+        beat.is_some_and(|beat| beat.raft_blank && beat.founders != ours)
+    };
+    let other = cx.control.members().map(|member| member.id).find(differs)?;
+    let theirs = &cx.peers.health().beat(other)?.founders;
+    let name = cx.control.name_of(other);
+    Some(format!(
+        "new: {name} lists the members {theirs:?}, and this node {ours:?}; correct the configurations"
+    ))
+}
+
+/// The cluster is new, and this node remembers that it belongs to it, unless a member has connected in the meantime.
+pub fn on_founded(cx: &mut Context) {
+    if cx.voter.raft_log == RaftMemory::Newcomer {
+        // With the promise, the next process would take the cluster for formed.
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![promise::NAME.into()] });
+        return;
+    }
+    voter::take_part(Change::Founded, cx);
+    cx.beat_soon();
+}
+
+/// A new disk does not begin a second cluster beside one that exists.
+pub fn on_cluster_found(name: &str, cx: &mut Context) {
+    if cx.voter.raft_log == RaftMemory::New {
+        cx.voter.change(Change::ClusterFound);
+        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be let in"; "found" => name);
+    }
+}
+
+#[cfg(test)]
+mod tests;

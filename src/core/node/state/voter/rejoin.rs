@@ -1,0 +1,102 @@
+//! How a node that has lost its Raft log takes part again, under its old id and without a change of members.
+//!
+//! The node has forgotten what it voted for and what it acknowledged in Raft. So it creates an empty log and marks that durably
+//! (`REJOINING`). While the mark exists, it ignores all Raft messages and sends none. It says so in its heartbeats. After that the
+//! Raft leader proposes `Rejoin`, and when that is applied, sends the state up to there. The node makes the state durable, removes
+//! the mark and takes part again.
+//!
+//! Why this is safe: a majority without this node has committed `Rejoin`, and everything before it. So nothing that this node had
+//! acknowledged depends on it any more. A forgotten vote can only help a candidate that began before `Rejoin` existed. It lacks that
+//! entry, and some node of every majority refuses its vote for that, or has already moved to a later term, in which case `Rejoin`
+//! would not have been committed. This node's own new vote goes to no such candidate either, since its new log has the entry. The
+//! model `raft_rejoin` in cluster-tests shows that each of these rules is needed.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Rejoin, Rejoined};
+
+use super::Voter;
+use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::node::state::consensus::check_snapshot;
+use crate::node::state::{Change, Context, Handled, Purpose, bad, consensus, peers, voter};
+use crate::storage::task::{DiskTask, REJOINING};
+use crate::types::{BootId, NodeId};
+
+// ---- the Raft leader ----
+
+impl Voter {
+    /// On every node, since any of them may be the leader by the time the node is sent the state.
+    pub fn on_rejoin(&mut self, rejoin: &Rejoin) {
+        let node = NodeId(rejoin.node);
+        self.rejoined.insert(node, BootId(rejoin.boot));
+        self.rejoin_helped.insert(node, Retry::default());
+    }
+}
+
+/// Helps members that have lost their Raft log.
+pub fn poll_rejoins(cx: &mut Context) {
+    if !cx.raft.driver().is_leader() {
+        return;
+    }
+    let waits = |node: &NodeId| {
+        let beat = cx.peers.health().beat(*node).filter(|beat| beat.rejoins);
+        beat.filter(|_| peers::is_heard(*node, cx)).map(|beat| (*node, BootId(beat.boot)))
+    };
+    let members: Vec<NodeId> = cx.control.members().map(|member| member.id).collect();
+    let waiting: Vec<(NodeId, BootId)> = members.iter().filter_map(waits).collect();
+    for (node, boot) in waiting {
+        let helped = cx.voter.rejoin_helped.entry(node).or_default();
+        if !helped.take(PROPOSE_AGAIN_MS, cx.now) {
+            continue;
+        }
+        if cx.voter.rejoined.get(&node) != Some(&boot) {
+            consensus::propose(CommandKind::Rejoin(Rejoin { node: node.0, boot: boot.0 }), cx);
+            continue;
+        }
+        let snapshot = cx.raft.driver().snapshot_for(node, consensus::snapshot_of_control(cx));
+        let rejoined = Rejoined { boot: boot.0, snapshot: Some(snapshot) };
+        cx.send(node, Kind::Rejoined(rejoined));
+    }
+}
+
+// ---- the node that has lost its log ----
+
+/// The Raft leader has sent the replicated state.
+pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handled {
+    let snapshot = rejoined.snapshot.ok_or("a state without a snapshot")?;
+    if snapshot.from != from.0 || snapshot.snapshot.is_none() {
+        return bad(format!("node {from} sent no state of its own"));
+    }
+    // One that is late was made for an earlier loss, and may lack what was acknowledged since.
+    let is_late = !cx.voter.rejoins() || rejoined.boot != cx.setup.boot.0;
+    // A second state would replace the first one before that is durable, and so on.
+    if is_late || cx.raft.driver().installing() {
+        return Ok(());
+    }
+    if let Err(number) = check_snapshot(&snapshot) {
+        consensus::disbelieve(from, &number.to_string(), cx);
+        return Ok(());
+    }
+    Ok(cx.raft.driver_mut().step_claimed(&snapshot)?)
+}
+
+/// The leader's state is durable here.
+pub fn on_restored_after_loss(cx: &mut Context) {
+    if cx.voter.rejoins() {
+        cx.disk(Purpose::Rejoined, DiskTask::Remove { names: vec![REJOINING.into()] });
+    }
+}
+
+/// The mark is removed.
+pub fn on_rejoining_ended(cx: &mut Context) {
+    match cx.voter.is_new() {
+        true => slog::info!(cx.log, "this node was let in, and has the cluster's state"),
+        false => slog::warn!(
+            cx.log,
+            "this disk had no Raft log that remembers what this node has said; the other nodes have \
+            everything that was in it, and this node takes part again"
+        ),
+    }
+    voter::take_part(Change::Rejoined, cx);
+    cx.beat_soon();
+}

@@ -1,0 +1,48 @@
+//! The states from before restores that this node keeps (`policy::way_back`), and their release by an administrator.
+//!
+//! A release travels with the heartbeats. If all nodes restart before a file is removed, it is only kept longer.
+
+use packmaster_proto::control::GenerationRecord;
+use serde::{Deserialize, Serialize};
+
+use crate::mutants::{self, Mutant};
+use crate::node::state::Context;
+use crate::policy::way_back::{self, WayBack};
+use crate::types::Generation;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Releases {
+    /// The generation of the newest restore when this node was asked for a release.
+    asked_here: u64,
+}
+
+/// The generation of the newest restore that need not be taken back any more.
+pub fn released(cx: &Context) -> u64 {
+    let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
+    let reported = beats.map(|beat| beat.report().released_restore);
+    way_back::released(cx.control.restores(), reported.chain([cx.releases.asked_here]))
+}
+
+pub fn kept(cx: &Context) -> Vec<WayBack> {
+    if mutants::broken(Mutant::WayBackRemoved) {
+        return Vec::new();
+    }
+    let record = |number| {
+        let known = cx.control.generation_record(Generation(number))?;
+        let (cut_seq, since_wall_us) = (known.cut_seq.0, known.since_wall_us);
+        Some(GenerationRecord { cut_seq, since_wall_us, ..Default::default() })
+    };
+    way_back::ways_back(cx.control.restores(), record, released(cx), cx.clock.ages_us())
+}
+
+/// Returns the answer for the administrator.
+pub fn release(cx: &mut Context) -> String {
+    let Some(newest) = kept(cx).pop() else {
+        return "nothing to release: no state from before a restore is kept".to_owned();
+    };
+    cx.releases.asked_here = newest.restore;
+    cx.beat_soon();
+    "released: the states from before restores now stay only if the settings keep.* keep them. \
+     `packmaster ctl generations` shows which files stay"
+        .to_owned()
+}
