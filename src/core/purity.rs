@@ -129,7 +129,7 @@ fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String
 
 const NO_LINES: [String; 0] = [];
 
-/// `Core` gives access to all machines.
+/// `Core` gives access to all handlers.
 #[test]
 fn only_the_router_uses_the_core() {
     let takes_it = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
@@ -139,7 +139,7 @@ fn only_the_router_uses_the_core() {
 #[test]
 fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     let mut wrong = Vec::new();
-    for NodeFile { path, code } in node_files("state").into_iter().chain(node_files("machines")) {
+    for NodeFile { path, code } in node_files("state").into_iter().chain(node_files("handlers")) {
         let own = &path[..path.len().min(if path[0] == "state" { 1 } else { 2 })];
         let allowed = ["state::".to_owned(), format!("{}::", own.join("::"))];
         let used = code.split("crate::node::").skip(1).filter_map(|rest| rest.lines().next());
@@ -181,17 +181,17 @@ fn the_fields_of_the_contexts_parts_are_private() {
 }
 
 #[test]
-fn no_machine_assigns_to_the_context() {
+fn no_handler_assigns_to_the_context() {
     let assigns = |line: &str| {
         let target = [" = ", " += ", " -= ", " |= "].iter().find_map(|sign| line.split_once(sign));
         target.is_some_and(|(target, _)| target.trim_start_matches(['*', '(']).starts_with("cx."))
     };
     assert!(assigns("cx.file.committed = seq;") && assigns("*cx.file.shelf_mut() = shelf;"));
-    assert_eq!(lines_in("machines", |line, _| assigns(line)), NO_LINES);
+    assert_eq!(lines_in("handlers", |line, _| assigns(line)), NO_LINES);
 }
 
 #[test]
-fn the_fields_of_machines_are_private() {
+fn the_fields_of_handlers_are_private() {
     let is_visible_field = |line: &str, path: &[String]| {
         let Some((before, _)) = line.split_once(": ") else { return false };
         match before.rsplit_once(' ') {
@@ -201,7 +201,7 @@ fn the_fields_of_machines_are_private() {
             None => false,
         }
     };
-    assert_eq!(lines_in("machines", is_visible_field), NO_LINES);
+    assert_eq!(lines_in("handlers", is_visible_field), NO_LINES);
 }
 
 /// The walks in ARCHITECTURE.md name functions as "`file.rs` `function`, `function`": all of them exist.

@@ -3,10 +3,10 @@
 //! Nothing here reads a clock, opens a socket, starts a thread or draws a random number. The core uses the disk only
 //! through the trait of `storage`, and after its start it only reads. So the simulator runs this same code.
 //!
-//! `Core` (`router`) delivers each input to those of the `machines` that handle it. They share the `state`. `start`
+//! `Core` (`router`) delivers each input to those of the `handlers` that handle it. They share the `state`. `start`
 //! creates a core from a data directory.
 
-mod machines;
+mod handlers;
 mod router;
 mod start;
 mod state;
@@ -15,9 +15,9 @@ mod testing;
 
 pub use state::io::{self, Action, Input, Poll, lane};
 
-pub(crate) use machines::clients::startup_queue::StartupQueue;
-pub use machines::generations::base_fetch::partial_name;
-pub use machines::generations::file_name;
+pub(crate) use handlers::clients::startup_queue::StartupQueue;
+pub use handlers::generations::base_fetch::partial_name;
+pub use handlers::generations::file_name;
 pub use router::Core;
 pub use start::{StartError, start, start_with, untouched_file};
 pub use state::local_file::FETCH_BYTES_MAX;

@@ -19,21 +19,21 @@ use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_beat, own_beat};
-use super::machines::clients::Clients;
-use super::machines::generations;
-use super::machines::generations::Generations;
-use super::machines::indexer::{Findings, Indexer};
-use super::machines::leading::Leading;
-use super::machines::mend::Mending;
-use super::machines::names::Names;
-use super::machines::proxies::Proxies;
-use super::machines::restore::Restoring;
-use super::machines::role::Role;
-use super::machines::scrub::Scrub;
-use super::machines::status::{admin, beats, copies};
+use super::handlers::clients::Clients;
+use super::handlers::generations;
+use super::handlers::generations::Generations;
+use super::handlers::indexer::{Findings, Indexer};
+use super::handlers::leading::Leading;
+use super::handlers::mend::Mending;
+use super::handlers::names::Names;
+use super::handlers::proxies::Proxies;
+use super::handlers::restore::Restoring;
+use super::handlers::role::Role;
+use super::handlers::scrub::Scrub;
+use super::handlers::status::{admin, beats, copies};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
-use crate::node::machines::role::confirm;
+use crate::node::handlers::role::confirm;
 use crate::node::state::{
     Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
     consensus, jobs, local_file, members, peers, stop, time, voter, way_back,

@@ -48,12 +48,12 @@ use slog::o;
 use crate::control::{Member, Role as MemberRole, Settings, State};
 use crate::durus::CommitChecker;
 use crate::mutants::{self, Mutant};
-use crate::node::machines::clients::Clients;
-use crate::node::machines::generations::Generations;
-use crate::node::machines::leading::Leading;
-use crate::node::machines::role::Role;
-use crate::node::machines::status::{admin, beats, copies};
-use crate::node::machines::{generations, indexer, mend, names, restore, scrub};
+use crate::node::handlers::clients::Clients;
+use crate::node::handlers::generations::Generations;
+use crate::node::handlers::leading::Leading;
+use crate::node::handlers::role::Role;
+use crate::node::handlers::status::{admin, beats, copies};
+use crate::node::handlers::{generations, indexer, mend, names, restore, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
     AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,

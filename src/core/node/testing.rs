@@ -9,8 +9,8 @@ use packmaster_proto::control::{
 
 use crate::control::legacy::decided_on;
 use crate::control::{self, Applied};
-use crate::node::machines::role::Role;
-use crate::node::machines::role::master::Master;
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
 use crate::node::state::voter;
 use crate::node::{Action, Core, Input, Setup, start};
 use crate::raft::RaftLog;

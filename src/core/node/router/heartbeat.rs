@@ -3,7 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use crate::node::machines::status::beats;
+use crate::node::handlers::status::beats;
 use crate::node::state::{archive, time, way_back};
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.

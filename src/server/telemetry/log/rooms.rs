@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn the_innermost_listed_module_decides() {
-        assert_eq!(of("packmaster_core::node::machines::role::serve"), "commits");
-        assert_eq!(of("packmaster_core::node::machines::role::slave"), "replication");
+        assert_eq!(of("packmaster_core::node::handlers::role::serve"), "commits");
+        assert_eq!(of("packmaster_core::node::handlers::role::slave"), "replication");
         assert_eq!(of("packmaster_server::node::server"), NODE);
         assert_eq!(of("raft::raft"), LIBRARIES);
     }

@@ -1,0 +1,90 @@
+//! Holds or disconnects clients that were shown more than is committed (durability `local`).
+//!
+//! If a mastership ends while this node shows more than is committed, its clients are **held**, because an election may
+//! choose a history without what they were shown. Their input waits, as after a start (`startup_queue`). If everything
+//! is committed after all, they continue and notice nothing. If this node's file is cut back below what it showed, they
+//! are disconnected, because they must not continue from a state that is lost. What was cut off is counted, reported to
+//! the cluster through Raft (`control::losses`), and kept as an orphan file.
+
+use crate::durus::CloseReason;
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::clients::Clients;
+use crate::node::state::{Action, Context};
+use crate::types::Seq;
+
+impl Clients {
+    // ---- the end of a mastership ----
+
+    /// Holds the clients if they were shown more than is committed, until that is committed or cut off.
+    pub fn hold_if_ahead(&mut self, cx: &mut Context) {
+        let ahead = cx.file.shelf().indexed() > cx.file.committed();
+        if self.serving && ahead && !mutants::broken(Mutant::LostStillServed) {
+            slog::warn!(cx.log, "mastership ended with transactions that were acknowledged here and are not known to be \
+                committed (durability local): this node's clients wait until that is decided";
+                "acknowledged" => cx.acknowledged.upto().0, "committed" => cx.file.committed().0);
+            self.held = true;
+            self.serving = false;
+        }
+    }
+
+    /// True only for the first call.
+    pub fn serves_first(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_served, true)
+    }
+
+    /// Whether clients wait because they were shown transactions that may be lost.
+    pub fn is_holding(&self) -> bool {
+        self.held
+    }
+
+    /// While clients are held: ends the sessions of the clients that were disconnected since `before`, an index into
+    /// the actions of this step.
+    pub fn leave_held(&mut self, before: usize, cx: &mut Context) {
+        let closed = |action: &Action| match action {
+            Action::ClientClose { conn, .. } => Some(*conn),
+            _ => None,
+        };
+        let closed: Vec<_> = cx.out[before..].iter().filter_map(closed).collect();
+        for conn in closed {
+            self.on_client_closed(conn, cx);
+        }
+    }
+
+    /// The file is cut back to `point`, or replaced by one that shows `applied`. Clients that were shown more are
+    /// disconnected, and told why. This node serves clients again when everything that its file shows is committed.
+    pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
+        let shown = self.sessions.newest_shown();
+        cx.acknowledged.on_cut(point);
+        if mutants::broken(Mutant::LostStillServed) && point < shown {
+            return self.sessions.jumped(applied);
+        }
+        if !self.held || point >= shown {
+            return;
+        }
+        slog::error!(cx.log, "transactions that were acknowledged here are lost: mastership moved before a majority had them, as \
+            durability local permits; this node's clients are disconnected"; "after" => point.0, "shown" => shown.0);
+        self.held = false;
+        let mut actions = Vec::new();
+        let reason = CloseReason::Lost { after: point };
+        self.sessions.end_all(&reason, &mut actions);
+        self.on_session_actions(actions, cx);
+        cx.beat_soon();
+    }
+}
+
+impl Clients {
+    /// Lets the held clients continue if everything that they were shown is committed.
+    pub fn go_on_if_committed(&mut self, cx: &mut Context) {
+        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
+        if shows_more && !mutants::broken(Mutant::HeldGoOnEarly) {
+            return;
+        }
+        self.held = false;
+        self.serving = true;
+        for input in self.startup_queue.take() {
+            self.on_client(input, cx);
+        }
+        self.wake_sessions(cx);
+        cx.beat_soon();
+    }
+}

@@ -1,0 +1,393 @@
+//! Sends requests of this node's sessions to the master, and keeps each one until it is answered, across any number of
+//! masters.
+//!
+//! In each new epoch the node registers with the new master, and then sends the unanswered requests again. A commit is
+//! sent again only after this node has applied the new epoch's start. By then it has every transaction of earlier epochs
+//! that will ever be committed. If the commit is among them, it is answered from there; if not, it was never committed and
+//! must be sent again. That only saves bandwidth: the new master has the same transactions before it opens, so it
+//! recognises a repeated commit by its id, or says that it cannot know (`durus::CommitChecker`). Answers of earlier epochs
+//! are ignored.
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+
+use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::clients::Clients;
+use crate::node::state::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
+use crate::replication::requests::{Reply, Request, put_still_cached};
+use crate::replication::wire;
+use crate::shelf::{Prefetched, Shelf};
+use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
+
+/// The committed state of this node, as sessions see it.
+struct ShelfView<'a> {
+    shelf: &'a Shelf,
+    damage: &'a Damage,
+    checker: &'a CommitChecker,
+    applied: Seq,
+    acknowledged: Seq,
+}
+
+impl durus::View for ShelfView<'_> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+        let unread = |error| self.damage.unread(self.shelf.generation(), &error);
+        self.shelf.load_cached(oid).map_err(unread)
+    }
+
+    fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
+        self.shelf.with_kept(oid, take);
+    }
+
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+        let unread = |error| self.damage.unread(self.shelf.generation(), &error);
+        self.shelf.load_before(oid, seq).map_err(unread)
+    }
+
+    fn applied(&self) -> Seq {
+        self.applied
+    }
+
+    fn acknowledged(&self) -> Seq {
+        self.acknowledged
+    }
+
+    fn tip(&self) -> Seq {
+        self.shelf.tip().seq
+    }
+
+    fn has_root(&self) -> bool {
+        self.shelf.contains(Oid::ROOT)
+    }
+
+    fn ahead(&self) -> Option<Ahead> {
+        let tip = self.shelf.tip();
+        let oids = self.checker.changed_after(self.applied)?;
+        Some(Ahead { epoch: tip.epoch, seq: tip.seq, oids })
+    }
+}
+
+/// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
+fn turn_away(input: Input, cx: &mut Context) {
+    if let Input::ClientOpened { conn, .. } = input {
+        let reason = match members::is_witness(cx) {
+            true => "this node is a witness, and has no data: connect to another node".to_owned(),
+            false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
+        };
+        cx.out.push(Action::ClientClose { conn, reason, limit: None });
+    }
+}
+
+impl Clients {
+    /// Calls a session function with this node's state as its view.
+    fn with_view(
+        &mut self,
+        cx: &mut Context,
+        call: impl FnOnce(&mut durus::Sessions, Now, &ShelfView<'_>, &mut Vec<SessionAction>),
+    ) {
+        let (shelf, checker) = (cx.file.shelf(), cx.file.checker());
+        let (applied, acknowledged) = (shelf.indexed(), cx.acknowledged.upto());
+        let view = ShelfView { shelf, damage: &cx.damage, checker, applied, acknowledged };
+        let mut actions = Vec::new();
+        call(&mut self.sessions, cx.now, &view, &mut actions);
+        self.on_session_actions(actions, cx);
+    }
+
+    /// Rejects the clients in the startup queue if this node is quarantined.
+    pub fn turn_away_queued(&mut self, cx: &mut Context) {
+        if cx.voter.quarantined().is_some() || members::is_witness(cx) {
+            for input in self.startup_queue.take() {
+                turn_away(input, cx);
+            }
+        }
+    }
+
+    fn on_client_opened(&mut self, conn: ConnId, access: durus::Access, cx: &mut Context) {
+        let mut actions = Vec::new();
+        match cx.control.sends_clients_away(cx.setup.id) {
+            true => {
+                actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
+            }
+            false => self.sessions.opened(conn, access, cx.now, &mut actions),
+        }
+        self.on_session_actions(actions, cx);
+    }
+
+    fn on_client_drained(&mut self, conn: ConnId, cx: &mut Context) {
+        let mut actions = Vec::new();
+        self.sessions.drained(conn, cx.now, &mut actions);
+        self.on_session_actions(actions, cx);
+    }
+
+    fn on_client_finished(&mut self, conn: ConnId, cx: &mut Context) {
+        let mut actions = Vec::new();
+        self.sessions.finished(conn, &mut actions);
+        self.on_session_actions(actions, cx);
+    }
+
+    pub fn on_client_closed(&mut self, conn: ConnId, cx: &mut Context) {
+        let mut actions = Vec::new();
+        self.sessions.closed(conn, &mut actions);
+        self.on_session_actions(actions, cx);
+    }
+
+    /// Passes on what the sessions want: output to the shell, and requests to the list of open ones.
+    pub fn on_session_actions(&mut self, actions: Vec<SessionAction>, cx: &mut Context) {
+        for action in actions {
+            match Action::for_client(action) {
+                Ok(action) => cx.out.push(action),
+                Err(SessionAction::Prefetch { conn, oids, as_of, .. }) => {
+                    let read = cx.file.shelf().prefetch(&oids, as_of);
+                    cx.out.push(Action::Prefetch { conn, read });
+                }
+                Err(SessionAction::Quit { conn }) => {
+                    slog::info!(cx.log, "a client asked the server to stop"; "connection" => conn.0);
+                    stop::on_stop(cx);
+                }
+                Err(SessionAction::Release { id, session, asked }) => {
+                    self.requests.release(id, session, asked)
+                }
+                Err(SessionAction::Ask { id, ask }) => self.requests.add(id, ask),
+                Err(other) => unreachable!("{other:?} is for the client"),
+            }
+        }
+    }
+
+    /// The elected master, if this node follows its epoch.
+    fn master_to_ask(&self, cx: &Context) -> Option<(Epoch, NodeId)> {
+        // The requests of held clients refer to a state that may be lost.
+        if self.is_holding() && !mutants::broken(Mutant::HeldStillAsks) {
+            return None;
+        }
+        peers::followed_master(cx)
+    }
+
+    fn send_register(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
+        if !self.requests.registers(epoch, &mut self.sessions, cx.now) {
+            return;
+        }
+        let pools = self.sessions.pools().into_iter();
+        let pools = pools.map(|(session, oids)| wire::put_pool(session, oids));
+        let register = pb::Register {
+            epoch: epoch.0,
+            boot: cx.setup.boot.0,
+            pools: pools.collect(),
+            told_generation: self.sessions.told_generation().0,
+            proxy: None,
+            still_cached: self.sessions.still_cached().map(put_still_cached),
+        };
+        if !self.requests.is_empty() {
+            cx.peers.flow_mut().on_request(cx.now);
+        }
+        cx.send(master, Kind::Register(register));
+    }
+
+    /// The master knows the oids of this node's sessions, and takes requests from now on. Some oids may be revoked.
+    pub fn on_register_reply(
+        &mut self,
+        _from: NodeId,
+        reply: pb::RegisterReply,
+        cx: &mut Context,
+    ) -> Handled {
+        let current = Some(Epoch(reply.epoch)) == self.master_to_ask(cx).map(|(epoch, _)| epoch);
+        if reply.boot != cx.setup.boot.0 || !current {
+            return Ok(());
+        }
+        self.requests.on_registered(Epoch(reply.epoch));
+        let mut actions = Vec::new();
+        let revoked: Vec<_> = reply.revoked.into_iter().map(wire::pool).collect();
+        self.sessions.revoke(&revoked, &mut actions);
+        self.on_session_actions(actions, cx);
+        Ok(())
+    }
+
+    /// The master of this epoch does not know this node's sessions.
+    pub fn on_not_registered(&mut self, epoch: Epoch) {
+        if self.requests.is_registered(epoch) {
+            self.requests.register_again();
+        }
+    }
+
+    /// Sends the requests that this master has not received yet, or has not answered for too long.
+    pub fn send_open(&mut self, epoch: Epoch, master: NodeId, cx: &mut Context) {
+        // If an earlier master has left a commit in the history, it is found there and need not be sent again.
+        let earlier = cx.file.applied_epoch() >= epoch || mutants::broken(Mutant::CarriedSentAgain);
+        let again_max = cx.setup.sent_again_bytes_max;
+        for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
+            let request = Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
+            voter::ask_master(master, request, cx);
+        }
+    }
+
+    /// An epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
+    pub fn on_epoch_applied(&mut self) {
+        self.requests.wake();
+    }
+}
+
+impl Clients {
+    // ---- from the sockets ----
+
+    /// Takes any input from a client's socket. While this node does not serve, it goes to the startup queue.
+    pub fn on_client(&mut self, input: Input, cx: &mut Context) {
+        if !self.serving && (cx.voter.quarantined().is_some() || members::is_witness(cx)) {
+            return turn_away(input, cx);
+        }
+        if !self.serving {
+            let (now, before) = (cx.now, cx.out.len());
+            match input {
+                Input::ClientClosed { conn } if self.is_holding() => {
+                    self.on_client_closed(conn, cx)
+                }
+                // The session answers what the client sent before it was held.
+                Input::ClientFinished { conn }
+                    if self.is_holding()
+                        && self.sessions.is_open(conn)
+                        && !self.startup_queue.has_asked(conn) =>
+                {
+                    return self.on_client_finished(conn, cx);
+                }
+                _ => {}
+            }
+            let awaited = match &input {
+                Input::ClientData { conn, .. } if self.is_holding() => {
+                    self.sessions.awaited_bytes(*conn)
+                }
+                _ => 0,
+            };
+            let Context { setup, out, .. } = cx;
+            self.startup_queue.put(input, awaited, &setup.limits, now, out);
+            self.leave_held(before, cx);
+            return;
+        }
+        match input {
+            Input::ClientOpened { .. } if cx.voter.quarantined().is_some() => turn_away(input, cx),
+            Input::ClientOpened { conn, access } => self.on_client_opened(conn, access, cx),
+            Input::ClientData { conn, bytes } => self.on_client_data(conn, bytes, cx),
+            Input::ClientDrained { conn } => self.on_client_drained(conn, cx),
+            Input::ClientFinished { conn } => self.on_client_finished(conn, cx),
+            Input::ClientClosed { conn } => self.on_client_closed(conn, cx),
+            _ => unreachable!("only inputs from clients come here"),
+        }
+    }
+
+    /// Begins to serve clients if everything in the file is known to be committed. After a start the file may show
+    /// transactions that will be cut off.
+    pub fn serve_queued(&mut self, cx: &mut Context) {
+        let shows_more = cx.file.committed() < cx.file.shelf().indexed();
+        if shows_more && !mutants::broken(Mutant::ServedTooEarly) {
+            return;
+        }
+        self.serving = true;
+        let (shown, generation) = (cx.file.shelf().indexed(), cx.file.generation());
+        if self.serves_first() {
+            let (limits, boot) = (cx.setup.limits.clone(), cx.setup.boot);
+            self.sessions = durus::Sessions::new(limits, boot, shown, generation)
+                .telling(cx.setup.invalidations_at_once)
+                .with_large_from(cx.setup.large_commit_bytes);
+            // The new sessions begin again with the first request number, which an open request could have.
+            assert!(self.requests.is_empty(), "there are requests without a session");
+        } else {
+            self.sessions.begin_again(shown, generation);
+        }
+        // The master must learn which generation this node's clients know.
+        self.requests.register_again();
+        for input in self.startup_queue.take() {
+            self.on_client(input, cx);
+        }
+    }
+
+    fn on_client_data(&mut self, conn: ConnId, bytes: Bytes, cx: &mut Context) {
+        self.with_view(cx, |sessions, now, view, actions| {
+            sessions.data(conn, &bytes, now, view, actions)
+        });
+    }
+
+    /// Continues sessions that have waited for what this node shows now.
+    pub fn wake_sessions(&mut self, cx: &mut Context) {
+        self.with_view(cx, |sessions, now, view, actions| sessions.wake(now, view, actions));
+    }
+
+    /// Damaged blocks were repaired, or cannot be repaired. Continues the sessions that waited for that.
+    pub fn mended_sessions(&mut self, cx: &mut Context) {
+        if self.serving && self.sessions.waits_for_repair() {
+            self.with_view(cx, |sessions, now, view, actions| sessions.mended(now, view, actions));
+        }
+    }
+
+    /// Objects that the session needs were read from the disk.
+    pub fn on_prefetched(&mut self, conn: ConnId, read: Prefetched, cx: &mut Context) {
+        if !self.serving {
+            let mut actions = Vec::new();
+            self.sessions.prefetched_for_later(conn, &mut actions);
+            return self.on_session_actions(actions, cx);
+        }
+        cx.file.shelf().give(read);
+        self.with_view(cx, |sessions, now, view, actions| {
+            sessions.prefetched(conn, now, view, actions)
+        });
+    }
+
+    /// This node's file has grown.
+    pub fn wake_file(&mut self, cx: &mut Context) {
+        self.with_view(cx, |sessions, now, view, actions| sessions.wake_file(now, view, actions));
+    }
+
+    /// Gives the next waiting session its share of work. The node does other work between two calls.
+    pub fn read_on(&mut self, cx: &mut Context) {
+        if self.serving {
+            self.with_view(cx, |sessions, now, view, actions| sessions.read_on(now, view, actions));
+        }
+    }
+
+    // ---- to the master ----
+
+    /// Applies the time limits for clients, and sends what is due to the master.
+    pub fn poll_requests(&mut self, cx: &mut Context) {
+        self.turn_away_queued(cx);
+        self.poll_top(cx);
+        let before = cx.out.len();
+        let Context { setup, now, out, .. } = cx;
+        self.startup_queue.tick(&setup.limits, *now, out);
+        self.leave_held(before, cx);
+        let mut actions = Vec::new();
+        self.sessions.tick(cx.now, &mut actions);
+        if self.serving && cx.control.sends_clients_away(cx.setup.id) {
+            self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
+        }
+        self.on_session_actions(actions, cx);
+        if self.sessions.goes_on() {
+            self.wake_sessions(cx);
+        }
+        let Some((epoch, master)) = self.master_to_ask(cx) else { return };
+        if !self.requests.is_registered(epoch) {
+            self.send_register(epoch, master, cx);
+            return;
+        }
+        if self.requests.has_due(cx.now) {
+            self.send_open(epoch, master, cx);
+        }
+    }
+
+    /// The master has answered a request. Late and implausible answers are ignored, and the request is repeated.
+    pub fn on_client_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
+        let Reply { epoch, boot, id, answer } = reply;
+        if boot != cx.setup.boot
+            || !self.requests.awaits(epoch, id)
+            || !peers::believes_answer(from, &answer, cx)
+        {
+            return;
+        }
+        let mut actions = Vec::new();
+        match self.requests.on_answer(epoch, id, answer, &mut self.sessions, &mut actions) {
+            Some(answer) => self.with_view(cx, |sessions, now, view, actions| {
+                sessions.on_answer(id, &answer, now, view, actions)
+            }),
+            None => self.on_session_actions(actions, cx),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! Tells administrators what this node's clients do (`durus::activity`).
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use packmaster_proto::control::CommitLatency;
+use packmaster_proto::proxy::Ping;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
+use crate::admin::{data_reply, refusal};
+use crate::durus::activity::Activity;
+use crate::milestones::{self, Milestone};
+use crate::node::handlers::clients::Clients;
+use crate::node::state::Context;
+use crate::types::{LinkId, Now};
+
+/// Greatest number of requests that wait for one count.
+const ASKERS_MAX: usize = 16;
+/// No more objects are read for their classes after this many bytes.
+const READ_BYTES_MAX: usize = 4 << 20;
+
+/// A count in progress.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Counting {
+    since: Now,
+    for_ms: u32,
+    /// The shell's number and the id of each request.
+    askers: Vec<(u64, u64)>,
+    /// Each proxy is listed like one client. With the number of its own clients.
+    proxies: BTreeMap<LinkId, (TopClient, u64)>,
+}
+
+impl Clients {
+    /// Begins a count, or joins the one in progress.
+    pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
+        let counting = self.counting.get_or_insert_with(|| {
+            self.sessions.begin_count();
+            Counting {
+                since: cx.now,
+                for_ms: for_ms.clamp(1, COUNT_MS_MAX),
+                askers: Vec::new(),
+                proxies: BTreeMap::new(),
+            }
+        });
+        match counting.askers.len() < ASKERS_MAX {
+            true => counting.askers.push((request, id)),
+            false => cx.answer_request(
+                request,
+                refusal(id, "too many others run `ctl top`; try again later"),
+            ),
+        }
+    }
+
+    pub fn is_counting(&self) -> bool {
+        self.counting.is_some()
+    }
+
+    /// The clients of a proxy that follows this node count like its own.
+    pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
+        if let Some(measured) = &ping.measured {
+            self.sessions.add_latencies(&measured.commits, cx.now);
+            milestones::reach(Milestone::Proxied(Box::new(measured.clone())));
+        }
+        let (Some(counting), Some(it)) = (&mut self.counting, &ping.counted) else { return };
+        let (row, clients) = counting.proxies.entry(link).or_default();
+        *clients = ping.clients.min(u32::MAX.into());
+        row.from = Some(format!("proxy {name}"));
+        row.counts += Counts {
+            commits: it.commits.into(),
+            conflicts: it.conflicts.into(),
+            loads: it.loads.into(),
+        };
+        row.written_bytes = row.written_bytes.saturating_add(it.written_bytes);
+        self.sessions.add_to_count(&it.objects);
+    }
+
+    pub(super) fn poll_top(&mut self, cx: &mut Context) {
+        let is_over = |it: &mut Counting| cx.now.since_ms(it.since) >= u64::from(it.for_ms);
+        let Some(Counting { since, askers, proxies, .. }) = self.counting.take_if(is_over) else {
+            return;
+        };
+        let activity = self.sessions.end_count();
+        let mut top = NodeTop {
+            node: cx.control.name_of(cx.setup.id),
+            seconds: cx.now.since_ms(since) as f64 / 1000.0,
+            connected: self.count() as u64,
+            objects: objects(&activity, cx),
+            ..NodeTop::default()
+        };
+        for (conn, it) in activity.clients {
+            let counts = Counts { commits: it.commits, conflicts: it.conflicts, loads: it.loads };
+            top.total += counts;
+            // The shell knows the address.
+            top.clients.push(TopClient {
+                connection: conn.0,
+                from: None,
+                counts,
+                written_bytes: it.written_bytes,
+            });
+        }
+        for (row, clients) in proxies.into_values() {
+            top.connected += clients;
+            top.total += row.counts;
+            top.clients.push(row);
+        }
+        top.clients.sort_by_key(|client| Reverse(client.counts.sum()));
+        top.clients.truncate(ROWS_MAX);
+        for (request, id) in askers {
+            cx.answer_request(request, data_reply(id, &top));
+        }
+    }
+
+    /// The numbers of recent commits and conflicts, for this node's report.
+    pub fn recent_outcomes(&self, cx: &Context) -> (u64, u64) {
+        self.sessions.recent_outcomes(cx.now)
+    }
+
+    /// For this node's report.
+    pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
+        let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
+        cx.setup
+            .timing
+            .reports_times
+            .then_some(CommitLatency { mean_us, age_ms: cx.now.since_ms(at) })
+    }
+}
+
+fn objects(activity: &Activity, cx: &Context) -> Vec<TopObject> {
+    let Activity { conflicts, loads, writes, .. } = activity;
+    let (mut listed, mut read_bytes) = (BTreeSet::new(), 0);
+    let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
+    let described = hot.filter(|oid| listed.insert(*oid)).map(|oid| {
+        let record = if read_bytes < READ_BYTES_MAX {
+            cx.file.shelf().load_cached(oid).ok().flatten()
+        } else {
+            None
+        };
+        read_bytes += record.as_ref().map_or(0, |record| record.len());
+        let counts =
+            Counts { commits: writes.of(oid), conflicts: conflicts.of(oid), loads: loads.of(oid) };
+        TopObject { oid: oid.0, class: record.and_then(|record| class_of(&record)), counts }
+    });
+    described.collect()
+}

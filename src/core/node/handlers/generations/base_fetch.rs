@@ -1,0 +1,570 @@
+//! Fetches a base, block by block.
+//!
+//! First the node gets the list of the block hashes from any peer. Raft has agreed on the root that the list must have.
+//! Then the node fetches the blocks, in any order. It checks each one against the list, and writes it to a separate
+//! file. After a crash, or if no peer could be reached for a while, this file is compared with the list, and only
+//! blocks that are missing or damaged are fetched. The complete file is opened and verified like any other, and only
+//! then gets its final name.
+//!
+//! For the first generation no root was agreed. Then the list of one peer is used as it is, and the base hash decides
+//! at the end. If it is wrong, the peer that sent the list is not asked again for a while.
+//!
+//! `replication::sources` decides which peer is asked for which block.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_proto::control::RebaseMethod;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::control::GenerationRecord;
+use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
+use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::new_base::NewBase;
+use crate::node::handlers::generations::rebase::Rebase;
+use crate::node::state::{Context, GenerationJob, Handled, Purpose, bad, jobs};
+use crate::pack::blocks::{Check, Checked, Parts};
+use crate::pack::{Blocks, Job, JobError, JobOutcome};
+use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::replication::sources::{Plan, Sources};
+use crate::replication::wire;
+use crate::storage::DiskFile;
+use crate::storage::task::{DiskTask, TaskDone};
+use crate::types::{Chain, Generation, NodeId, Now};
+
+/// Prefix of the names of unfinished bases.
+const PARTIAL: &str = "fetching";
+
+/// A fetch in progress.
+#[derive(Serialize, Deserialize)]
+pub struct BaseFetch {
+    id: u64,
+    record: GenerationRecord,
+    sources: Sources,
+    stage: BaseFetchStage,
+}
+
+#[derive(Serialize, Deserialize)]
+enum BaseFetchStage {
+    Listing(Listing),
+    /// Finding out which blocks an earlier fetch has left on the disk.
+    Checking {
+        job: u64,
+        list: List,
+    },
+    Creating(List),
+    Fetching(Box<Fetching>),
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Listing {
+    asked: Option<(NodeId, Now)>,
+    parts: Option<(NodeId, Parts)>,
+    /// Peers that could not send the list, and when they were last asked.
+    not_now: BTreeMap<NodeId, Now>,
+}
+
+/// A complete list, and the peer that sent it.
+#[derive(Serialize, Deserialize)]
+struct List {
+    blocks: Arc<Blocks>,
+    from: NodeId,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Fetching {
+    list: List,
+    file: Arc<dyn DiskFile>,
+    plan: Plan,
+    /// Bytes of the base that are on the disk and verified.
+    done: u64,
+}
+
+/// What stays known after the end of a fetch.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Past {
+    /// The last base, and its peers. Some are not asked for a while.
+    sources: Option<(Chain, Sources)>,
+    /// No peer has the base of this generation any more.
+    given_up: Option<Generation>,
+    /// This process has written to an unfinished base.
+    begun: bool,
+    /// Unneeded unfinished bases were removed.
+    tidied: bool,
+}
+
+/// The name of the file into which a base is fetched. It identifies the base. The content is verified before it is
+/// used.
+pub fn partial_name(generation: Generation, base_hash: Chain) -> String {
+    format!("{PARTIAL}-g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
+}
+
+/// The generation in the name of an unfinished base; 0 if there is none.
+fn generation_of(partial: &str) -> Generation {
+    let number = partial.strip_prefix(PARTIAL).and_then(|rest| rest.get(2..10));
+    Generation(number.and_then(|digits| digits.parse().ok()).unwrap_or(0))
+}
+
+/// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
+fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
+    let Some(current) = cx.control.generation().map(|it| it.number) else { return };
+    let names = cx.setup.disk.list().unwrap_or_default();
+    let of_no_use = |name: &String| {
+        name.starts_with(PARTIAL) && Some(name.as_str()) != wanted && generation_of(name) <= current
+    };
+    let names: Vec<String> = names.into_iter().filter(of_no_use).collect();
+    if !names.is_empty() {
+        slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
+        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+    }
+}
+
+impl Generations {
+    /// Begins to fetch a base, or continues an unfinished one. That may be the base of an older generation, from which
+    /// the next one can then be built.
+    pub fn fetch_base(&mut self, current: GenerationRecord, cx: &mut Context) {
+        let record = self.begun_base(&current, cx).unwrap_or(current);
+        slog::info!(cx.log, "rebasing: fetching the base"; "generation" => record.number.0);
+        let name = partial_name(record.number, record.base_hash);
+        remove_partials(Some(&name), cx);
+        self.rebase_stats.begin(RebaseMethod::Base, record.number, cx.now);
+        let me = cx.setup.id;
+        let mut sources = match self.past_fetches.sources.take() {
+            Some((base, sources)) if base == record.base_hash => sources,
+            _ => Sources::new(cx.control.data_members().map(|it| it.id).filter(|id| *id != me)),
+        };
+        sources.begin_again();
+        let id = cx.jobs.next_job();
+        let stage = BaseFetchStage::Listing(Listing::default());
+        self.base_fetch = Some(BaseFetch { id, record, sources, stage });
+        self.past_fetches.tidied = false;
+        self.rebase = Some(Rebase::Fetching);
+        cx.beat_soon();
+        self.poll_fetch(cx);
+    }
+
+    /// The newest base of which a part is on the disk, unless no peer has the rest.
+    fn begun_base(&self, current: &GenerationRecord, cx: &Context) -> Option<GenerationRecord> {
+        let names = cx.setup.disk.list().unwrap_or_default();
+        let is_begun = |record: &&GenerationRecord| {
+            names.contains(&partial_name(record.number, record.base_hash))
+                && Some(record.number) != self.past_fetches.given_up
+                && (record.number > cx.file.generation() || record.number == current.number)
+        };
+        cx.control.generations().rev().find(is_begun).cloned()
+    }
+
+    /// This node has the current generation, and needs no unfinished base.
+    pub fn tidy_partials(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.past_fetches.tidied, true) {
+            remove_partials(None, cx);
+        }
+    }
+
+    /// When the next block may be requested, in microseconds of the monotonic clock. None if nothing waits
+    /// for that.
+    pub fn fetch_deadline_us(&self) -> Option<u64> {
+        match &self.base_fetch.as_ref()?.stage {
+            BaseFetchStage::Fetching(fetching) => fetching.plan.due_us(),
+            _ => None,
+        }
+    }
+
+    /// Asks peers for whatever the fetch needs next. Gives up if no peer has the base.
+    pub fn poll_fetch(&mut self, cx: &mut Context) {
+        let (now, me) = (cx.now, cx.setup.id);
+        let master = cx.control.master().map(|(master, _)| master).filter(|id| *id != me);
+        let Some(fetch) = &mut self.base_fetch else { return };
+        fetch.sources.set_master(master);
+        let (id, generation) = (fetch.id, fetch.record.number.0);
+        let base_hash = wire::put_chain(fetch.record.base_hash);
+        for peer in fetch.sources.probe(now) {
+            let base_hash = base_hash.clone();
+            let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
+            cx.send(peer, Kind::Probe(probe));
+        }
+        let Some(fetch) = &self.base_fetch else { return };
+        match &fetch.stage {
+            BaseFetchStage::Checking { .. } | BaseFetchStage::Creating(_) => {}
+            BaseFetchStage::Listing(_) if fetch.sources.is_hopeless() => self.on_fetch_failed(cx),
+            BaseFetchStage::Listing(_) => self.poll_listing(cx),
+            // If a part of the base is here, the node waits for silent peers. If it began again, it would have to check
+            // that part again.
+            BaseFetchStage::Fetching(_) if fetch.sources.all_lack_it() => self.on_fetch_failed(cx),
+            BaseFetchStage::Fetching(_) => self.poll_blocks(cx),
+        }
+    }
+
+    fn on_fetch_failed(&mut self, cx: &mut Context) {
+        let Some(fetch) = self.base_fetch.take() else { return };
+        let is_current =
+            cx.control.generation().is_some_and(|current| current.number == fetch.record.number);
+        let why = match is_current {
+            true => "no peer has the current generation's base".to_string(),
+            false => format!("no peer has the base of generation {} any more", fetch.record.number),
+        };
+        slog::warn!(cx.log, "rebase: tried every peer"; "why" => &why);
+        if !is_current {
+            self.past_fetches.given_up = Some(fetch.record.number);
+        }
+        self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
+        self.rebase_stats.give_up();
+        self.rebase = Some(Rebase::Failed { why, at: cx.now });
+    }
+
+    /// A connection was opened or lost. Questions on the old one may be lost.
+    pub fn fetch_connection(&mut self, peer: NodeId, up: bool) {
+        let Some(fetch) = &mut self.base_fetch else { return };
+        fetch.sources.on_connection(peer, up);
+        match &mut fetch.stage {
+            BaseFetchStage::Listing(listing) => {
+                listing.asked = listing.asked.filter(|(asked, _)| *asked != peer);
+            }
+            BaseFetchStage::Fetching(fetching) => fetching.plan.give_back_all_of(peer, !up),
+            _ => {}
+        }
+    }
+
+    // ---- the list ----
+
+    fn poll_listing(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Some(fetch) = &mut self.base_fetch else { return };
+        let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return };
+        if let Some((peer, at)) = listing.asked {
+            if now.since_ms(at) < LIST_PATIENCE_MS {
+                return;
+            }
+            listing.not_now.insert(peer, now);
+        }
+        listing.asked = None;
+        let usable = fetch.sources.usable(now);
+        let rested = |peer: &&NodeId| {
+            listing.not_now.get(peer).is_none_or(|at| now.since_ms(*at) >= LIST_AGAIN_MS)
+        };
+        let going_on = listing.parts.as_ref().map(|(peer, _)| *peer);
+        let going_on = usable.iter().filter(rested).find(|peer| Some(**peer) == going_on);
+        let Some(peer) = going_on.or_else(|| usable.iter().find(rested)).copied() else { return };
+        if listing.parts.as_ref().is_some_and(|(of, _)| *of != peer) {
+            listing.parts = None;
+        }
+        listing.asked = Some((peer, now));
+        let request = pb::BlockListRequest {
+            id: fetch.id,
+            generation: fetch.record.number.0,
+            base_hash: wire::put_chain(fetch.record.base_hash),
+            first: listing.parts.as_ref().map_or(0, |(_, parts)| parts.next()),
+        };
+        cx.send(peer, Kind::BlockListRequest(request));
+    }
+
+    fn on_list(&mut self, list: List, cx: &mut Context) {
+        let now = cx.now;
+        let Some(fetch) = &mut self.base_fetch else { return };
+        if fetch.record.block_root.is_some_and(|agreed| agreed != list.blocks.root()) {
+            let ms = fetch.sources.refuse(list.from, now);
+            slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; it is not asked for a while";
+                "peer" => list.from.0, "ms" => ms);
+            return self.poll_listing(cx);
+        }
+        let name = partial_name(fetch.record.number, fetch.record.base_hash);
+        let disk = cx.setup.disk.clone();
+        let there = disk.open(&name).and_then(|file| file.len());
+        let base_len = list.blocks.base_len();
+        let wanted = base_len.saturating_sub(*there.as_ref().unwrap_or(&0)) + FREE_BYTES_MIN;
+        if let Some(free) = disk.free_bytes().ok().filter(|free| *free < wanted) {
+            let why = format!("the base needs {wanted} bytes on the disk, and {free} are free");
+            if fetch.record.block_root.is_none() {
+                // The base may be shorter than this peer says.
+                fetch.sources.refuse(list.from, now);
+            }
+            self.stop_fetching();
+            return self.cannot_rebase(why, cx);
+        }
+        // A file that is longer than the base cannot be completed.
+        if there.is_ok_and(|len| len > 0 && len <= base_len) {
+            let job = jobs::start_job(
+                GenerationJob::CheckPartial,
+                Job::Check(Check::new(name, list.blocks.clone())),
+                cx,
+            );
+            self.rebase_stats.at("check", 0, base_len, now);
+            self.set_stage(BaseFetchStage::Checking { job, list });
+        } else {
+            self.create_partial(list, cx);
+        }
+    }
+
+    fn create_partial(&mut self, list: List, cx: &mut Context) {
+        let Some(fetch) = &mut self.base_fetch else { return };
+        let name = partial_name(fetch.record.number, fetch.record.base_hash);
+        let id = fetch.id;
+        self.set_stage(BaseFetchStage::Creating(list));
+        cx.disk(Purpose::BaseFile { fetch: id }, DiskTask::Create { name });
+    }
+
+    fn set_stage(&mut self, stage: BaseFetchStage) {
+        if let Some(fetch) = &mut self.base_fetch {
+            fetch.stage = stage;
+        }
+    }
+
+    /// Ends the fetch. The fetched blocks are kept, and what is known of the peers.
+    fn stop_fetching(&mut self) -> Option<GenerationRecord> {
+        let fetch = self.base_fetch.take()?;
+        self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
+        Some(fetch.record)
+    }
+
+    // ---- what is there already ----
+
+    /// Whether the job compares an unfinished base with its list.
+    pub fn is_fetch_job(&self, job: u64) -> bool {
+        self.base_fetch.as_ref().is_some_and(
+            |fetch| matches!(&fetch.stage, BaseFetchStage::Checking { job: its, .. } if *its == job),
+        )
+    }
+
+    pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+        let Some(fetch) = &mut self.base_fetch else { return };
+        let stage =
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
+        let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
+        match result {
+            Ok(JobOutcome::Checked(Checked { file, have })) => {
+                self.go_on(list, file, have, cx);
+                self.poll_fetch(cx);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch begins again"; "error" => %error);
+                self.create_partial(list, cx);
+            }
+        }
+    }
+
+    /// The disk has created the empty file for the base.
+    pub fn on_base_file(&mut self, id: u64, done: TaskDone, cx: &mut Context) {
+        let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
+            return;
+        };
+        let stage =
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
+        match (stage, done) {
+            (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
+                let none = vec![false; list.blocks.count() as usize];
+                self.go_on(list, file, none, cx);
+                self.poll_fetch(cx);
+            }
+            (stage, _) => fetch.stage = stage,
+        }
+    }
+
+    fn go_on(&mut self, list: List, file: Arc<dyn DiskFile>, have: Vec<bool>, cx: &mut Context) {
+        let blocks = &list.blocks;
+        let here = have.iter().enumerate().filter(|(_, have)| **have);
+        let done: u64 = here.map(|(block, _)| blocks.len(block as u64)).sum();
+        if done > 0 {
+            let earlier = !self.past_fetches.begun;
+            let message = match earlier {
+                true => "fetch: goes on where an earlier process was",
+                false => "fetch: goes on where it was",
+            };
+            slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
+            if earlier {
+                self.rebase_stats.reused(done);
+            }
+        }
+        self.past_fetches.begun = true;
+        let plan = Plan::new(have, cx.setup.fetch_bytes_per_s_max);
+        self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
+        self.set_stage(BaseFetchStage::Fetching(Box::new(Fetching { list, file, plan, done })));
+        cx.beat_soon();
+    }
+
+    // ---- blocks ----
+
+    fn poll_blocks(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Some(fetch) = &mut self.base_fetch else { return };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
+        for peer in fetching.plan.expire(&mut fetch.sources, now) {
+            slog::info!(cx.log, "fetch: a source does not answer"; "peer" => peer.0);
+        }
+        let blocks = fetching.list.blocks.clone();
+        let mut asked = Vec::new();
+        while let Some(ask) = fetching.plan.next(&fetch.sources, now, |block| blocks.len(block)) {
+            if ask.elsewhere {
+                slog::info!(cx.log, "fetch: a block is asked of another peer";
+                    "peer" => ask.of.0, "block" => ask.block);
+            }
+            asked.push(ask);
+        }
+        self.rebase_stats.at("fetch", fetching.done, blocks.base_len(), now);
+        if fetching.plan.is_complete() {
+            return self.on_base_whole(cx);
+        }
+        let (id, generation) = (fetch.id, fetch.record.number.0);
+        let base_hash = wire::put_chain(fetch.record.base_hash);
+        for ask in asked {
+            let (offset, len) = (blocks.offset(ask.block), blocks.len(ask.block) as u32);
+            let base_hash = base_hash.clone();
+            cx.send(ask.of, Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len }));
+        }
+    }
+
+    /// The number in the questions of the present fetch, which the answers repeat.
+    pub fn fetch_id(&self) -> Option<u64> {
+        self.base_fetch.as_ref().map(|fetch| fetch.id)
+    }
+
+    /// A peer has said whether it has the base.
+    pub fn on_source_found(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
+        let now = cx.now;
+        if let Some(fetch) = &mut self.base_fetch {
+            fetch.sources.on_probe_reply(from, reply.has_file, now);
+            self.poll_fetch(cx);
+        }
+    }
+
+    /// A peer has sent a block, or no data if it does not have the block.
+    pub fn on_block(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
+        let now = cx.now;
+        let len = data.len() as u64;
+        cx.file.count_fetched(len);
+        self.rebase_stats.took(len);
+        let Some(fetch) = &mut self.base_fetch else { return };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
+        let (sources, plan) = (&mut fetch.sources, &mut fetching.plan);
+        let blocks = &fetching.list.blocks;
+        let block = offset / blocks.block_bytes();
+        let is_one = blocks.offset(block) == offset && block < blocks.count();
+        if !is_one || !plan.on_reply(sources, from, block, now) {
+            return;
+        }
+        if data.is_empty() {
+            slog::info!(cx.log, "fetch: a source does not have a block"; "peer" => from.0, "block" => block);
+            plan.absent(sources, from, block);
+        } else if !blocks.proves(block, &data) {
+            let ms = sources.refuse(from, now);
+            plan.bad(from, block);
+            self.rebase_stats.refused(len);
+            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: is its disk sound? It is not asked for a while";
+                "peer" => from.0, "block" => block, "ms" => ms);
+        } else {
+            plan.proved(sources, from, block);
+            // Exactly these bytes are verified, and later reads are checked against them (`storage::checked`). If the
+            // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
+            let (file, id) = (fetching.file.clone(), fetch.id);
+            let work = DiskTask::Append { file, offset, bytes: data };
+            cx.disk(Purpose::BaseBlock { fetch: id, block }, work);
+        }
+        self.poll_fetch(cx);
+    }
+
+    pub fn on_block_written(&mut self, id: u64, block: u64, cx: &mut Context) {
+        let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
+            return;
+        };
+        let BaseFetchStage::Fetching(fetching) = &mut fetch.stage else { return };
+        fetching.plan.written(block);
+        fetching.done += fetching.list.blocks.len(block);
+        self.poll_fetch(cx);
+    }
+
+    /// The complete base is durable. Before it counts, it is read back and verified like any file.
+    fn on_base_whole(&mut self, cx: &mut Context) {
+        let Some(BaseFetch { stage: BaseFetchStage::Fetching(fetching), .. }) = &self.base_fetch
+        else {
+            return;
+        };
+        let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
+        let Some(record) = self.stop_fetching() else { return };
+        self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
+        let base = NewBase::fetched(&record, blocks, lister, cx);
+        self.rebase = Some(Rebase::Making { base, record });
+    }
+
+    /// All blocks agree with the list, but together they are not the base. If the list was a peer's own, that peer is
+    /// at fault.
+    pub fn on_base_wrong(&mut self, record: &GenerationRecord, lister: NodeId, cx: &mut Context) {
+        if record.block_root.is_some() {
+            return;
+        }
+        if let Some((base, sources)) = &mut self.past_fetches.sources
+            && *base == record.base_hash
+        {
+            let ms = sources.refuse(lister, cx.now);
+            slog::error!(cx.log, "fetch: a peer's list of blocks is not that of the base: is its disk sound? It is not \
+                asked for a while"; "peer" => lister.0, "ms" => ms);
+        }
+    }
+}
+
+impl Generations {
+    /// A peer has sent a part of the list, or has said that it cannot.
+    pub fn on_block_list(
+        &mut self,
+        from: NodeId,
+        answer: pb::BlockList,
+        cx: &mut Context,
+    ) -> Handled {
+        let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
+        let Some(fetch) = &mut self.base_fetch else { return Ok(()) };
+        let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
+        if fetch.id != answer.id || listing.asked.is_none_or(|(peer, _)| peer != from) {
+            return Ok(());
+        }
+        if answer.first != listing.parts.as_ref().map_or(0, |(_, parts)| parts.next()) {
+            return Ok(()); // a repeated answer
+        }
+        listing.asked = None;
+        if answer.hashes.is_empty() {
+            listing.not_now.insert(from, now);
+            if !answer.has_file {
+                fetch.sources.lacks(from);
+            }
+            self.poll_listing(cx);
+            return Ok(());
+        }
+        match take_part(listing, from, &answer, block_bytes) {
+            Ok(true) => {
+                let (_, parts) = listing.parts.take().expect("just taken into");
+                self.on_list(List { blocks: Arc::new(parts.whole()), from }, cx);
+                Ok(())
+            }
+            Ok(false) => {
+                self.poll_listing(cx);
+                Ok(())
+            }
+            Err(why) => {
+                listing.parts = None;
+                fetch.sources.refuse(from, now);
+                bad(format!("block list: {}", why.why()))
+            }
+        }
+    }
+}
+
+/// Adds a part of the list. Returns true when the list is complete.
+fn take_part(
+    listing: &mut Listing,
+    from: NodeId,
+    answer: &pb::BlockList,
+    block_bytes: u64,
+) -> Handled<bool> {
+    if answer.block_bytes != block_bytes {
+        return bad(format!("blocks of {} bytes", answer.block_bytes));
+    }
+    if listing.parts.is_none() {
+        listing.parts = Some((from, Parts::new(answer.base_len, block_bytes)?));
+    }
+    let (_, parts) = listing.parts.as_mut().expect("just made");
+    Ok(parts.take(answer.base_len, answer.first, &answer.hashes)?)
+}
+
+#[cfg(test)]
+mod tests;

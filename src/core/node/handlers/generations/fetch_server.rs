@@ -1,0 +1,248 @@
+//! Sends other nodes what they lack: the common point, transactions, and the blocks of a base with their list.
+//!
+//! Jobs read the blocks of a base, a few at a time. So a node that fetches a base takes a share of this node's disk,
+//! but does not delay its commits otherwise. The list of a base's blocks is known from its build, or a job makes it
+//! when a node asks for it first. It is kept in memory, and needs 20 bytes per MiB.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::control::Refusal;
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::generations::Generations;
+use crate::node::state::{
+    Context, Extent, FETCH_BYTES_MAX, GenerationJob, Given, Handled, Listed, jobs, local_file,
+};
+use crate::pack::blocks::{List, Read};
+use crate::pack::{Blocks, Job, JobError, JobOutcome};
+use crate::replication::{points, wire};
+use crate::shelf::Shelf;
+use crate::types::{Generation, NodeId, Seq, Tip};
+
+/// Number of reads for other nodes that run at once, and of those that wait. A node has only a few questions open at a
+/// time. Further ones are dropped, and the node repeats them.
+const READS_MAX: usize = 2;
+const WAITING_MAX: usize = 64;
+/// Number of hashes in one message: 160 KiB.
+const LIST_HASHES: usize = 8192;
+
+/// Reads of bases for other nodes: those in progress, and those that wait.
+#[derive(Default, Serialize, Deserialize)]
+pub struct FetchServer {
+    /// By job: the node that asked, and the answer without its data.
+    reads: BTreeMap<u64, (NodeId, pb::FetchReply)>,
+    waiting: VecDeque<(NodeId, pb::FetchReply, Read)>,
+}
+
+/// The end of the transaction after `seq`, if other nodes may have it.
+fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> Handled<Option<pb::Tip>> {
+    let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
+    let next = next?.flatten();
+    let is_current = shelf.generation() == cx.file.generation();
+    let durable = |tip: &Tip| !is_current || tip.offset <= cx.file.durable().offset;
+    Ok(next.filter(durable).as_ref().map(wire::put_tip))
+}
+
+fn listing(job: u64, cx: &Context) -> Option<Generation> {
+    let mut lists = cx.file.lists().iter();
+    let is_it = |listed: &Listed| matches!(listed, Listed::Counting { job: its } if *its == job);
+    lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
+}
+
+fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
+    let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
+    let record = cx.control.generation_record(generation);
+    let agreed = record.filter(|it| it.base_hash == base).and_then(|it| it.block_root);
+    if agreed.is_some_and(|agreed| agreed != blocks.root()) {
+        cx.file.put_list(generation, base, Listed::Damaged(blocks));
+        slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
+            "generation" => generation.0);
+        // This makes the node fetch the agreed list, which shows where the damage is.
+        local_file::doubt(generation, 0, cx);
+        return;
+    }
+    cx.file.put_list(generation, base, Listed::Here(Arc::new(blocks)));
+}
+
+impl Generations {
+    /// A peer asks whether this node has a file, and where it differs. If the file is an older one, it is opened for
+    /// the next attempt.
+    pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> Handled {
+        let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
+        let shown = wire::tips("points", &probe.points)?;
+        match local_file::file_of(probe.generation, &probe.base_hash, cx) {
+            Some(shelf) => {
+                let found = points::newest_match(&shown, |tip| shelf.find(tip));
+                let found = found?;
+                reply.has_file = true;
+                reply.r#match = found.map(|found| wire::put_tip(&found.point));
+                let differs = found.and_then(|found| found.newer_mismatch);
+                // After the end of this file there is no other history: the asking node has more of the same.
+                let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
+                reply.newer_mismatch = differs.as_ref().map(wire::put_tip);
+                reply.next = match found {
+                    Some(found) => durable_after(shelf, found.point.seq, cx)?,
+                    None => None,
+                };
+                reply.file_len = shelf.tip().offset;
+                reply.base_len = shelf.base_end();
+            }
+            None => {
+                let generation = Generation(probe.generation);
+                reply.opening = self.open_old(generation, &probe.base_hash, cx);
+            }
+        }
+        cx.send(from, Kind::ProbeReply(reply));
+        Ok(())
+    }
+
+    /// A peer asks for bytes of a file. A job reads those of a base; later ones are sent at once.
+    pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> Handled {
+        let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
+        let durable = cx.file.durable().offset;
+        let mut reply = pb::FetchReply { id: fetch.id, offset: fetch.offset, data: Bytes::new() };
+        match local_file::file_of(fetch.generation, &fetch.base_hash, cx) {
+            None => {}
+            Some(shelf) if fetch.offset < shelf.base_end() => {
+                let len = len.min(shelf.base_end() - fetch.offset);
+                let read = Read { name: shelf.name().to_string(), offset: fetch.offset, len };
+                if self.fetch_server.waiting.len() < WAITING_MAX {
+                    self.fetch_server.waiting.push_back((from, reply, read));
+                }
+                self.read_for_peers(cx);
+                return Ok(());
+            }
+            Some(shelf) => {
+                let end = match shelf.generation() == cx.file.generation() {
+                    true => durable,
+                    false => shelf.tip().offset,
+                };
+                // The answer may end inside a transaction. To send a long one at once would take longer than the asking
+                // node waits.
+                if fetch.offset < end {
+                    let len = len.min(end - fetch.offset);
+                    reply.data = shelf.read_part(fetch.offset, len).unwrap_or_default();
+                }
+            }
+        }
+        cx.send(from, Kind::FetchReply(reply));
+        Ok(())
+    }
+
+    fn read_for_peers(&mut self, cx: &mut Context) {
+        while self.fetch_server.reads.len() < READS_MAX {
+            let Some((from, reply, read)) = self.fetch_server.waiting.pop_front() else {
+                return;
+            };
+            let job = jobs::start_job(GenerationJob::Serve, Job::Read(read), cx);
+            self.fetch_server.reads.insert(job, (from, reply));
+        }
+    }
+
+    /// A peer asks for the block hashes of a base. If they are not known yet, a job computes them, and the peer asks
+    /// again.
+    pub fn on_block_list_request(
+        &mut self,
+        from: NodeId,
+        request: pb::BlockListRequest,
+        cx: &mut Context,
+    ) -> Handled {
+        let mut list = pb::BlockList { id: request.id, first: request.first, ..Default::default() };
+        let generation = Generation(request.generation);
+        let found = local_file::file_of(generation.0, &request.base_hash, cx);
+        match found.map(|shelf| (shelf.base_hash(), shelf.name().to_string(), shelf.base_end())) {
+            Some((base, name, base_len)) => {
+                list.has_file = true;
+                match cx.file.lists().get(&generation).filter(|(of, _)| *of == base) {
+                    Some((_, Listed::Here(blocks))) => {
+                        list.base_len = blocks.base_len();
+                        list.block_bytes = blocks.block_bytes();
+                        list.hashes = blocks.part(request.first, LIST_HASHES);
+                    }
+                    Some((_, Listed::Counting { .. })) => list.counting = true,
+                    Some((_, Listed::Damaged(_))) => {}
+                    None => {
+                        list.counting = true;
+                        let work = Job::List(List::new(name, base_len, cx.setup.block_bytes));
+                        let job = jobs::start_job(GenerationJob::Serve, work, cx);
+                        cx.file.put_list(generation, base, Listed::Counting { job });
+                    }
+                }
+            }
+            None => {
+                self.open_old(generation, &request.base_hash, cx);
+            }
+        }
+        cx.send(from, Kind::BlockList(list));
+        Ok(())
+    }
+
+    pub fn on_served(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+        if let Some((to, mut reply)) = self.fetch_server.reads.remove(&job) {
+            match result {
+                Ok(JobOutcome::Read(bytes)) => {
+                    self.rebase_stats.gave(bytes.len() as u64);
+                    reply.data = bytes;
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    slog::warn!(cx.log, "a block of a base can't be read for a peer"; "peer" => to.0, "error" => %error);
+                }
+            }
+            cx.send(to, Kind::FetchReply(reply));
+            return self.read_for_peers(cx);
+        }
+        let Some(generation) = listing(job, cx) else { return };
+        match result {
+            Ok(JobOutcome::Listed(blocks)) => on_listed(generation, blocks, cx),
+            Ok(_) => {}
+            Err(error) => {
+                cx.file.drop_list(generation);
+                slog::warn!(cx.log, "the blocks of a base can't be listed"; "generation" => generation.0, "error" => %error);
+            }
+        }
+    }
+}
+
+impl Generations {
+    /// The files that tools may copy, newest generation first.
+    pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<Given>, Refusal> {
+        local_file::may_give(extent, cx)?;
+        let len = match extent {
+            Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
+                cx.file.committed_end().1
+            }
+            Extent::Held => cx.file.durable().offset,
+            Extent::Committed if mutants::broken(Mutant::CopyUncommitted) => {
+                cx.file.durable().offset
+            }
+            Extent::Committed => {
+                // A copy goes on while this node is on its way to a newer generation.
+                let record = cx.control.generation_record(cx.file.generation());
+                if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {
+                    let name = &cx.setup.me.name;
+                    return Err(format!("{name} lacks the cluster's file: ask another node").into());
+                }
+                cx.file.committed_end().1
+            }
+        };
+        let (generation, name) = (cx.file.generation(), cx.file.shelf().name().to_owned());
+        let mut given = vec![Given { generation, name, len }];
+        let older = self.old_files.there().filter(|(its, ..)| *its < generation);
+        given.extend(older.map(|(generation, name, len)| Given {
+            generation,
+            name: name.to_owned(),
+            len,
+        }));
+        given.sort_by_key(|file| std::cmp::Reverse(file.generation));
+        Ok(given)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,196 @@
+//! Packs, and the ways in which a node that is behind reaches the current generation. Each has a file of its own.
+
+pub mod base_fetch;
+pub mod fetch_server;
+pub mod new_base;
+mod old_files;
+pub mod packing;
+pub mod rebase;
+pub mod rebase_stats;
+pub mod tail_fetch;
+
+use std::cmp::Ordering;
+
+use packmaster_proto::control::{Beat, NodeReport};
+use serde::{Deserialize, Serialize};
+
+use crate::node::handlers::generations::base_fetch::BaseFetch;
+use crate::node::handlers::generations::fetch_server::FetchServer;
+use crate::node::handlers::generations::old_files::OldFiles;
+use crate::node::handlers::generations::packing::PackRun;
+use crate::node::handlers::generations::rebase::Rebase;
+use crate::node::handlers::generations::rebase_stats::RebaseStats;
+use crate::node::handlers::generations::tail_fetch::TailFetch;
+use crate::node::state::{Context, GenerationJob, JobDone, Next, local_file};
+use crate::pack::JobOutcome;
+use crate::replication::wire;
+use crate::storage::task::{FIRST, generation_of};
+use crate::types::{Chain, Generation};
+
+/// Prefix of the names of bases that are being built.
+const BUILDING: &str = "building";
+
+/// The name of the base that this job builds. Each job has its own name, so that a cancelled job cannot interfere with
+/// the next one.
+pub fn building_name(job: u64) -> String {
+    format!("{BUILDING}-{job}.durus")
+}
+
+/// Nothing waits for this job any more. If it has built a base, the file is removed.
+pub fn discard(done: JobDone, cx: &mut Context) {
+    if let Ok(JobOutcome::Built(_)) = done.result {
+        local_file::remove(vec![building_name(done.job)], cx);
+    }
+}
+
+/// Whether this is the name of a base that is being built, or that a crash has left unfinished.
+pub fn is_building(name: &str) -> bool {
+    name.starts_with(BUILDING)
+}
+
+/// The file name of a generation that was made by a pack.
+pub fn file_name(generation: Generation, base_hash: Chain) -> String {
+    format!("g{:08}-{}.durus", generation.0, &base_hash.to_string()[..8])
+}
+
+/// Whether the file is a leftover of a pack that was cancelled. A pack never makes the first generation. If it is not
+/// known which base was agreed for a generation, its files are kept.
+fn is_left(
+    name: &str,
+    current: (Generation, &str),
+    agreed: impl Fn(Generation) -> Option<Chain>,
+) -> bool {
+    let Some(generation) = generation_of(name) else { return is_building(name) };
+    match generation.cmp(&current.0) {
+        Ordering::Greater => true,
+        _ if generation == Generation(1) => false,
+        Ordering::Equal => name != current.1,
+        Ordering::Less => {
+            agreed(generation).is_some_and(|base| name != file_name(generation, base))
+        }
+    }
+}
+
+/// Finds the file of this base. The first generation's file may have any name with its number.
+pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) -> Option<String> {
+    let base = wire::chain("base hash", base_hash).ok()?;
+    let exact = file_name(generation, base);
+    let named = |wanted: &str| names.iter().find(|name| *name == wanted);
+    let first =
+        || named(FIRST).or_else(|| names.iter().find(|it| generation_of(it) == Some(generation)));
+    let found = named(&exact).or_else(|| if generation == Generation(1) { first() } else { None });
+    found.cloned()
+}
+
+/// This node's packs and rebases, and its files of other generations.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Generations {
+    pack: PackRun,
+    rebase: Option<Rebase>,
+    tail_fetch: Option<TailFetch>,
+    /// A tail fetch whose epoch has ended. Its last answer may still arrive.
+    late_fetch: Option<tail_fetch::Late>,
+    base_fetch: Option<BaseFetch>,
+    past_fetches: base_fetch::Past,
+    fetch_server: FetchServer,
+    rebase_stats: RebaseStats,
+    /// How the last rebase was done, for the status.
+    last_rebase: Option<String>,
+    /// No peer had the transactions that this node lacks to reach the cut of that generation.
+    tail_failed_for: Option<Generation>,
+    /// This node has tried to build the base of this restore. If that fails, it fetches it.
+    restore_tried: Option<Generation>,
+    /// The job that opens an older file for other nodes, and the file's generation and name.
+    opening_old: Option<(u64, Generation, String)>,
+    /// The older file that could not be opened at the last attempt.
+    unopened_old: Option<String>,
+    /// The files of older generations on the disk, open or not.
+    old_files: OldFiles,
+    /// A generation, and how many bytes of unreachable objects a mark has found in its file.
+    dead_bytes: (Generation, u64),
+}
+
+impl Generations {
+    /// Whether this node is moving to another generation, or fetching what its file lacks.
+    pub fn is_moving(&self) -> bool {
+        self.rebase.is_some() || self.tail_fetch.is_some()
+    }
+
+    pub fn is_rebasing(&self) -> bool {
+        self.rebase.is_some()
+    }
+
+    pub fn is_fetching_tail(&self) -> bool {
+        self.tail_fetch.is_some()
+    }
+
+    /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
+    pub fn take_elected(&mut self, cx: &mut Context) -> Option<Next> {
+        let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
+        let next = is_time.then(|| cx.file.take_next())??;
+        self.pack.forget_building();
+        Some(next)
+    }
+
+    /// Another file has become the current one.
+    pub fn on_flipped(&mut self) {
+        self.old_files.search_soon();
+    }
+
+    /// A job has ended. The pack, rebase or fetch that started it may have ended before.
+    pub fn on_job(&mut self, purpose: GenerationJob, done: JobDone, cx: &mut Context) {
+        let job = done.job;
+        match purpose {
+            GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
+            GenerationJob::NewBase if self.pack.has_job(job) => {
+                cx.beat_soon();
+                self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
+            }
+            GenerationJob::NewBase if self.is_rebase_job(job) => {
+                self.advance_rebase(|base, record, cx| base.on_job(done, Some(record), cx), cx);
+            }
+            GenerationJob::CheckPartial if self.is_fetch_job(job) => {
+                self.on_fetch_job(done.result, cx)
+            }
+            GenerationJob::Mark | GenerationJob::NewBase | GenerationJob::CheckPartial => {
+                discard(done, cx)
+            }
+            GenerationJob::OpenOld => self.on_old_opened(done.result, cx),
+            GenerationJob::Serve => self.on_served(job, done.result, cx),
+        }
+    }
+
+    /// The disk has renamed a base.
+    pub fn on_base_named(&mut self, task: u64, cx: &mut Context) {
+        self.advance_pack(|base, cx| base.on_named(task, cx), cx);
+        self.advance_rebase(|base, _, cx| base.on_named(task, cx), cx);
+    }
+
+    pub fn on_job_progress(&mut self, job: u64, permille: u32, moved: u64, cx: &mut Context) {
+        self.pack.on_progress(job, permille, moved);
+        self.on_rebase_progress(job, permille, cx);
+    }
+
+    /// The current file was cut back. The file that followed it may be gone.
+    pub fn on_cut(&mut self, cx: &Context) {
+        if cx.file.next().is_none() {
+            self.pack.next_gone();
+        }
+    }
+
+    /// Fills in the fields of a heartbeat that are about generations.
+    pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
+        beat.pack = self.pack_progress(cx);
+        beat.garbage_bytes = self.garbage_bytes(cx);
+        beat.releasable_bytes = self.old_files.releasable_bytes();
+    }
+
+    pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
+        report.rebase = self.last_rebase.clone().unwrap_or_default();
+        report.rebases = Some(self.rebase_stats.report(cx.now));
+        self.old_files.put_report(report);
+    }
+}
+
+#[cfg(test)]
+mod tests;

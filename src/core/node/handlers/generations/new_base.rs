@@ -1,0 +1,295 @@
+//! A new base on its way to an open file. Packs and rebases use the same steps:
+//!
+//! * A job builds the base from this node's own file. When it is known to be the agreed one, the disk gives it its
+//!   final name. Then another job reads it back and opens it.
+//! * A base that was fetched (`base_fetch`) is opened and verified first, and then gets its final name.
+//!
+//! The open file then follows the current one (`local_file::follow`) until the flip. Nothing here decides when to
+//! begin, or what to do after a failure: `packing` and `rebase` do.
+
+use std::sync::Arc;
+
+use packmaster_proto::control::RestoreSource;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use crate::control::GenerationRecord;
+use crate::node::handlers::generations::base_fetch::partial_name;
+use crate::node::handlers::generations::{building_name, file_name, file_of_base};
+use crate::node::state::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
+use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome, Past};
+use crate::shelf::{Shelf, ShelfError};
+use crate::storage::DiskError;
+use crate::storage::task::{DiskTask, FIRST, upload_name};
+use crate::types::{Chain, Generation, NodeId, Seq};
+
+/// How far the base has come. `Built` waits until this is known to be the agreed base. The other steps wait for a job or
+/// for the disk.
+#[derive(Serialize, Deserialize)]
+pub enum NewBase {
+    Building {
+        job: u64,
+    },
+    /// It is complete, and still has the name of its job.
+    Built {
+        file: String,
+        built: Built,
+    },
+    /// The disk gives it its final name. `removed`: the objects that it does not have any more.
+    Naming {
+        task: u64,
+        name: String,
+        removed: RoaringTreemap,
+    },
+    Opening {
+        job: u64,
+        name: String,
+        removed: RoaringTreemap,
+    },
+    /// A job reads back a base that was fetched. `lister` has sent the list of its blocks.
+    Verifying {
+        job: u64,
+        blocks: Arc<Blocks>,
+        lister: NodeId,
+    },
+    /// The disk gives a fetched base its final name.
+    NamingFetched {
+        task: u64,
+        shelf: Box<Shelf>,
+    },
+}
+
+/// What has become of a base after a job or a disk task.
+pub enum Advanced {
+    Pending(NewBase),
+    /// It is open under its final name. `removed` is None if it was fetched.
+    Open {
+        shelf: Box<Shelf>,
+        removed: Option<RoaringTreemap>,
+    },
+    /// The build has read a damaged block of this node's file. It can begin again after the repair.
+    Damaged(JobError),
+    /// `lister`: if the base was fetched, the node that has sent the list of its blocks.
+    Failed {
+        why: Useless,
+        lister: Option<NodeId>,
+    },
+}
+
+impl NewBase {
+    /// Starts to build `generation`, which a pack has sealed with P and F. It goes around damage that was examined.
+    pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
+        let job = cx.jobs.next_job();
+        let file = cx.file.shelf().name().to_string();
+        let build = Build::new(file, generation, p, f, building_name(job))
+            .around(local_file::detour_at(p, cx));
+        let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
+        jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
+        NewBase::Building { job }
+    }
+
+    /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that state.
+    pub fn restore(
+        source: &RestoreSource,
+        generation: Generation,
+        cut: Seq,
+        cx: &mut Context,
+    ) -> Option<NewBase> {
+        let (file, shelf) = (source_file(source, cx)?, cx.file.shelf());
+        let state = Chain::from_slice(&source.chain)
+            .filter(|_| source.generation != 0)
+            .map(|chain| (Seq(source.seq), chain));
+        let past = Past {
+            state,
+            cut: shelf.tip_at(cut).ok()??,
+            time_us: shelf.meta_at(cut).ok()??.time_us,
+        };
+        let job = cx.jobs.next_job();
+        let build = Build::restore(file, generation, past, building_name(job));
+        jobs::start_job_as(
+            job,
+            GenerationJob::NewBase,
+            Job::Build(build.with_blocks(cx.setup.block_bytes)),
+            cx,
+        );
+        Some(NewBase::Building { job })
+    }
+
+    /// All blocks of the base were fetched, and are durable.
+    pub fn fetched(
+        record: &GenerationRecord,
+        blocks: Arc<Blocks>,
+        lister: NodeId,
+        cx: &mut Context,
+    ) -> NewBase {
+        let work = Job::Open(partial_name(record.number, record.base_hash));
+        NewBase::Verifying {
+            job: jobs::start_job(GenerationJob::NewBase, work, cx),
+            blocks,
+            lister,
+        }
+    }
+
+    /// The job of this base has ended. `elected`: the record of its generation, which exists only after the pack.
+    pub fn on_job(
+        self,
+        done: JobDone,
+        elected: Option<&GenerationRecord>,
+        cx: &mut Context,
+    ) -> Advanced {
+        match (self, done.result) {
+            (NewBase::Building { job }, Ok(JobOutcome::Built(built))) => {
+                Advanced::Pending(NewBase::Built { file: building_name(job), built })
+            }
+            (NewBase::Building { .. }, Err(error)) if done.damaged => Advanced::Damaged(error),
+            (NewBase::Opening { removed, .. }, result) => match verified(result, elected) {
+                Ok(shelf) => Advanced::Open { shelf, removed: Some(removed) },
+                Err(why) => Advanced::Failed { why, lister: None },
+            },
+            (NewBase::Verifying { blocks, lister, .. }, result) => {
+                match verified(result, elected) {
+                    Ok(mut shelf) => {
+                        let record = elected.expect("only elected generations are fetched");
+                        let (generation, base_hash) = (record.number, record.base_hash);
+                        let from = partial_name(generation, base_hash);
+                        let (task, name) = give_name(from, generation, base_hash, Some(blocks), cx);
+                        shelf.set_name(&name);
+                        Advanced::Pending(NewBase::NamingFetched { task, shelf })
+                    }
+                    Err(why) => Advanced::Failed { why, lister: Some(lister) },
+                }
+            }
+            (_, Err(error)) => Advanced::Failed { why: error.into(), lister: None },
+            (base, Ok(_)) => Advanced::Pending(base),
+        }
+    }
+
+    /// The base that was built is the agreed one.
+    pub fn agreed(file: String, built: Built, generation: Generation, cx: &mut Context) -> NewBase {
+        let (task, name) = give_name(file, generation, built.base_hash, built.blocks, cx);
+        NewBase::Naming { task, name, removed: built.removed }
+    }
+
+    /// The disk has renamed a file. It is recognised by the number of the task, not by its name: a slow disk may only
+    /// now have renamed an earlier file to the same name, and will remove that one next.
+    pub fn on_named(self, done: u64, cx: &mut Context) -> Advanced {
+        match self {
+            NewBase::Naming { task, name, removed } if task == done => {
+                let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
+                Advanced::Pending(NewBase::Opening { job, name, removed })
+            }
+            NewBase::NamingFetched { task, shelf } if task == done => {
+                Advanced::Open { shelf, removed: None }
+            }
+            other => Advanced::Pending(other),
+        }
+    }
+
+    pub fn job(&self) -> Option<u64> {
+        match self {
+            NewBase::Building { job }
+            | NewBase::Opening { job, .. }
+            | NewBase::Verifying { job, .. } => Some(*job),
+            NewBase::Built { .. } | NewBase::Naming { .. } | NewBase::NamingFetched { .. } => None,
+        }
+    }
+
+    /// The base is not needed any more: ends its job and removes its file.
+    pub fn cancel(self, cx: &mut Context) {
+        if let Some(job) = self.job() {
+            jobs::cancel_job(job, cx);
+        }
+        match self {
+            // The job removes its unfinished file.
+            NewBase::Building { .. } => {}
+            // A later fetch continues with this file, or removes it.
+            NewBase::Verifying { .. } => {}
+            NewBase::NamingFetched { shelf, .. } => {
+                local_file::remove(vec![shelf.name().to_owned()], cx)
+            }
+            NewBase::Built { file: name, .. }
+            | NewBase::Naming { name, .. }
+            | NewBase::Opening { name, .. } => local_file::remove(vec![name], cx),
+        }
+    }
+}
+
+/// The name of this node's file that may have the state. Only a job finds out whether it does.
+pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
+    let generation = Generation(source.generation);
+    if generation == cx.file.generation() {
+        return Some(cx.file.shelf().name().to_owned());
+    }
+    let names = cx.setup.disk.list().ok()?;
+    if source.generation == 0 {
+        return names.into_iter().find(|name| *name == upload_name(source.upload));
+    }
+    // An imported file has the name of the first generation, whichever it is.
+    let is_first = cx.control.generations().next().is_some_and(|first| first.number == generation);
+    file_of_base(&names, generation, &source.base_hash)
+        .or_else(|| names.into_iter().find(|name| is_first && name == FIRST))
+}
+
+/// Why a base that was built or fetched is of no use.
+#[derive(Debug, thiserror::Error)]
+pub enum Useless {
+    #[error("the base is {found} instead of {wanted}")]
+    Other { found: Chain, wanted: Chain },
+    #[error("the verification had another result")]
+    NotOpened,
+    #[error(transparent)]
+    Job(#[from] JobError),
+}
+
+impl Useless {
+    /// The operation on the new file that has failed, if that is the cause. The node's other files are fine then.
+    pub fn failed_output(&self) -> Option<(&str, &std::io::Error)> {
+        match self {
+            Useless::Job(
+                JobError::Disk(DiskError::Io { verb, name, source })
+                | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
+            ) if name.rsplit('/').next().is_some_and(super::is_building) => Some((verb, source)),
+            _ => None,
+        }
+    }
+
+    /// For administrators, who do not know the names of temporary files.
+    pub fn explained(&self) -> String {
+        match self.failed_output() {
+            Some((verb, source)) => {
+                format!("cannot {verb} the packed file in its data directory: {source}")
+            }
+            None => self.to_string(),
+        }
+    }
+}
+
+/// Returns the opened base, unless another one was elected.
+fn verified(
+    result: Result<JobOutcome, JobError>,
+    elected: Option<&GenerationRecord>,
+) -> Result<Box<Shelf>, Useless> {
+    let JobOutcome::Opened(opened) = result? else { return Err(Useless::NotOpened) };
+    let found = opened.shelf.base_hash();
+    match elected.map(|record| record.base_hash) {
+        Some(wanted) if opened.torn.is_some() || found != wanted => {
+            Err(Useless::Other { found, wanted })
+        }
+        _ => Ok(Box::new(opened.shelf)),
+    }
+}
+
+/// Gives a base its final name, and keeps the list of its blocks. Returns the disk task and the name.
+fn give_name(
+    from: String,
+    generation: Generation,
+    base_hash: Chain,
+    blocks: Option<Arc<Blocks>>,
+    cx: &mut Context,
+) -> (u64, String) {
+    if let Some(blocks) = blocks {
+        cx.file.keep_list(generation, base_hash, blocks);
+    }
+    let name = file_name(generation, base_hash);
+    (cx.disk(Purpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
+}

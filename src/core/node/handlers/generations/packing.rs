@@ -1,0 +1,466 @@
+//! This node's part in a pack.
+//!
+//! The master marks the objects that the root reaches at transaction P, and extends the mark up to a later transaction
+//! F, until nothing that was appended after F refers to a dead object. From then on it refuses commits that do, and
+//! seals (P, F) through Raft. Each node builds the new base when the Raft leader tells it to, and compares the hash
+//! with the agreed one. Then it writes new transactions to both files, until the new generation is elected. Any other
+//! election ends the pack without a result.
+
+mod mark;
+mod progress;
+mod restore;
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{PackBase, PackReady, PackTurn};
+use progress::Progress;
+use serde::{Deserialize, Serialize};
+
+use crate::control::{BuiltBase, Pack, Seal};
+use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::new_base::{Advanced, NewBase, Useless};
+use crate::node::state::{
+    Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
+};
+use crate::pack::{Built, JobError};
+use crate::policy::disk_space::{self, TooLittle};
+use crate::replication::wire;
+use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
+
+/// The mark, on the master.
+#[derive(Default, Serialize, Deserialize)]
+enum Marking {
+    #[default]
+    No,
+    Running {
+        job: u64,
+        extensions: u32,
+    },
+    /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
+    Failed {
+        proposed: Retry,
+    },
+    /// From now on commits that refer to dead objects are refused.
+    Done {
+        p: Seq,
+        f: Seq,
+        /// Length of the new base in bytes, approximately.
+        kept_bytes: u64,
+        proposed: Retry,
+    },
+}
+
+/// The build, on each node.
+#[derive(Default, Serialize, Deserialize)]
+enum Building {
+    #[default]
+    Waiting,
+    /// `proposed`: when this node last proposed what it has built.
+    Making {
+        base: NewBase,
+        proposed: Retry,
+    },
+    /// `LocalFile::next` follows the current file.
+    Following {
+        proposed: Retry,
+    },
+    Failed(String),
+}
+
+impl Building {
+    fn making(base: NewBase) -> Building {
+        Building::Making { base, proposed: Retry::default() }
+    }
+}
+
+/// This node's part in the pack in progress. Empty if there is none.
+#[derive(Default, Serialize, Deserialize)]
+pub struct PackRun {
+    /// The pack, and the generation that it makes.
+    of: Option<(PackId, Generation)>,
+    /// The committed or acknowledged position when the pack began. The pack must include everything up to here, since
+    /// the client that asked for it has been told of that.
+    from: Seq,
+    marking: Marking,
+    building: Building,
+    /// The base that this node has built.
+    mine: Option<BuiltBase>,
+    may_build: bool,
+    /// The pack whose seal has shown how much of the file is garbage.
+    sealed: Option<PackId>,
+    /// On the master: when it last tried to cancel the pack, because a seal was agreed that it has not made.
+    foreign: Retry,
+    /// The progress of the running job.
+    progress: Progress,
+    /// When the present activity began.
+    began: Now,
+    /// On the master of a restore: what its seal says.
+    reuses_oids: bool,
+    /// Why this node cannot build the base of the restore itself.
+    lacks_source: Option<String>,
+    /// The base of the restore that it has begun to fetch instead.
+    fetching: Option<(Generation, Chain)>,
+}
+
+impl PackRun {
+    pub fn id(&self) -> Option<PackId> {
+        self.of.map(|(id, _)| id)
+    }
+
+    /// The file that was built is the current one now.
+    pub fn forget_building(&mut self) {
+        self.building = Building::default();
+    }
+
+    /// The next generation's file was removed.
+    pub fn next_gone(&mut self) {
+        if let Building::Following { .. } = self.building {
+            self.building = Building::Failed("the file was cut back meanwhile".into());
+        }
+    }
+
+    pub fn on_progress(&mut self, job: u64, permille: u32, moved: u64) {
+        if self.has_job(job) {
+            self.progress = Progress { permille, moved };
+        }
+    }
+
+    fn begin(&mut self, now: Now) {
+        (self.progress, self.began) = (Progress::default(), now);
+    }
+
+    pub fn has_job(&self, job: u64) -> bool {
+        self.jobs().any(|mine| mine == job)
+    }
+
+    fn jobs(&self) -> impl Iterator<Item = u64> {
+        let marking = match &self.marking {
+            Marking::Running { job, .. } => Some(*job),
+            _ => None,
+        };
+        let building = match &self.building {
+            Building::Making { base, .. } => base.job(),
+            _ => None,
+        };
+        marking.into_iter().chain(building)
+    }
+}
+
+/// Up to here a job can read the file: it is committed, and durable on this node.
+fn settled(cx: &Context) -> Seq {
+    match mutants::broken(Mutant::UncommittedPacked) {
+        true => cx.file.durable().seq,
+        false => cx.file.committed().min(cx.file.durable().seq),
+    }
+}
+
+fn is_due(proposed: Retry, cx: &Context) -> bool {
+    proposed.is_due(PROPOSE_AGAIN_MS, cx.now)
+}
+
+impl Generations {
+    /// Lets the base of the pack make a step, if there is one, and acts on the result.
+    pub fn advance_pack(
+        &mut self,
+        step: impl FnOnce(NewBase, &mut Context) -> Advanced,
+        cx: &mut Context,
+    ) {
+        let (base, proposed) = match std::mem::take(&mut self.pack.building) {
+            Building::Making { base, proposed } => (base, proposed),
+            other => return self.pack.building = other,
+        };
+        let was_building = matches!(base, NewBase::Building { .. });
+        self.pack.building = match step(base, cx) {
+            Advanced::Pending(base) => {
+                match &base {
+                    NewBase::Built { built, .. } if was_building => {
+                        slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
+                            "took_ms" => cx.now.since_ms(self.pack.began));
+                    }
+                    NewBase::Opening { .. } => self.pack.begin(cx.now),
+                    _ => {}
+                }
+                Building::Making { base, proposed }
+            }
+            Advanced::Open { shelf, removed } => {
+                cx.file.begin_next(Next::new(*shelf, removed, cx.now));
+                self.pack.begin(cx.now);
+                Building::Following { proposed: Retry::default() }
+            }
+            Advanced::Damaged(error) if cx.control.restoring().is_some() => {
+                self.pack.lacks_source = Some(error.to_string());
+                Building::Waiting
+            }
+            Advanced::Failed { why, .. }
+                if cx.control.restoring().is_some()
+                    && was_building
+                    && why.failed_output().is_none() =>
+            {
+                if matches!(why, Useless::Job(JobError::BuildsDiffer)) {
+                    slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
+                } else {
+                    slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
+                }
+                self.pack.lacks_source = Some(why.explained());
+                Building::Waiting
+            }
+            Advanced::Damaged(_) => Building::Waiting,
+            Advanced::Failed { why, .. } => {
+                slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
+                Building::Failed(why.explained())
+            }
+        };
+    }
+}
+
+impl Generations {
+    /// Removes the next generation's file, since it is not needed any more.
+    pub fn drop_next(&mut self, cx: &mut Context) {
+        if let Some(next) = cx.file.take_next() {
+            local_file::remove(vec![next.shelf.name().to_string()], cx);
+            cx.free(next);
+            self.pack.next_gone();
+        }
+    }
+
+    fn start_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
+        let mine = cx.file.shelf().tip_at(seal.cut_seq).ok().flatten().map(|tip| tip.chain);
+        if mine != Some(seal.cut_chain) {
+            // This cannot happen below the committed position. But a wrong base must never be built.
+            self.pack.building =
+                Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
+            return;
+        }
+        if let Some(source) = restore::source(cx)
+            && self.check_disk_space(pack, seal, cx).is_ok()
+        {
+            return self.start_restore(pack, seal, &source, cx);
+        }
+        if local_file::bad_from(cx).is_some() && local_file::detour_at(seal.pack_seq, cx).is_none()
+        {
+            return self.fail_for_damage(cx);
+        }
+        if let Err(why) = self.check_disk_space(pack, seal, cx) {
+            slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
+            self.pack.building = Building::Failed(why.to_string());
+            cx.beat_soon();
+            return;
+        }
+        slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
+        let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
+        self.pack.begin(cx.now);
+        self.pack.building = Building::making(base);
+        cx.beat_soon();
+    }
+
+    /// The damage is too new for this pack: in transactions that it needs whole, or found when the index had forgotten P.
+    fn fail_for_damage(&mut self, cx: &mut Context) {
+        let why = "its file is damaged, and no node can repair it: only a pack that begins later can get past that";
+        slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
+        self.drop_next(cx);
+        self.pack.building = Building::Failed(why.to_owned());
+        cx.beat_soon();
+    }
+
+    /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
+    fn check_disk_space(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
+        let needed = self.space_to_build(pack, seal, cx);
+        cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
+    }
+
+    fn space_to_build(&self, pack: &Pack, seal: &Seal, cx: &Context) -> u64 {
+        match pack.base_len.max(seal.kept_bytes) {
+            0 => disk_space::for_pack(cx.file.tip().offset, self.garbage_bytes(cx)),
+            base => disk_space::for_base(base),
+        }
+    }
+
+    /// Another base than this node's is agreed. Drops the own base if it was outvoted, or if this node has already
+    /// continued with it. Otherwise it may still be agreed.
+    fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
+        let goes_on = match &self.pack.building {
+            Building::Making { base: NewBase::Building { .. }, .. } => true,
+            Building::Making { base: NewBase::Built { .. }, .. } => !pack.is_outvoted(cx.setup.id),
+            Building::Making { .. } | Building::Following { .. } => false,
+            Building::Waiting | Building::Failed(_) => true,
+        };
+        if goes_on {
+            return;
+        }
+        let ours = self.pack.mine.map(|mine| mine.base_hash).unwrap_or_default();
+        let agreed = pack.base_hash.unwrap_or_default();
+        let why = format!(
+            "this node has built the base {ours}, and {} nodes have built {agreed}: its disk or memory returned wrong \
+             bytes. Check or replace them; the agreed base is fetched",
+            pack.agreed().map_or(0, |base| pack.votes(&base))
+        );
+        slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);
+        let building = std::mem::replace(&mut self.pack.building, Building::Failed(why));
+        if let Building::Making { base, .. } = building {
+            base.cancel(cx);
+        }
+        self.drop_next(cx);
+        cx.beat_soon();
+    }
+}
+
+impl Generations {
+    /// The replicated state has changed. Notices if a pack has begun or ended.
+    pub fn on_pack_changed(&mut self, cx: &mut Context) {
+        self.learn_garbage(cx);
+        let of = cx.control.pack().map(|pack| (pack.id, pack.generation));
+        if of == self.pack.of {
+            return;
+        }
+        self.drop_pack(cx);
+        self.pack.of = of;
+        self.pack.from = cx.file.committed().max(cx.acknowledged.upto());
+    }
+
+    fn drop_pack(&mut self, cx: &mut Context) {
+        if let Marking::Running { job, .. } = self.pack.marking {
+            jobs::cancel_job(job, cx);
+        }
+        if let Building::Making { base, .. } = std::mem::take(&mut self.pack.building) {
+            base.cancel(cx);
+        }
+        if !local_file::next_is_elected(cx) {
+            self.drop_next(cx);
+        }
+        self.end_early_fetch(cx);
+        self.old_files.search_soon();
+        self.pack = PackRun::default();
+        cx.file.note_revived(None);
+        cx.file.note_dropped(None);
+        cx.tell(Event::EndHold);
+    }
+
+    /// The Raft leader lets this node build, or lets this master hold its commits for the node that takes over.
+    pub fn on_pack_turn(&mut self, turn: PackTurn, cx: &mut Context) -> Handled {
+        // A late message may belong to an earlier pack that was to make the same generation.
+        if turn.pack != 0 && self.pack.id() == Some(PackId(turn.pack)) {
+            match turn.hold_for {
+                0 => self.pack.may_build = true,
+                _ if self.pack.foreign.was_done() => {}
+                heir => cx.tell(Event::HoldCommits(NodeId(heir))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the next step of the pack, if there is one. `master`: this node's mastership.
+    pub fn poll_pack(&mut self, master: Option<MasterOf>, cx: &mut Context) {
+        let Some(pack) = cx.control.pack().cloned() else { return };
+        if self.pack.id() != Some(pack.id) || members::is_witness(cx) {
+            return;
+        }
+        match &pack.seal {
+            None => self.poll_mark(&pack, master, cx),
+            Some(seal) if self.is_foreign(&pack, seal, master) => self.cancel_foreign(seal, cx),
+            Some(seal) => self.poll_build(&pack, seal, cx),
+        }
+        local_file::poll_follow(cx);
+    }
+
+    fn poll_build(&mut self, pack: &Pack, seal: &Seal, cx: &mut Context) {
+        if self.pack.mine.is_some() && pack.agreed() != self.pack.mine {
+            self.give_up_other_base(pack, cx);
+        }
+        let is_stuck = cx.file.next().is_some_and(|next| next.stuck && !next.said_ready);
+        if is_stuck && local_file::examination(cx).is_some() && !local_file::next_is_elected(cx) {
+            return self.fail_for_damage(cx);
+        }
+        let due = match &self.pack.building {
+            Building::Waiting => {
+                let has_cut =
+                    settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
+                let needed = self.space_to_build(pack, seal, cx);
+                self.pack.may_build
+                    && has_cut
+                    && !local_file::is_damage_open(cx)
+                    && !self.old_files.make_space(needed, true, cx)
+            }
+            // The other nodes may have agreed on it by now.
+            Building::Making { base: NewBase::Built { .. }, .. } => true,
+            Building::Following { proposed, .. } => is_due(*proposed, cx),
+            _ => false,
+        };
+        if !due {
+            return;
+        }
+        match std::mem::take(&mut self.pack.building) {
+            Building::Waiting => self.start_build(pack, seal, cx),
+            Building::Making { base: NewBase::Built { file, built }, proposed } => {
+                self.on_built(pack, file, built, proposed, cx);
+            }
+            Building::Following { proposed } => {
+                let ready = pack.ready.contains(&cx.setup.id);
+                let complete = cx.file.next_complete().is_some();
+                if !ready && complete {
+                    self.report_fetched(pack, cx);
+                    let node = cx.setup.id.0;
+                    let base_hash = pack.base_hash.unwrap_or_default();
+                    let ready = PackReady {
+                        generation: pack.generation.0,
+                        node,
+                        pack: pack.id.0,
+                        base_hash: wire::put_chain(base_hash),
+                    };
+                    consensus::propose(CommandKind::PackReady(ready), cx);
+                    cx.file.note_said_ready();
+                }
+                let proposed = if complete { Retry::since(cx.now) } else { proposed };
+                self.pack.building = Building::Following { proposed };
+            }
+            other => self.pack.building = other,
+        }
+    }
+
+    /// This node's base is built: proposes it, and continues with it once it is the agreed one. As long as it is not
+    /// known whose base is right, the file is kept, since another node may still build the same base.
+    fn on_built(
+        &mut self,
+        pack: &Pack,
+        file: String,
+        built: Built,
+        mut proposed: Retry,
+        cx: &mut Context,
+    ) {
+        let mine = BuiltBase {
+            base_hash: built.base_hash,
+            block_root: built.blocks.as_ref().map(|blocks| blocks.root()),
+            base_len: built.base_len,
+        };
+        self.pack.mine = Some(mine);
+        if pack.builds.get(&cx.setup.id) == Some(&mine) {
+            if pack.agreed() == Some(mine) {
+                let base = NewBase::agreed(file, built, pack.generation, cx);
+                self.pack.building = Building::making(base);
+                return;
+            }
+            if proposed.was_done() {
+                slog::crit!(cx.log, "pack: this node built another base than the others"; "ours" => %mine.base_hash,
+                    "agreed" => %pack.base_hash.unwrap_or_default());
+                cx.beat_soon();
+            }
+            self.pack.building = Building::making(NewBase::Built { file, built });
+            return;
+        }
+        if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
+            let base = PackBase {
+                pack: pack.id.0,
+                generation: pack.generation.0,
+                base_hash: wire::put_chain(mine.base_hash),
+                node: cx.setup.id.0,
+                base_len: mine.base_len,
+                block_root: wire::put_root(mine.block_root),
+            };
+            consensus::propose(CommandKind::PackBase(base), cx);
+        }
+        self.pack.building = Building::Making { base: NewBase::Built { file, built }, proposed };
+    }
+}
+
+#[cfg(test)]
+mod tests;

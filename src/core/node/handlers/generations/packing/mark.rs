@@ -1,0 +1,222 @@
+//! The master's part of a pack: it marks what the root reaches, and proposes the seal.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
+use roaring::RoaringTreemap;
+
+use super::{Marking, is_due, restore, settled};
+use crate::control::{Pack, Seal};
+use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::mutants::Mutant;
+use crate::node::handlers::generations::Generations;
+use crate::node::state::{Context, GenerationJob, JobDone, MasterOf, consensus, jobs, local_file};
+use crate::pack::{Job, JobError, JobOutcome, Mark, Marked};
+use crate::replication::wire;
+use crate::types::Generation;
+use crate::{mutants, shelf};
+
+/// After so many extensions of the mark the pack is cancelled: clients relink objects faster than the mark can follow.
+const EXTENSIONS_MAX: u32 = 50;
+
+/// If more transactions or bytes than this were appended after the mark, the mark is extended again before they are
+/// checked.
+const BEHIND_MAX: u64 = 2000;
+
+const BEHIND_BYTES_MAX: u64 = 4 << 20;
+
+/// The greatest number of bytes that the offset map uses for each object.
+const MAP_SLOT_BYTES: u64 = 8;
+
+impl Generations {
+    pub(super) fn poll_mark(&mut self, pack: &Pack, master: Option<MasterOf>, cx: &mut Context) {
+        if !master.is_some_and(|master| master.open && master.epoch == pack.started_epoch) {
+            return;
+        }
+        match &self.pack.marking {
+            // Other nodes may have synced these transactions before this one.
+            Marking::No if settled(cx) < self.pack.from => {}
+            Marking::No if cx.control.restoring().is_some() => {
+                self.begin_restore_mark(&restore::source(cx).unwrap_or_default(), cx);
+            }
+            Marking::No if local_file::is_damage_open(cx) => {}
+            Marking::No
+                if local_file::bad_from(cx).is_some()
+                    && local_file::detour_at(settled(cx), cx).is_none() => {}
+            Marking::No => {
+                let mark = Mark::new(cx.file.shelf().name().to_string(), settled(cx));
+                let mark = mark.around(local_file::detour_at(settled(cx), cx));
+                let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
+                slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
+                self.pack.begin(cx.now);
+                self.pack.marking = Marking::Running { job, extensions: 0 };
+                cx.beat_soon();
+            }
+            Marking::Failed { proposed } if is_due(*proposed, cx) => {
+                self.pack.marking = Marking::No
+            }
+            Marking::Done { proposed, .. } if is_due(*proposed, cx) => self.propose_seal(cx),
+            _ => {}
+        }
+    }
+
+    /// The job that marks has ended.
+    pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
+        let Marking::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
+            return;
+        };
+        cx.beat_soon();
+        if let Some(source) = restore::source(cx) {
+            let marked =
+                if let Ok(JobOutcome::Marked(marked)) = done.result { Some(marked) } else { None };
+            self.on_restore_marked(&source, marked.as_ref().map(|marked| &marked.kept), cx);
+            return cx.free(marked);
+        }
+        match done.result {
+            Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
+            Err(error) if !done.damaged => {
+                self.pack.marking = Marking::Failed { proposed: Retry::since(cx.now) };
+                let way_on = match error {
+                    JobError::Lost { .. } | JobError::TooDamaged { .. } => {
+                        "; if no node and no backup can repair that, see `packmaster ctl salvage`"
+                    }
+                    _ => "",
+                };
+                self.cancel_pack(&format!("{error}{way_on}"), cx);
+            }
+            // The mark starts again when the file is repaired.
+            _ => {}
+        }
+    }
+
+    fn on_marked(&mut self, mut marked: Marked, extensions: u32, cx: &mut Context) {
+        let clean = || is_clean_after(&marked, cx) || mutants::broken(Mutant::MarkNotRechecked);
+        match is_near(&marked, cx) && clean() {
+            true => {
+                slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
+                    "kept" => marked.kept.len(), "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
+                cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
+                let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
+                let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
+                self.pack.marking = Marking::Done { p, f, kept_bytes, proposed };
+                cx.free(marked);
+                self.propose_seal(cx);
+            }
+            false if extensions >= EXTENSIONS_MAX => {
+                cx.free(marked);
+                self.cancel_pack("clients change objects faster than the mark can follow", cx);
+            }
+            false => {
+                let name = cx.file.shelf().name().to_string();
+                let job = jobs::start_job(
+                    GenerationJob::Mark,
+                    Job::Mark(Mark::extend(name, marked, settled(cx))),
+                    cx,
+                );
+                self.pack.marking = Marking::Running { job, extensions: extensions + 1 };
+            }
+        }
+    }
+
+    /// Whether the agreed seal was not made by this master. From the F of its own mark on, a master refuses commits
+    /// that refer to dead objects. Another seal would drop objects that newer commits may refer to. So nothing may be
+    /// built from it, however it came to be agreed.
+    pub(super) fn is_foreign(&self, pack: &Pack, seal: &Seal, master: Option<MasterOf>) -> bool {
+        let is_its = master.is_some_and(|master| master.epoch == pack.started_epoch);
+        if !is_its || mutants::broken(Mutant::LateSealBuilt) {
+            return false;
+        }
+        !matches!(&self.pack.marking, Marking::Done { p, f, .. }
+            if (*p, *f) == (seal.pack_seq, seal.cut_seq))
+    }
+
+    pub(super) fn cancel_foreign(&mut self, seal: &Seal, cx: &mut Context) {
+        if !self.pack.foreign.take(PROPOSE_AGAIN_MS, cx.now) {
+            return;
+        }
+        cx.beat_soon();
+        let why = format!(
+            "the agreed seal (P {}, F {}) was not made by this master: objects that it would drop may be in use",
+            seal.pack_seq, seal.cut_seq
+        );
+        self.cancel_pack(&why, cx);
+    }
+
+    pub(super) fn propose_seal(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Some((id, generation)) = self.pack.of else { return };
+        let Marking::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
+        *proposed = Retry::since(now);
+        let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
+        let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
+        let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };
+        let seal = PackSeal {
+            pack: id.0,
+            generation: generation.0,
+            pack_seq: p.0,
+            cut_seq: f.0,
+            cut_chain: wire::put_chain(cut.chain),
+            dead_count,
+            file_bytes: cut.offset,
+            kept_bytes,
+            replaced_bytes: cx.file.shelf().garbage_bytes(),
+            tail_bytes: match cx.file.generation() {
+                // It is not known how much of an imported base is garbage, so all of it counts as tail.
+                Generation(1) => cut.offset,
+                _ => cut.offset.saturating_sub(cx.file.shelf().base_end()),
+            },
+        };
+        if cx.control.restoring().is_some() {
+            // The sizes of a restore say nothing about garbage.
+            let seal = Some(PackSeal { file_bytes: 0, tail_bytes: 0, ..seal });
+            let sealed = RestoreSeal { seal, reuses_oids: self.pack.reuses_oids };
+            return consensus::propose(CommandKind::RestoreSeal(sealed), cx);
+        }
+        consensus::propose(CommandKind::PackSeal(seal), cx);
+    }
+
+    fn cancel_pack(&mut self, why: &str, cx: &mut Context) {
+        slog::warn!(cx.log, "pack: cancelled"; "why" => why);
+        let Some((id, generation)) = self.pack.of else { return };
+        let cancel = PackCancel {
+            pack: id.0,
+            generation: generation.0,
+            why: why.to_string(),
+            asked_by: "automatic".into(),
+        };
+        consensus::propose(CommandKind::PackCancel(cancel), cx);
+    }
+}
+
+/// Whether so little was appended after F that it can be read in one step.
+fn is_near(marked: &Marked, cx: &Context) -> bool {
+    let (tip, f) = (cx.file.tip(), marked.f);
+    let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
+    // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
+    let few = tip.seq.0 - f.0 <= BEHIND_MAX && bytes <= BEHIND_BYTES_MAX;
+    few || tip.seq <= f.next()
+}
+
+/// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
+fn is_clean_after(marked: &Marked, cx: &Context) -> bool {
+    let Ok(Some(mut at)) = cx.file.shelf().tip_at(marked.f) else { return false };
+    let end = cx.file.tip().offset;
+    while at.offset < end {
+        let Ok(data) = cx.file.shelf().read_range(at.offset, 1 << 20) else { return false };
+        for tx in shelf::split_transactions(&data) {
+            let Some(tx) = tx.ok().filter(|tx| is_clean(tx, &marked.dead)) else {
+                return false;
+            };
+            at.offset += tx.len() as u64;
+        }
+    }
+    true
+}
+
+fn is_clean(tx: &[u8], dead: &RoaringTreemap) -> bool {
+    let Ok(parsed) = shelf::parse(tx) else { return false };
+    parsed.records.iter().all(|record| {
+        !dead.contains(record.oid.0)
+            && shelf::refs(record.record(tx))
+                .is_ok_and(|mut refs| refs.all(|oid| !dead.contains(oid.0)))
+    })
+}

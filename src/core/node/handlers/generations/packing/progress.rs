@@ -1,0 +1,179 @@
+//! How far a pack has come on this node, for the status, and how much of the file is garbage.
+
+use packmaster_proto::control::PackProgress;
+use serde::{Deserialize, Serialize};
+
+use super::{Building, Marking};
+use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::new_base::NewBase;
+use crate::node::state::{Context, local_file};
+use crate::replication::wire;
+
+/// The progress of a job: an estimate in permille, and the bytes that it has read and written.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Progress {
+    pub(super) permille: u32,
+    pub(super) moved: u64,
+}
+
+fn is_held_back(cx: &Context) -> bool {
+    cx.control.pack().is_some_and(|pack| pack.is_held_back(cx.setup.id))
+}
+
+impl Generations {
+    /// For this node's heartbeats. None if there is no pack.
+    pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
+        let (id, generation) = self.pack.of?;
+        let phase = match (&self.pack.marking, &self.pack.building) {
+            (_, Building::Failed(why)) => format!("failed: {why}"),
+            (_, Building::Following { .. }) if cx.file.next_complete().is_some() => "ready".into(),
+            (_, Building::Following { .. }) if local_file::follows_in_batches(cx) => "ready".into(),
+            (_, Building::Following { .. }) => "rechain".into(),
+            (_, Building::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
+                "differs: another node has built another base, and a third must settle it".into()
+            }
+            (_, Building::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
+            (_, Building::Making { .. }) => "verify".into(),
+            (Marking::Running { .. }, _) => "mark".into(),
+            _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
+            _ if self.pack.lacks_source.is_some() => {
+                format!("lacks: {}", self.pack.lacks_source.as_deref().unwrap_or_default())
+            }
+            _ => "wait".into(),
+        };
+        let (done, total) = self.pack_bytes(cx);
+        let permille = match &self.pack.building {
+            _ if total > 0 => (u128::from(done) * 1000 / u128::from(total)) as u32,
+            Building::Following { .. } => 1000,
+            _ => 0,
+        };
+        let ran_us = cx.now.mono_us.saturating_sub(self.pack.began.mono_us).max(1);
+        let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
+        let base_hash = match &self.pack.building {
+            Building::Making { base: NewBase::Built { built, .. }, .. } => {
+                wire::put_chain(built.base_hash)
+            }
+            _ => cx
+                .file
+                .next()
+                .map(|next| wire::put_chain(next.shelf.base_hash()))
+                .unwrap_or_default(),
+        };
+        Some(PackProgress {
+            pack: id.0,
+            generation: generation.0,
+            phase,
+            permille,
+            base_hash,
+            done_bytes: done,
+            total_bytes: total,
+            bytes_per_s: bytes_per_s as u64,
+            ..Default::default()
+        })
+    }
+
+    /// How many bytes the present activity has done, and how many it has to do in all. Both are 0 while the node waits.
+    fn pack_bytes(&self, cx: &Context) -> (u64, u64) {
+        if let Some(fetch) =
+            self.rebase_stats.report(cx.now).now.filter(|_| self.pack.fetching.is_some())
+        {
+            return (fetch.done_bytes, fetch.total_bytes);
+        }
+        if self.pack.jobs().next().is_some() {
+            let Progress { permille, moved } = self.pack.progress;
+            let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));
+            let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
+            return (moved, if permille == 0 { 0 } else { total });
+        }
+        let (Building::Following { .. }, Some(next)) = (&self.pack.building, cx.file.next()) else {
+            return (0, 0);
+        };
+        let done = next.shelf.tip().offset - next.shelf.base_end();
+        let here = cx.file.shelf().end_of(next.shelf.tip().seq).unwrap_or(cx.file.tip().offset);
+        (done, done + (cx.file.tip().offset - here))
+    }
+
+    /// About how many bytes the running job reads and writes. A mark reads the file, and then what is kept. A build
+    /// does the same, reads what is kept again to copy it, writes the base, and reads it back. None if the number can
+    /// only be estimated from the progress of the job.
+    fn job_bytes(&self, cx: &Context) -> Option<u64> {
+        let file = cx.file.tip().offset;
+        match (&self.pack.marking, &self.pack.building) {
+            (_, Building::Making { base: NewBase::Building { .. }, .. }) => {
+                let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
+                Some(seal.file_bytes + 4 * seal.kept_bytes)
+            }
+            (Marking::Running { .. }, Building::Waiting) => Some(2 * file - self.garbage_bytes(cx)),
+            _ => None,
+        }
+    }
+
+    /// The mark of a pack finds garbage that the index does not know: unreachable objects. This stays true for the
+    /// generation, even if the pack is cancelled.
+    pub fn learn_garbage(&mut self, cx: &mut Context) {
+        let Some(pack) = cx.control.pack() else { return };
+        let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return };
+        if self.pack.sealed != Some(pack.id) && cx.file.generation() < pack.generation {
+            let garbage = seal.file_bytes.saturating_sub(seal.kept_bytes);
+            let dead = garbage.saturating_sub(cx.file.shelf().garbage_bytes());
+            self.dead_bytes = (cx.file.generation(), dead);
+            self.pack.sealed = Some(pack.id);
+        }
+    }
+
+    /// About how much of the current file a pack would drop. Known are replaced records, and what a mark of this
+    /// generation has found. Objects that have become unreachable since show in no other way. So they count with at least
+    /// the share that the last mark has found, applied to what was committed since the last pack.
+    pub fn garbage_bytes(&self, cx: &Context) -> u64 {
+        let (generation, dead) = self.dead_bytes;
+        let dead = if generation == cx.file.generation() { dead } else { 0 };
+        let likely =
+            u128::from(cx.file.tail_bytes()) * u128::from(cx.control.garbage_permille()) / 1000;
+        (cx.file.shelf().garbage_bytes() + dead.max(likely as u64)).min(cx.file.tip().offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::delays::Retry;
+    use crate::node::Core;
+    use crate::node::state::Next;
+    use crate::node::testing::first_of_three;
+    use crate::shelf::Shelf;
+    use crate::shelf::testing::commit;
+    use crate::storage::mem::MemDisk;
+    use crate::storage::task::FIRST;
+    use crate::types::{Generation, Now, PackId};
+
+    const NOW: Now = Now { mono_us: 1, wall_us: 1 };
+
+    /// It showed 100 % from the first byte on.
+    #[test]
+    fn the_progress_of_re_chaining_is_reported() {
+        let disk = Arc::new(MemDisk::default());
+        let mut shelf = Shelf::create(&*disk, FIRST).unwrap();
+        for _ in 0..10 {
+            commit(&mut shelf, &[(0, b"some data", &[])]);
+        }
+        let mut core = first_of_three(disk, NOW);
+        let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
+        let (durable, removed) = (next.tip(), Default::default());
+        core.cx.file.begin_next(Next { durable, ..Next::new(next, Some(removed), NOW) });
+        core.generations.pack.of = Some((PackId(7), Generation(2)));
+        core.generations.pack.building = Building::Following { proposed: Retry::default() };
+        let told = |core: &Core| {
+            let told = core.generations.pack_progress(&core.cx).unwrap();
+            (told.phase, told.permille)
+        };
+        assert_eq!(told(&core), ("rechain".into(), 0));
+        let tail = core.cx.file.tail_bytes();
+        local_file::follow_next(tail * 3 / 10, &mut core.cx);
+        let (phase, permille) = told(&core);
+        assert!(phase == "rechain" && (300..=400).contains(&permille), "{phase}: {permille}");
+        local_file::follow_next(u64::MAX, &mut core.cx);
+        assert_eq!(told(&core), ("ready".into(), 1000));
+    }
+}

@@ -1,0 +1,168 @@
+//! What differs if the pack is a restore (`control::restores`).
+//!
+//! The master seals at once, unless it must first find the *revived* oids: those of the earlier state that packs have removed
+//! since. If one of them has another object now, clients cannot tell the two apart, and all are disconnected. Otherwise the
+//! master lets none of them get one. A node that lacks the file with the earlier state fetches the base from one that has it.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{PackBase, RestoreSource};
+use roaring::RoaringTreemap;
+
+use super::{Building, Marking, settled};
+use crate::control::{GenerationRecord, Pack, Seal};
+use crate::delays::Retry;
+use crate::node::handlers::generations::Generations;
+use crate::node::handlers::generations::base_fetch::partial_name;
+use crate::node::handlers::generations::new_base::{NewBase, source_file};
+use crate::node::handlers::generations::rebase::Rebase;
+use crate::node::state::{Context, GenerationJob, Next, consensus, jobs, local_file};
+use crate::pack::{Job, Mark};
+use crate::replication::wire;
+use crate::shelf::Shelf;
+use crate::types::{Generation, Seq};
+
+/// The source of the restore in progress, if there is one.
+pub(super) fn source(cx: &Context) -> Option<RestoreSource> {
+    cx.control.restoring()?.source.clone()
+}
+
+/// Those of `kept` that a base after `generation` lacks. None if one of these bases is not open.
+fn revived(kept: &RoaringTreemap, generation: Generation, cx: &Context) -> Option<RoaringTreemap> {
+    let mut revived = RoaringTreemap::new();
+    for later in (generation.0 + 1..=cx.file.generation().0).map(Generation) {
+        let shelf = if later == cx.file.generation() {
+            cx.file.shelf()
+        } else {
+            cx.file.old().get(&later)?
+        };
+        let mut beyond = kept.clone();
+        beyond.remove_range(..shelf.map_end().0);
+        revived |= beyond | (kept & shelf.base_unused()?);
+    }
+    Some(revived)
+}
+
+impl Generations {
+    /// On the master.
+    pub(super) fn begin_restore_mark(&mut self, source: &RestoreSource, cx: &mut Context) {
+        let generation = Generation(source.generation);
+        if generation == cx.file.generation() {
+            return self.seal_restore(Some(RoaringTreemap::new()), cx);
+        }
+        let is_comparable = source.generation != 0 && !cx.control.has_reused_oids_since(generation);
+        let Some(file) = source_file(source, cx).filter(|_| is_comparable) else {
+            return self.seal_restore(None, cx);
+        };
+        let job =
+            jobs::start_job(GenerationJob::Mark, Job::Mark(Mark::new(file, Seq(source.seq))), cx);
+        self.pack.begin(cx.now);
+        self.pack.marking = Marking::Running { job, extensions: 0 };
+    }
+
+    /// `kept`: the objects of the earlier state; None if it could not be read here.
+    pub(super) fn on_restore_marked(
+        &mut self,
+        source: &RestoreSource,
+        kept: Option<&RoaringTreemap>,
+        cx: &mut Context,
+    ) {
+        let revived = kept.and_then(|kept| revived(kept, Generation(source.generation), cx));
+        self.seal_restore(revived, cx);
+    }
+
+    /// `revived`: None if any oid may be.
+    fn seal_restore(&mut self, revived: Option<RoaringTreemap>, cx: &mut Context) {
+        let unused = revived
+            .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
+        self.pack.reuses_oids = unused.is_none();
+        cx.file.note_revived(unused);
+        let (cut, proposed) = (settled(cx), Retry::since(cx.now));
+        self.pack.marking = Marking::Done { p: cut, f: cut, kept_bytes: 0, proposed };
+        self.propose_seal(cx);
+    }
+
+    /// Builds the base, or fetches it as soon as another node has it.
+    pub(super) fn start_restore(
+        &mut self,
+        pack: &Pack,
+        seal: &Seal,
+        source: &RestoreSource,
+        cx: &mut Context,
+    ) {
+        if self.pack.lacks_source.is_none() {
+            match NewBase::restore(source, pack.generation, seal.cut_seq, cx) {
+                Some(base) => {
+                    slog::info!(cx.log, "restore: building"; "generation" => pack.generation.0);
+                    self.pack.begin(cx.now);
+                    self.pack.building = Building::making(base);
+                }
+                None => self.pack.lacks_source = Some("it has no file with that state".into()),
+            }
+            return cx.beat_soon();
+        }
+        if let Some(base_hash) =
+            pack.base_hash.filter(|_| !pack.ready.is_empty() && !self.is_moving())
+        {
+            let record = GenerationRecord {
+                number: pack.generation,
+                base_hash,
+                pack_seq: seal.pack_seq,
+                cut_seq: seal.cut_seq,
+                cut_chain: seal.cut_chain,
+                since_wall_us: 0,
+                block_root: pack.block_root,
+            };
+            self.pack.fetching = Some((record.number, base_hash));
+            self.fetch_base(record, cx);
+        }
+    }
+
+    /// A base is open that was fetched before the election of its generation.
+    pub fn on_fetched_early(&mut self, shelf: Shelf, cx: &mut Context) {
+        let is_it = |pack: &&Pack| {
+            pack.base_hash == Some(shelf.base_hash()) && self.pack.id() == Some(pack.id)
+        };
+        let Some(pack) = cx.control.pack().filter(is_it).cloned() else {
+            self.rebase_stats.give_up();
+            return local_file::remove(vec![shelf.name().to_owned()], cx);
+        };
+        self.note_rebased(pack.generation, false, cx);
+        self.pack.mine = pack.agreed();
+        cx.file.begin_next(Next::new(shelf, None, cx.now));
+        self.pack.begin(cx.now);
+        self.pack.building = Building::Following { proposed: Retry::default() };
+    }
+
+    /// A node counts as ready only with the base that it has reported.
+    pub(super) fn report_fetched(&self, pack: &Pack, cx: &mut Context) {
+        let is_unreported = self.pack.fetching.is_some() && !pack.builds.contains_key(&cx.setup.id);
+        let Some(mine) = self.pack.mine.filter(|_| is_unreported) else { return };
+        let base = PackBase {
+            pack: pack.id.0,
+            generation: pack.generation.0,
+            base_hash: wire::put_chain(mine.base_hash),
+            node: cx.setup.id.0,
+            base_len: mine.base_len,
+            block_root: wire::put_root(mine.block_root),
+        };
+        consensus::propose(CommandKind::PackBase(base), cx);
+    }
+
+    /// The restore has ended. A fetch goes on as a rebase if the generation was elected.
+    pub(super) fn end_early_fetch(&mut self, cx: &mut Context) {
+        let Some((generation, base_hash)) = self.pack.fetching else { return };
+        if cx
+            .control
+            .generation_record(generation)
+            .is_some_and(|record| record.base_hash == base_hash)
+        {
+            return;
+        }
+        self.base_fetch = None;
+        if let Some(Rebase::Making { base, .. }) = self.rebase.take() {
+            base.cancel(cx);
+        }
+        self.rebase_stats.give_up();
+        local_file::remove(vec![partial_name(generation, base_hash)], cx);
+    }
+}

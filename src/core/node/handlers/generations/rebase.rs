@@ -1,0 +1,397 @@
+//! Moves a node from an older generation to the current one.
+//!
+//! The node uses the cheapest method that works. If its file reaches the cut, it builds the next generation's base
+//! itself, and receives no file data. Otherwise it first fetches the missing transactions of its own generation up to
+//! the cut, and then builds. If that is impossible, it fetches the base (`base_fetch`). In any case its own
+//! transactions after the cut are re-chained onto the new base, so that an acknowledged position is never given up. The
+//! old file does not change until the new one is complete and durable. Bases are built for one generation after the
+//! other.
+
+use packmaster_proto::control::{Beat, RebaseMethod};
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use crate::control::GenerationRecord;
+use crate::delays::REBASE_AGAIN_MS;
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::generations::new_base::{Advanced, NewBase};
+use crate::node::handlers::generations::tail_fetch::Goal;
+use crate::node::handlers::generations::{Generations, file_of_base};
+use crate::node::state::{
+    Context, Event, GenerationJob, Next, Purpose, Rebased, jobs, local_file, members, rechain_onto,
+};
+use crate::pack::{Job, JobError, JobOutcome};
+use crate::shelf::Shelf;
+use crate::storage::task::DiskTask;
+use crate::types::{Generation, NodeId, Now, Seq, Tip};
+
+/// What this node is doing to reach the current generation.
+#[derive(Serialize, Deserialize)]
+pub enum Rebase {
+    /// Building the base from this node's own file, or verifying one that was fetched.
+    Making {
+        base: NewBase,
+        record: GenerationRecord,
+    },
+    /// Fetching the missing transactions of this node's generation.
+    FetchingTail,
+    /// Fetching a base.
+    Fetching,
+    Failed {
+        why: String,
+        at: Now,
+    },
+    /// Waiting for the repair of this node's own file.
+    Damaged {
+        since: Now,
+    },
+}
+
+/// Whether this node's file is the one that the cluster had for this generation, as far as is known.
+fn descends(ours: Generation, cx: &Context) -> bool {
+    cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
+}
+
+/// Whether the cluster has begun with an older generation than this node's, by `ctl rescue`. Generations never go back otherwise.
+/// This is certain if this node knows the epoch of the open master.
+fn is_past_rescue(cx: &Context) -> bool {
+    let master = cx.control.master().and_then(|(id, _)| cx.peers.health().beat(id));
+    let is_present = |beat: &Beat| beat.open && beat.promised == cx.control.epoch().0;
+    !cx.control.rescues().is_empty() && master.is_some_and(is_present)
+}
+
+/// The node to ask first: the master, which has everything, or any other node if there is no master yet.
+fn likely_source(cx: &Context) -> NodeId {
+    let me = cx.setup.id;
+    let elected = cx.control.mastership().map(|mastership| mastership.master);
+    elected
+        .filter(|id| *id != me)
+        .or_else(|| cx.control.data_members().map(|member| member.id).find(|id| *id != me))
+        .unwrap_or(me)
+}
+
+impl Generations {
+    /// What the rebase is doing, for the status; None if there is none.
+    pub fn rebase_text(&self, cx: &Context) -> Option<String> {
+        let progress = self.rebase_stats.progress_text(cx.now);
+        Some(match self.rebase.as_ref()? {
+            Rebase::Making { base: NewBase::Building { .. }, record } => {
+                format!("rebasing onto generation {}: building{progress}", record.number)
+            }
+            Rebase::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
+            Rebase::Fetching => format!("rebasing: fetching the base{progress}"),
+            Rebase::Making { .. } => {
+                format!("rebasing: verifying{progress}")
+            }
+            Rebase::Failed { why, .. } => format!("can't rebase: {why}"),
+            Rebase::Damaged { .. } => "rebasing: its own file is being repaired first".to_string(),
+        })
+    }
+
+    /// Continues as soon as the file is repaired. If no node can repair it, the base is fetched.
+    fn poll_damaged(&mut self, since: Now, cx: &mut Context) {
+        if local_file::bad_from(cx).is_none() {
+            self.rebase = None;
+        } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
+            let current = cx.control.generation().cloned();
+            if let Some(current) = current.filter(|it| it.number > cx.file.generation()) {
+                self.fetch_base(current, cx);
+            }
+        }
+    }
+
+    /// A read of this node's own file has failed.
+    fn cannot_read(&mut self, why: String, cx: &mut Context) {
+        local_file::note_doubts(cx);
+        match local_file::bad_from(cx) {
+            Some(_) => {
+                self.rebase_stats.give_up();
+                self.rebase = Some(Rebase::Damaged { since: cx.now });
+            }
+            None => self.cannot_rebase(why, cx),
+        }
+    }
+
+    /// No peer has the missing transactions. The next attempt fetches the base instead.
+    pub fn on_tail_fetch_failed(&mut self, goal: Goal, cx: &mut Context) {
+        if let Goal::OldTail { .. } = goal {
+            self.tail_failed_for = Some(cx.file.generation().next());
+        }
+    }
+
+    // ---- a base is there ----
+
+    pub fn is_rebase_job(&self, job: u64) -> bool {
+        matches!(&self.rebase, Some(Rebase::Making { base, .. }) if base.job() == Some(job))
+    }
+
+    pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
+        if self.is_rebase_job(job) || self.is_fetch_job(job) {
+            self.rebase_stats.at_permille(permille, cx.now);
+        }
+    }
+
+    /// Ends this attempt. The next one begins after `REBASE_AGAIN_MS`.
+    pub fn cannot_rebase(&mut self, why: String, cx: &mut Context) {
+        self.rebase_stats.give_up();
+        slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
+        self.rebase = Some(Rebase::Failed { why, at: cx.now });
+    }
+
+    /// This node has reached `generation`. `built`: from its own file, and not by fetching the base.
+    pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
+        let bytes = self.rebase_stats.finish(cx.now);
+        let how = match built {
+            true => format!("built generation {generation} locally, {bytes} bytes fetched"),
+            false => format!("fetched the base of generation {generation}, {bytes} bytes"),
+        };
+        slog::info!(cx.log, "rebased"; "how" => &how);
+        self.last_rebase = Some(how);
+    }
+
+    // ---- older generations, for others ----
+
+    /// Opens the file of an older generation that is still on the disk, for a node that will ask again. Returns false
+    /// if asking again is useless: there is no such file, it could not be opened at the last attempt, or it is open and
+    /// not what the node wants.
+    pub fn open_old(&mut self, generation: Generation, base_hash: &[u8], cx: &mut Context) -> bool {
+        if generation >= cx.file.generation() {
+            return false;
+        }
+        let names = cx.setup.disk.list().unwrap_or_default();
+        let Some(name) = file_of_base(&names, generation, base_hash) else { return false };
+        if cx.file.old().get(&generation).is_some_and(|old| old.name() == name) {
+            return false; // it has another base, or this node serves no files now
+        }
+        let may_open = self.unopened_old.as_ref() != Some(&name);
+        if self.opening_old.is_none() {
+            let job = jobs::start_job(GenerationJob::OpenOld, Job::Open(name.clone()), cx);
+            self.opening_old = Some((job, generation, name));
+        }
+        may_open
+    }
+
+    pub fn on_old_opened(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+        let Some((_, generation, name)) = self.opening_old.take() else { return };
+        self.unopened_old.take_if(|unopened| *unopened == name);
+        match result {
+            Ok(JobOutcome::Opened(opened)) => {
+                cx.file.keep_old(generation, opened.shelf);
+            }
+            Ok(_) => {}
+            Err(error) => {
+                slog::warn!(cx.log, "an older generation can't be served"; "generation" => generation.0, "error" => %error);
+                self.unopened_old = Some(name);
+            }
+        }
+    }
+}
+
+impl Generations {
+    /// Begins or continues a rebase if this node's file is not the current one.
+    pub fn poll_rebase(&mut self, cx: &mut Context) {
+        if members::is_witness(cx) {
+            return;
+        }
+        self.poll_tail_fetch(cx);
+        self.poll_fetch(cx);
+        match &self.rebase {
+            Some(Rebase::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
+            Some(Rebase::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
+                self.rebase = None
+            }
+            Some(Rebase::Damaged { since }) => {
+                let since = *since;
+                return self.poll_damaged(since, cx);
+            }
+            Some(_) => return,
+            None => {}
+        }
+        let Some(current) = cx.control.generation().cloned() else { return };
+        let ours = cx.file.generation();
+        let waiting = cx.file.cutting()
+            || self.tail_fetch.is_some()
+            || cx.file.durable().seq != cx.file.tip().seq;
+        if local_file::is_current_file(cx) {
+            return self.tidy_partials(cx);
+        }
+        if waiting || cx.voter.quarantined().is_some() {
+            return;
+        }
+        if ours > current.number && !is_past_rescue(cx) {
+            // After a restart, this node has not applied all of the Raft log again.
+            return;
+        }
+        if local_file::next_is_elected(cx) {
+            return self.poll_late_flip(cx);
+        }
+        self.drop_next(cx);
+        let next = cx.control.generation_record(ours.next()).cloned();
+        // After a rescue without a Raft log, it is not known at which transaction the pack marked.
+        let next = next.filter(|it| it.pack_seq.0 > 0 || cx.control.rescues().is_empty());
+        let can_build = ours < current.number && descends(ours, cx);
+        match next.filter(|_| can_build && !mutants::broken(Mutant::NeedlessCopy)) {
+            Some(record) => self.step_to(record, cx),
+            None => self.fetch_base(current, cx),
+        }
+    }
+
+    fn step_to(&mut self, record: GenerationRecord, cx: &mut Context) {
+        let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
+            Ok(at_cut) => at_cut,
+            Err(error) => return self.cannot_read(error.to_string(), cx),
+        };
+        if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
+            // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
+            // known (simulator: rot, seed 48).
+            cx.file.commit_to(record.cut_seq);
+            cx.tell(Event::Committed);
+            slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
+            let Some(base) = self.build_elected(&record, cx) else {
+                let current = cx.control.generation().expect("checked by the caller").clone();
+                return self.fetch_base(current, cx);
+            };
+            self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
+            self.rebase_stats.at("build", 0, cx.file.tip().offset, cx.now);
+            self.rebase = Some(Rebase::Making { base, record });
+        } else if self.tail_failed_for == Some(record.number) {
+            self.tail_failed_for = None;
+            let current = cx.control.generation().expect("checked by the caller").clone();
+            self.fetch_base(current, cx);
+        } else {
+            slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
+                "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
+            let (generation, base_hash) = (cx.file.generation(), cx.file.base_hash());
+            let goal = Goal::OldTail { until: record.cut_seq, chain: record.cut_chain };
+            self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
+            self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
+            self.rebase = Some(Rebase::FetchingTail);
+        }
+        cx.beat_soon();
+    }
+
+    /// None if a restore has made the generation, and this node cannot read the earlier state.
+    fn build_elected(&mut self, record: &GenerationRecord, cx: &mut Context) -> Option<NewBase> {
+        let Some(source) =
+            cx.control.restore_of(record.number).and_then(|restore| restore.source.clone())
+        else {
+            return Some(NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx));
+        };
+        let is_first_try = self.restore_tried.replace(record.number) != Some(record.number);
+        is_first_try.then(|| NewBase::restore(&source, record.number, record.cut_seq, cx))?
+    }
+
+    /// Lets the base of the rebase make a step, if there is one, and acts on the result.
+    pub fn advance_rebase(
+        &mut self,
+        step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> Advanced,
+        cx: &mut Context,
+    ) {
+        let making = self.rebase.take_if(|it| matches!(it, Rebase::Making { .. }));
+        let Some(Rebase::Making { base, record }) = making else { return };
+        match step(base, &record, cx) {
+            Advanced::Pending(NewBase::Built { file, built }) => {
+                if built.base_hash != record.base_hash {
+                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a bug; \
+                        the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
+                    local_file::remove(vec![file], cx);
+                    return self.fetch_base(record, cx);
+                }
+                let base = NewBase::agreed(file, built, record.number, cx);
+                self.rebase = Some(Rebase::Making { base, record });
+            }
+            Advanced::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
+            Advanced::Open { shelf, .. }
+                if cx
+                    .control
+                    .generation()
+                    .is_some_and(|current| current.number < record.number) =>
+            {
+                self.on_fetched_early(*shelf, cx)
+            }
+            Advanced::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
+            Advanced::Damaged(error) => self.cannot_read(error.to_string(), cx),
+            Advanced::Failed { why, lister } => {
+                if let Some(lister) = lister {
+                    self.on_base_wrong(&record, lister, cx);
+                }
+                self.restore_tried.take_if(|_| why.failed_output().is_some());
+                self.cannot_rebase(why.to_string(), cx);
+            }
+        }
+    }
+
+    /// Re-chains this node's own transactions after the cut onto the new base. Then the flip follows.
+    fn rebase_onto(
+        &mut self,
+        mut base: Shelf,
+        record: GenerationRecord,
+        removed: Option<RoaringTreemap>,
+        cx: &mut Context,
+    ) {
+        let durable: Tip = base.tip();
+        let built = removed.is_some();
+        // A failed read does not mean that the file lacks the cut.
+        let at_cut = match cx.file.shelf().tip_at(record.cut_seq) {
+            Ok(at_cut) => at_cut,
+            Err(error) => return self.cannot_read(error.to_string(), cx),
+        };
+        let shares_cut =
+            record.cut_seq > Seq(0) && at_cut.is_some_and(|tip| tip.chain == record.cut_chain);
+        if shares_cut {
+            cx.file.commit_to(record.cut_seq);
+            let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
+            let elected =
+                cx.control.generation().is_some_and(|it| it.base_hash == record.base_hash);
+            let at_once =
+                lacking <= local_file::at_once_bytes(cx) || mutants::broken(Mutant::TailLeftOut);
+            if !at_once && elected && cx.file.next().is_none() {
+                // This takes several steps, as if the generation was built during the pack and was not ready at the
+                // switch.
+                cx.file.begin_next(Next::new(base, removed, cx.now));
+                // The sessions must learn what is committed before the new file shows it.
+                return cx.tell(Event::Committed);
+            }
+            let tail = rechain_onto(cx.file.shelf(), &mut base, &mut None, u64::MAX, u64::MAX);
+            if base.tip().seq < cx.file.tip().seq {
+                // What was acknowledged must not be lost, so the old file stays current until all of it was read.
+                let why = format!("can't read our own file after seq {}", base.tip().seq);
+                return self.cannot_read(why, cx);
+            }
+            let tail = tail.filter(|_| !mutants::broken(Mutant::TailLeftOut));
+            if let Some((tip, offset, blob)) = tail {
+                let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
+                cx.disk(Purpose::AppendNext { generation: base.generation(), tip }, work);
+            }
+        } else {
+            // This node's data was never part of the cluster's history: its file is blank, or has another history
+            // before the cut.
+            let kept = cx.file.shelf().name().to_string();
+            // After a start it is not known what was committed, and so not how much is lost.
+            if cx.file.committed() > cx.file.shelf().cut() {
+                local_file::note_lost(cx.file.committed(), &kept, cx);
+            }
+        }
+        let rebased = Rebased { shelf: base, durable, removed, built, shares_cut };
+        cx.tell(Event::Rebased(Box::new(rebased)));
+    }
+}
+
+impl Generations {
+    /// Continues with a generation that was elected before this node was ready. What cannot be read cannot be
+    /// re-chained either; then a normal rebase begins.
+    pub fn poll_late_flip(&mut self, cx: &mut Context) {
+        let before = cx.file.next_at();
+        let is_due = local_file::follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);
+        local_file::poll_follow(cx);
+        if is_due && cx.file.next_at() == before {
+            return self.drop_next(cx);
+        }
+        if cx.file.next_complete().is_some() {
+            cx.tell(Event::NextComplete);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,492 @@
+//! Tail fetch: gets transactions that this node's file lacks from another node. (`base_fetch` fetches a whole base, and
+//! `fetch_server` is the other side.)
+//!
+//! The fetch asks one peer after the other whether it has the file, and finds the common point with it. Then it fetches
+//! what comes after that, in pieces that may end anywhere. Each transaction is verified by its chain before it is
+//! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming`, even after the end of the
+//! fetch and of its epoch.
+//!
+//! Only one question is open at a time. It asks for about as much as the connection carries in a fraction of a second.
+//! If a peer does not answer, the next one is asked. A peer that was restarted must first open the file of an older
+//! generation, and is asked again in the meantime.
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{
+    ASK_HOLDER_AGAIN_MS, ASK_OPENING_AGAIN_MS, OPENING_PATIENCE_MS, TAIL_FETCH_PATIENCE_MS,
+};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::generations::Generations;
+use crate::node::state::{Context, Handled, bad, local_file};
+use crate::replication::points;
+use crate::replication::transfer::Key;
+use crate::replication::wire::{self, Position};
+use crate::shelf;
+use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
+
+/// A question asks for at least this many bytes. The first one asks for as many as the slowest permitted connection
+/// carries in a second, so that a lost answer is noticed soon. The number is doubled after a quick answer, and halved
+/// after a slow one.
+const ASK_BYTES_MIN: u64 = 8 << 10;
+const QUICK_MS: u64 = 150;
+const SLOW_MS: u64 = 600;
+
+/// The purpose of a fetch.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Goal {
+    /// An elected master lacks the last transactions of the greatest reported position.
+    Floor(Tip),
+    /// A node with an older generation lacks transactions up to the cut, which has this chain. If its file has another
+    /// history there, it is cut back first.
+    OldTail { until: Seq, chain: Chain },
+}
+
+#[derive(Serialize, Deserialize)]
+enum TailFetchStage {
+    /// Asking for the common point, or whether the peer has the file.
+    Probing {
+        asked: Option<Now>,
+        points: Vec<Tip>,
+    },
+    Fetching {
+        asked: Option<Now>,
+    },
+    /// The disk is writing what was fetched. Then the next question follows.
+    Writing,
+    /// The last answer was of no use, and the peer is asked again after `ms`. Until then all its answers are ignored.
+    /// If every repeated answer caused another question, their number would grow without limit.
+    Resting {
+        since: Now,
+        ms: u64,
+    },
+}
+
+/// A tail fetch in progress.
+#[derive(Serialize, Deserialize)]
+pub struct TailFetch {
+    id: u64,
+    goal: Goal,
+    generation: Generation,
+    base_hash: Chain,
+    source: NodeId,
+    failed: Vec<NodeId>,
+    /// When the source first said that it is opening the file.
+    opening: Option<Now>,
+    stage: TailFetchStage,
+    /// The length of the source's file in bytes, according to the source.
+    file_len: u64,
+    /// The transaction that is being fetched.
+    next: Option<Key>,
+    /// How many bytes to ask for, and how long the last answer took.
+    ask_bytes: u64,
+    took_ms: Option<u64>,
+}
+
+/// A question that was still open when its fetch ended. Its answer is useful.
+#[derive(Serialize, Deserialize)]
+pub struct Late {
+    id: u64,
+    source: NodeId,
+    next: Key,
+}
+
+impl TailFetch {
+    /// How long to wait for an answer. If it is late, it still arrives before the answer to the next question.
+    fn patience_ms(&self, rate_min: u64) -> u64 {
+        let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
+        let expected_ms = self.took_ms.map_or(self.ask_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
+        TAIL_FETCH_PATIENCE_MS + expected_ms
+    }
+
+    fn answered(&mut self, after_ms: u64, ask_bytes_max: u64) {
+        self.took_ms = Some(after_ms);
+        if after_ms <= QUICK_MS {
+            self.ask_bytes = (2 * self.ask_bytes).min(ask_bytes_max);
+        } else if after_ms >= SLOW_MS {
+            self.ask_bytes = (self.ask_bytes / 2).max(ASK_BYTES_MIN.min(ask_bytes_max));
+        }
+    }
+}
+
+/// Keeps the data of a late answer, if it still fits.
+fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> Handled {
+    let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
+    let offset = reply.offset.checked_sub(next.prev.offset);
+    let of_use = ours == (next.generation, next.base_hash, next.prev)
+        && cx.file.incoming().is_free_for(next);
+    let (Some(offset), Some(len), true) = (offset, next.bytes(), of_use) else { return Ok(()) };
+    // Data after this transaction is not kept.
+    let data_max = len.saturating_sub(offset).min(reply.data.len() as u64) as usize;
+    Ok(cx.file.incoming_mut().take(next, offset.min(len), &reply.data[..data_max])?)
+}
+
+impl Generations {
+    /// Begins a fetch, in place of any other. `source` is asked first.
+    pub fn start_tail_fetch(
+        &mut self,
+        goal: Goal,
+        generation: Generation,
+        base_hash: Chain,
+        source: NodeId,
+        cx: &mut Context,
+    ) {
+        let id = cx.jobs.next_job();
+        self.tail_fetch = Some(TailFetch {
+            id,
+            goal,
+            generation,
+            base_hash,
+            source,
+            failed: Vec::new(),
+            opening: None,
+            stage: TailFetchStage::Probing { asked: None, points: Vec::new() },
+            file_len: 0,
+            next: None,
+            ask_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
+            took_ms: None,
+        });
+        cx.beat_soon();
+    }
+
+    /// The elected master lacks transactions up to the greatest reported position, and fetches them from the node that
+    /// has reported it.
+    pub fn fetch_floor(&mut self, floor: Position, holder: NodeId, cx: &mut Context) {
+        if self.tail_fetch.is_none() {
+            slog::info!(cx.log, "fetching what the election's greatest position has"; "from" => holder.0, "to" => %floor.tip);
+            self.start_tail_fetch(
+                Goal::Floor(floor.tip),
+                floor.generation,
+                floor.base_hash,
+                holder,
+                cx,
+            );
+        }
+        self.poll_tail_fetch(cx);
+    }
+
+    /// Ends the fetch of an elected master together with its election. The next election has a floor of its own, and
+    /// what only a lost disk had cannot be fetched from any node.
+    pub fn drop_floor_fetch(&mut self) {
+        let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, Goal::Floor(_)));
+        if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
+            self.late_fetch = Some(Late { id, source, next });
+        }
+        if mutants::broken(Mutant::TransferForgotten) {
+            self.late_fetch = None;
+        }
+    }
+
+    /// Asks the next question if it is due. Ends the fetch when its goal is reached.
+    pub fn poll_tail_fetch(&mut self, cx: &mut Context) {
+        if self.tail_fetch_is_done(cx) {
+            self.tail_fetch = None;
+            cx.beat_soon();
+            return;
+        }
+        let now = cx.now;
+        let Some(fetch) = &mut self.tail_fetch else { return };
+        let asked = match &fetch.stage {
+            TailFetchStage::Probing { asked, .. } | TailFetchStage::Fetching { asked } => *asked,
+            TailFetchStage::Writing => return,
+            TailFetchStage::Resting { since, ms } if now.since_ms(*since) < *ms => return,
+            TailFetchStage::Resting { .. } => {
+                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+                None
+            }
+        };
+        match asked {
+            None => self.ask_source(cx),
+            Some(at) if now.since_ms(at) >= fetch.patience_ms(cx.setup.pacing.rate_min) => {
+                self.next_source(cx)
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn tail_fetch_is_done(&self, cx: &Context) -> bool {
+        let Some(fetch) = &self.tail_fetch else { return false };
+        match fetch.goal {
+            Goal::Floor(tip) => cx.file.durable().order() >= tip.order(),
+            Goal::OldTail { until, chain } => {
+                let at_cut = cx.file.shelf().tip_at(until).ok().flatten();
+                cx.file.durable().seq >= until && at_cut.is_some_and(|tip| tip.chain == chain)
+            }
+        }
+    }
+
+    /// Continues after the disk has finished a task.
+    pub fn go_on_with_tail(&mut self, cx: &mut Context) {
+        if let Some(fetch) = &mut self.tail_fetch
+            && matches!(fetch.stage, TailFetchStage::Writing)
+            && cx.file.durable().seq == cx.file.tip().seq
+        {
+            fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+            self.poll_tail_fetch(cx);
+        }
+    }
+
+    fn ask_source(&mut self, cx: &mut Context) {
+        let coarse = cx.file.coarse_points();
+        let now = cx.now;
+        let tip = cx.file.tip();
+        let Some(fetch) = &mut self.tail_fetch else { return };
+        let base_hash = wire::put_chain(fetch.base_hash);
+        let (id, source, generation) = (fetch.id, fetch.source, fetch.generation.0);
+        let question = match &mut fetch.stage {
+            TailFetchStage::Probing { asked, points } => {
+                *asked = Some(now);
+                if points.is_empty() {
+                    *points = coarse;
+                }
+                let points = wire::put_tips(points);
+                Kind::Probe(pb::Probe { id, generation, base_hash, points })
+            }
+            TailFetchStage::Fetching { asked } => {
+                *asked = Some(now);
+                let here = fetch.next.as_ref().map_or(0, |next| cx.file.incoming().has(next));
+                let offset = tip.offset + here;
+                let len = fetch.ask_bytes as u32;
+                Kind::Fetch(pb::Fetch { id, generation, base_hash, offset, len })
+            }
+            TailFetchStage::Writing | TailFetchStage::Resting { .. } => return,
+        };
+        cx.send(source, question);
+    }
+
+    /// The source does not have what is needed, or does not answer.
+    fn next_source(&mut self, cx: &mut Context) {
+        let me = cx.setup.id;
+        let others: Vec<NodeId> =
+            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
+        let now = cx.now;
+        let Some(fetch) = &mut self.tail_fetch else { return };
+        if let Goal::Floor(_) = fetch.goal {
+            // Only this node is known to have the floor. If it is dead, the election ends by its own timeout.
+            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
+            return;
+        }
+        fetch.failed.push(fetch.source);
+        match others.iter().find(|id| !fetch.failed.contains(id)) {
+            Some(next) => {
+                (fetch.source, fetch.opening) = (*next, None);
+                fetch.stage = TailFetchStage::Probing { asked: None, points: Vec::new() };
+                self.ask_source(cx);
+            }
+            None => {
+                let goal = fetch.goal;
+                self.tail_fetch = None;
+                self.on_tail_fetch_failed(goal, cx);
+            }
+        }
+    }
+
+    /// The source does not have the file, or is still opening it.
+    fn on_no_file(&mut self, opening: bool, cx: &mut Context) {
+        let now = cx.now;
+        let Some(fetch) = &mut self.tail_fetch else { return };
+        if opening && now.since_ms(*fetch.opening.get_or_insert(now)) < OPENING_PATIENCE_MS {
+            fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_OPENING_AGAIN_MS };
+        } else {
+            self.next_source(cx);
+        }
+    }
+
+    /// A peer has sent bytes, for a tail fetch or for a base fetch.
+    pub fn on_fetch_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::FetchReply,
+        cx: &mut Context,
+    ) -> Handled {
+        if self.fetch_id() == Some(reply.id) {
+            self.on_block(from, reply.offset, reply.data, cx);
+            return Ok(());
+        }
+        if self.late_fetch.as_ref().is_some_and(|late| (late.id, late.source) == (reply.id, from)) {
+            let next = self.late_fetch.take().expect("just seen").next;
+            return keep_fetched(&next, &reply, cx);
+        }
+        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
+        let Some(next) = fetch.next.filter(|_| (fetch.id, fetch.source) == (reply.id, from)) else {
+            return Ok(());
+        };
+        let wanted = next.prev.offset + cx.file.incoming().has(&next);
+        let TailFetchStage::Fetching { asked } = &mut fetch.stage else {
+            // This node has stopped waiting for this answer.
+            return keep_fetched(&next, &reply, cx);
+        };
+        if reply.offset != wanted {
+            return Ok(());
+        }
+        let asked = asked.take();
+        if reply.data.is_empty() {
+            self.next_source(cx);
+            return Ok(());
+        }
+        let after_ms = asked.map_or(0, |asked| cx.now.since_ms(asked));
+        fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
+        let (bytes, total, goal) = (reply.data.len() as u64, fetch.file_len, fetch.goal);
+        cx.file.count_fetched(bytes);
+        if let Goal::OldTail { .. } = goal {
+            self.rebase_stats.took(bytes);
+            self.rebase_stats.at("fetch", wanted, total, cx.now);
+        }
+        let mut here = cx.file.incoming_mut().take_out(&next);
+        here.extend_from_slice(&reply.data);
+        if next.bytes().is_some_and(|len| (here.len() as u64) < len) {
+            cx.file.incoming_mut().put_back(&next, here);
+            self.poll_tail_fetch(cx);
+            return Ok(());
+        }
+        let until = match goal {
+            Goal::Floor(tip) => tip.seq,
+            Goal::OldTail { until, .. } => until,
+        };
+        self.take_fetched(Bytes::from(here), until, cx)
+    }
+
+    /// The source has the transaction `next` after `point`, which is this node's tip.
+    fn fetch_after(
+        &mut self,
+        from: NodeId,
+        point: Tip,
+        next: Option<&pb::Tip>,
+        cx: &mut Context,
+    ) -> Handled {
+        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
+        let Some(next) = next.filter(|_| point == cx.file.tip()) else {
+            // The source's disk does not have it yet.
+            self.next_source(cx);
+            return Ok(());
+        };
+        let end = wire::tip("next", Some(next))?;
+        let (generation, base_hash) = (fetch.generation, fetch.base_hash);
+        let next = Key { generation, base_hash, prev: point, end };
+        let len = next.bytes().filter(|_| end.offset <= fetch.file_len);
+        let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
+        fetch.next = Some(next);
+        fetch.stage = TailFetchStage::Fetching { asked: None };
+        // All of the transaction may have arrived in other ways.
+        match cx.file.incoming().has(&next) == len {
+            true => {
+                let whole = cx.file.incoming_mut().take_out(&next);
+                self.take_fetched(Bytes::from(whole), end.seq, cx)
+            }
+            false => {
+                self.poll_tail_fetch(cx);
+                Ok(())
+            }
+        }
+    }
+
+    /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
+    fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> Handled {
+        let offset = cx.file.tip().offset;
+        let mut len = 0;
+        for tx in shelf::split_transactions(&data) {
+            let tip = cx.file.tip();
+            if tip.seq >= until {
+                break;
+            }
+            // The rest of the last transaction is fetched after the disk has written these.
+            let Ok(tx) = tx else { break };
+            let bytes = data.slice_ref(tx);
+            match shelf::verify(&tip.chain, &bytes) {
+                Ok(parsed) => {
+                    if let Err(why) = cx.file.shelf().check_next(&parsed) {
+                        slog::warn!(cx.log, "fetched a transaction that does not follow"; "why" => %why);
+                        break;
+                    }
+                    len += bytes.len();
+                    cx.file.extend(&parsed, bytes);
+                }
+                Err(error) => {
+                    slog::warn!(cx.log, "fetched a transaction that does not verify"; "error" => %error);
+                    break;
+                }
+            }
+        }
+        if len == 0 {
+            self.next_source(cx);
+            return Ok(());
+        }
+        if let Some(fetch) = &mut self.tail_fetch {
+            fetch.stage = TailFetchStage::Writing;
+        }
+        local_file::write_appended(offset, data.slice(..len), cx);
+        Ok(())
+    }
+}
+
+impl Generations {
+    // ---- answers ----
+
+    /// A peer has said whether it has the file, for a tail fetch or for a base fetch.
+    pub fn on_probe_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::ProbeReply,
+        cx: &mut Context,
+    ) -> Handled {
+        if self.fetch_id() == Some(reply.id) {
+            self.on_source_found(from, &reply, cx);
+            return Ok(());
+        }
+        let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
+        if fetch.id != reply.id
+            || fetch.source != from
+            || !matches!(fetch.stage, TailFetchStage::Probing { .. })
+        {
+            return Ok(());
+        }
+        fetch.file_len = reply.file_len;
+        if !reply.has_file {
+            self.on_no_file(reply.opening, cx);
+            return Ok(());
+        }
+        fetch.opening = None;
+        let Some(point) = reply.r#match.as_ref() else {
+            return bad(format!(
+                "node {from} has this generation, but no common point with this node"
+            ));
+        };
+        let point = wire::tip("match", Some(point))?;
+        if !cx.file.shelf().find(&point)? {
+            return bad(format!(
+                "node {from} names a common point that this node does not have: {point}"
+            ));
+        }
+        let mismatch = match reply.newer_mismatch.as_ref() {
+            None => Seq(0),
+            shown => {
+                let mismatch = wire::tip("newer mismatch", shown)?;
+                if !cx.file.shelf().find(&mismatch)? {
+                    return Ok(()); // the answer is about an earlier state of this file
+                }
+                mismatch.seq
+            }
+        };
+        let now = cx.now;
+        if mismatch == Seq(0) || point == cx.file.tip() {
+            self.fetch_after(from, point, reply.next.as_ref(), cx)?;
+        } else if mismatch > point.seq.next() {
+            let points = cx.file.tips_at(&points::fine(point.seq, mismatch));
+            if let Some(fetch) = &mut self.tail_fetch {
+                fetch.stage = TailFetchStage::Probing { asked: None, points };
+            }
+            self.poll_tail_fetch(cx);
+        } else if !cx.file.cutting() {
+            if let Some(fetch) = &mut self.tail_fetch {
+                fetch.stage = TailFetchStage::Writing;
+            }
+            local_file::cut_back(point, &format!("what node {from} has, at {}", now.wall_us), cx);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+use std::sync::Arc;
+
+use packmaster_proto::control::command::Kind as Command;
+use packmaster_proto::control::{Elect, FenceCommand, FenceRequest, GenerationRecord, Reason};
+
+use super::*;
+use crate::node::handlers::role::Role;
+use crate::node::testing::{asked_for, decide, first_of_three, says};
+use crate::node::{Action, Core, Input};
+use crate::storage::mem::MemDisk;
+use crate::storage::task::{DiskTask, TaskDone};
+use crate::types::Epoch;
+
+const NOW: Now = Now { mono_us: 1, wall_us: 1 };
+
+/// Node 1 promises the epoch and is elected. It must have everything that node 2 has up to `floor`.
+fn is_elected(core: &mut Core, epoch: u64, reason: Reason, floor: Tip) -> Vec<Action> {
+    let fence = FenceCommand { epoch, reason: reason.into(), ..FenceCommand::default() };
+    decide(core, Command::Fence(fence));
+    let asked = says(core, NOW, 2, Kind::FenceRequest(FenceRequest { epoch }));
+    let promise = asked.iter().find_map(|action| match action {
+        Action::Disk { task, work: DiskTask::Promise { .. } } => Some(*task),
+        _ => None,
+    });
+    let (task, result) = (promise.expect("a promise"), Ok(TaskDone::Nothing));
+    core.step(NOW, Input::DiskDone { task, result }, &mut Vec::new());
+    let elect = Elect {
+        epoch,
+        master: 1,
+        boot: core.cx.setup.boot.0,
+        voters: vec![1, 2, 3],
+        generation: Some(GenerationRecord {
+            number: core.cx.file.generation().0,
+            base_hash: wire::put_chain(core.cx.file.base_hash()),
+            ..GenerationRecord::default()
+        }),
+        floor: Some(wire::put_position(&Position { tip: floor, ..core.cx.file.position() })),
+        floor_holder: 2,
+        reported: vec![1, 2],
+        ..Elect::default()
+    };
+    decide(core, Command::Elect(elect));
+    core.adopt_phase(None);
+    core.role.poll_master(core.generations.tail_fetch.is_some(), &mut core.cx);
+    asked_for(core)
+}
+
+fn probes(actions: &[Action]) -> usize {
+    let is_probe = |action: &&Action| {
+        matches!(action, Action::Send { message, .. }
+            if matches!(message.kind, Some(Kind::Probe(_))))
+    };
+    actions.iter().filter(is_probe).count()
+}
+
+fn has_started(core: &Core) -> bool {
+    matches!(&core.role, Role::Master(master) if master.has_started())
+}
+
+/// Regression: an elected node asked the node with the
+/// greatest position for its last transaction, which no other node had. Then that node's disk was lost. Every later
+/// election chose the same master, whose own position was the greatest by then. But it continued to ask for the floor
+/// of the first election, for ever.
+#[test]
+fn the_floor_of_an_earlier_election_is_not_waited_for() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
+    let own = core.cx.file.tip();
+    let lost = Tip { epoch: Epoch(4), seq: Seq(7), ..own };
+    assert_eq!(probes(&is_elected(&mut core, 5, Reason::Bootstrap, lost)), 1);
+    assert!(!has_started(&core), "it lacks the floor");
+    is_elected(&mut core, 6, Reason::NotOpened, own);
+    assert!(has_started(&core), "it has everything that this election requires");
+}
+
+/// The offset that the node asks for.
+fn fetches(actions: &[Action]) -> Option<u64> {
+    actions.iter().find_map(|action| match action {
+        Action::Send { message, .. } => match &message.kind {
+            Some(Kind::Fetch(fetch)) => Some(fetch.offset),
+            _ => None,
+        },
+        _ => None,
+    })
+}
+
+/// The transaction is longer than what is asked for at a time. Sent at once, it would take longer than the node waits
+/// for an answer.
+#[test]
+fn a_long_transaction_is_fetched_in_pieces() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), NOW);
+    let own = core.cx.file.tip();
+    let record = |len: usize| {
+        let head = [&7u64.to_be_bytes()[..], &(len as u32).to_be_bytes()].concat();
+        Bytes::from([head, vec![b'x'; len]].concat())
+    };
+    let meta = |seq| shelf::TxMeta {
+        kind: shelf::Kind::Commit,
+        epoch: Epoch(1),
+        seq,
+        time_us: 1,
+        commit_id: crate::types::CommitId::NONE,
+    };
+    let long =
+        shelf::build(&own.chain, &meta(own.seq.next()), &[(crate::types::Oid(7), record(5000))]);
+    let short_seq = own.seq.next().next();
+    let short = shelf::build(&long.chain, &meta(short_seq), &[(crate::types::Oid(7), record(9))]);
+    let theirs = [&long.bytes[..], &short.bytes[..]].concat();
+    let end = own.offset + theirs.len() as u64;
+    let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: end, chain: short.chain };
+    core.generations.start_tail_fetch(
+        Goal::Floor(floor),
+        core.cx.file.generation(),
+        core.cx.file.base_hash(),
+        NodeId(2),
+        &mut core.cx,
+    );
+    core.generations.poll_tail_fetch(&mut core.cx);
+    let id = core.generations.tail_fetch.as_ref().unwrap().id;
+    let found = pb::ProbeReply {
+        id,
+        has_file: true,
+        r#match: Some(wire::put_tip(&own)),
+        next: Some(wire::put_tip(&Tip {
+            epoch: Epoch(1),
+            seq: own.seq.next(),
+            offset: own.offset + long.bytes.len() as u64,
+            chain: long.chain,
+        })),
+        file_len: end,
+        ..pb::ProbeReply::default()
+    };
+    let mut out = says(&mut core, NOW, 2, Kind::ProbeReply(found));
+    let mut taken = 0;
+    while let Some(offset) = fetches(&out) {
+        assert_eq!(offset, own.offset + taken, "what follows is asked for");
+        let from = taken as usize;
+        let piece = Bytes::copy_from_slice(&theirs[from..theirs.len().min(from + 520)]);
+        let reply = pb::FetchReply { id, offset, data: piece };
+        // An answer that the network has duplicated changes nothing.
+        let next = says(&mut core, NOW, 2, Kind::FetchReply(reply.clone()));
+        out = says(&mut core, NOW, 2, Kind::FetchReply(reply));
+        assert_eq!(fetches(&out), None);
+        out = next;
+        taken += 520;
+        assert!(taken < 2 * theirs.len() as u64);
+    }
+    // The second transaction is incomplete, and is fetched again after the disk has written the first one.
+    assert_eq!(core.cx.file.tip().chain, long.chain);
+    let is_append = |action: &Action| {
+        matches!(action, Action::Disk { work: DiskTask::Append { bytes, .. }, .. }
+            if *bytes == long.bytes)
+    };
+    assert!(out.iter().any(is_append));
+}
+
+fn at(ms: u64) -> Now {
+    Now { mono_us: 1 + ms * 1000, wall_us: 1 }
+}
+
+fn probes_of(core: &mut Core, mut out: Vec<Action>) -> usize {
+    core.generations.poll_tail_fetch(&mut core.cx);
+    out.append(&mut asked_for(core));
+    probes(&out)
+}
+
+/// Regression: the node with the floor was damaged, and said that it does not have the file.
+/// It was asked again at once, and each answer that the network had duplicated caused another question.
+#[test]
+fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
+    let floor = Tip { epoch: Epoch(1), seq: Seq(9), ..core.cx.file.tip() };
+    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
+    core.generations.start_tail_fetch(
+        Goal::Floor(floor),
+        generation,
+        base_hash,
+        NodeId(2),
+        &mut core.cx,
+    );
+    assert_eq!(probes_of(&mut core, Vec::new()), 1);
+    let id = core.generations.tail_fetch.as_ref().unwrap().id;
+    for ms in 1..4 {
+        let no = Kind::ProbeReply(pb::ProbeReply { id, ..pb::ProbeReply::default() });
+        let out = says(&mut core, at(ms), 2, no);
+        assert_eq!(probes_of(&mut core, out), 0, "after {ms} ms");
+    }
+    core.cx.now = at(1 + ASK_HOLDER_AGAIN_MS);
+    assert_eq!(probes_of(&mut core, Vec::new()), 1);
+    assert_eq!(probes_of(&mut core, Vec::new()), 0);
+
+    // If there is no answer, the question may be lost, and is repeated.
+    core.cx.now = at(1 + ASK_HOLDER_AGAIN_MS + TAIL_FETCH_PATIENCE_MS);
+    probes_of(&mut core, Vec::new());
+    core.cx.now = at(1 + 2 * ASK_HOLDER_AGAIN_MS + TAIL_FETCH_PATIENCE_MS);
+    assert_eq!(probes_of(&mut core, Vec::new()), 1);
+}
+
+/// Which nodes are asked, by these actions and by the next step of the fetch.
+fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
+    core.cx.now = at(ms);
+    core.generations.poll_tail_fetch(&mut core.cx);
+    out.append(&mut asked_for(core));
+    let probe = |action: &Action| match action {
+        Action::Send { to, message } if matches!(message.kind, Some(Kind::Probe(_))) => Some(to.0),
+        _ => None,
+    };
+    out.iter().filter_map(probe).collect()
+}
+
+/// Regression: a restarted node has its older files closed. It said so at the first question, and the next node
+/// was asked instead. If all nodes had been restarted, a whole base was fetched instead of a few transactions.
+#[test]
+fn a_peer_that_is_opening_the_file_is_asked_again() {
+    let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
+    let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
+    let goal = Goal::OldTail { until: Seq(9), chain: Chain([9; 20]) };
+    core.generations.start_tail_fetch(goal, generation, base_hash, NodeId(2), &mut core.cx);
+    assert_eq!(asked(&mut core, 0, Vec::new()), [2]);
+    let id = core.generations.tail_fetch.as_ref().unwrap().id;
+    let opens = |core: &mut Core, ms: u64| {
+        let reply = pb::ProbeReply { id, opening: true, ..pb::ProbeReply::default() };
+        let out = says(core, at(ms), 2, Kind::ProbeReply(reply));
+        asked(core, ms, out)
+    };
+    let mut ms = 1;
+    while ms < OPENING_PATIENCE_MS {
+        assert_eq!(opens(&mut core, ms), [0; 0], "after {ms} ms");
+        assert_eq!(asked(&mut core, ms + ASK_OPENING_AGAIN_MS - 1, Vec::new()), [0; 0]);
+        ms += ASK_OPENING_AGAIN_MS;
+        assert_eq!(asked(&mut core, ms, Vec::new()), [2], "after {ms} ms");
+    }
+    assert_eq!(opens(&mut core, ms), [3], "no file takes that long to open");
+}

@@ -1,0 +1,522 @@
+//! One repair: the damaged blocks, the hashes that cover them, and the progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use super::Why;
+use super::lend::REPAIR_BYTES_MAX;
+use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
+use crate::failover::health::PeerStatus;
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::mend::{Mending, after_repair};
+use crate::node::state::{Context, Handled, JobPurpose, Purpose, bad, jobs, local_file};
+use crate::pack::blocks::Parts;
+use crate::pack::{Job, JobError, JobOutcome, Judge, Judged, Proof};
+use crate::policy::disk_space::FREE_BYTES_MIN;
+use crate::replication::wire;
+use crate::shelf::blocks_of;
+use crate::storage::mend::{Mend, Mended};
+use crate::storage::task::{DiskTask, TaskDone};
+use crate::storage::{CHECK_BLOCK, DiskFile};
+use crate::types::{Chain, Generation, NodeId, Now, Tip};
+
+mod list;
+mod plan;
+
+pub(super) use plan::new_case;
+
+/// How often a busy peer is asked again, before another one is asked.
+const BUSY_MAX: u32 = 200;
+/// Bytes of blocks that one repair may hold in memory. So this also limits the length of a transaction that can be
+/// repaired if more of it is damaged than the checksums show.
+const CASE_BYTES_MAX: u64 = 64 << 20;
+/// Greatest number of characters of a peer's text that are shown.
+const SAID_MAX: usize = 200;
+
+/// One repair, see the module `mend`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Case {
+    /// Identifies its questions to peers.
+    id: u64,
+    generation: Generation,
+    base_hash: Chain,
+    name: String,
+    file: Arc<dyn DiskFile>,
+    proof: Proof,
+    /// The length of each doubtful block in bytes, by its offset. The hashes cover all of them.
+    blocks: BTreeMap<u64, u64>,
+    /// The end of the last transaction with a part in these blocks. None if all of them are in the base.
+    anchor: Option<Tip>,
+    /// What the present peer has sent.
+    got: BTreeMap<u64, Bytes>,
+    /// Peers that could not help, and why.
+    tried: BTreeMap<NodeId, String>,
+    /// The hashes have shown more damage than the checksums, so everything that they cover was requested.
+    widened: bool,
+    /// No peer sends the list of blocks, so the base is checked as a whole.
+    without_list: bool,
+    stage: RepairStage,
+}
+
+#[derive(Serialize, Deserialize)]
+enum RepairStage {
+    /// The list of the base's blocks is needed first.
+    Listing {
+        asked: Option<Asked>,
+        parts: Option<Parts>,
+        not: BTreeSet<NodeId>,
+    },
+    Ours {
+        job: u64,
+    },
+    Asking {
+        from: Option<NodeId>,
+        asked: Option<Asked>,
+    },
+    Theirs {
+        job: u64,
+        from: NodeId,
+    },
+    Writing {
+        task: u64,
+        from: Option<NodeId>,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Asked {
+    of: NodeId,
+    at: Now,
+    offset: u64,
+    len: u64,
+    /// How often it has said that it is busy. While `rests` is true, it is not asked.
+    busy: u32,
+    rests: bool,
+}
+
+impl Case {
+    fn starts(&self) -> BTreeSet<u64> {
+        self.blocks.keys().copied().collect()
+    }
+
+    pub(super) fn due_us(&self) -> Option<u64> {
+        let (RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. }) = &self.stage
+        else {
+            return None;
+        };
+        Some(asked.as_ref().map_or(0, |asked| {
+            asked.at.mono_us + 1000 * if asked.rests { LENDER_BUSY_MS } else { LENDER_PATIENCE_MS }
+        }))
+    }
+
+    /// The connection to the peer was lost, and perhaps the question on it.
+    pub(super) fn lost(&mut self, peer: NodeId) {
+        if let RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. } =
+            &mut self.stage
+            && asked.as_ref().is_some_and(|it| it.of == peer)
+        {
+            *asked = None;
+        }
+    }
+
+    /// The next bytes to ask for: consecutive blocks.
+    fn next_wanted(&self) -> Option<(u64, u64)> {
+        let mut missing = self.blocks.iter().filter(|(at, _)| !self.got.contains_key(at));
+        let (offset, len) = missing.next().map(|(at, len)| (*at, *len))?;
+        let mut end = offset + len;
+        for (at, len) in missing {
+            if *at != end || end + len - offset > REPAIR_BYTES_MAX {
+                break;
+            }
+            end += len;
+        }
+        Some((offset, end - offset))
+    }
+}
+
+fn is_alive(peer: NodeId, cx: &Context) -> bool {
+    cx.peers.health().peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+}
+
+impl Mending {
+    fn set_case_stage(&mut self, stage: RepairStage) {
+        if let Some(case) = &mut self.case {
+            case.stage = stage;
+        }
+    }
+
+    fn waits_for_job(&self, job: u64) -> bool {
+        match self.case.as_ref().map(|case| &case.stage) {
+            Some(RepairStage::Ours { job: its } | RepairStage::Theirs { job: its, .. }) => {
+                *its == job
+            }
+            _ => false,
+        }
+    }
+
+    /// The next living peer that was not asked yet.
+    fn next_peer(&self, cx: &Context) -> Option<NodeId> {
+        let case = self.case.as_ref()?;
+        let me = cx.setup.id;
+        let others = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
+        others.filter(|id| !case.tried.contains_key(id)).find(|id| is_alive(*id, cx))
+    }
+
+    /// Asks for the next missing bytes. If nothing is missing, all of them are checked.
+    fn ask(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Some(case) = &mut self.case else { return };
+        let wanted = case.next_wanted();
+        let RepairStage::Asking { from: Some(peer), asked } = &mut case.stage else { return };
+        let peer = *peer;
+        let Some((offset, len)) = wanted else {
+            let patches = std::mem::take(&mut case.got);
+            return self.judge_theirs(peer, patches, cx);
+        };
+        let busy = asked.as_ref().map_or(0, |asked| asked.busy);
+        *asked = Some(Asked { of: peer, at: now, offset, len, busy, rests: false });
+        let request = pb::RepairRequest {
+            id: case.id,
+            generation: case.generation.0,
+            base_hash: wire::put_chain(case.base_hash),
+            offset,
+            len: len as u32,
+            anchor: case.anchor.as_ref().map(wire::put_tip),
+        };
+        cx.send(peer, Kind::RepairRequest(request));
+    }
+
+    fn judge_theirs(&mut self, from: NodeId, patches: BTreeMap<u64, Bytes>, cx: &mut Context) {
+        if mutants::broken(Mutant::MendUnjudged) {
+            return self.write(patches.into_iter().collect(), Some(from), cx);
+        }
+        let Some(case) = &mut self.case else { return };
+        case.got.clone_from(&patches);
+        let judge = Judge::of_theirs(case.name.clone(), case.proof.clone(), patches);
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
+        case.stage = RepairStage::Theirs { job, from };
+    }
+
+    // ---- writing ----
+
+    fn write(&mut self, blocks: Vec<(u64, Bytes)>, from: Option<NodeId>, cx: &mut Context) {
+        let bytes: u64 = blocks.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+        let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
+        if free < bytes + FREE_BYTES_MIN {
+            let why = format!(
+                "the damaged bytes can't be kept aside: only {free} bytes are free on the disk"
+            );
+            return self.end_case(Why::Here(why), cx);
+        }
+        let Some(case) = &self.case else { return };
+        let (generation, now) = (case.generation, cx.now.wall_us);
+        let first = blocks.first().map_or(0, |(at, _)| *at);
+        let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
+        let places = blocks.iter().map(|(at, it)| format!("block {at} {}\n", it.len()));
+        let header = format!(
+            "packmaster rot 1\ngeneration {generation}\nbase_hash {}\nfile {}\nkept_at_wall_us {now}\n{}\n",
+            case.base_hash,
+            case.name,
+            places.collect::<String>(),
+        );
+        let work = DiskTask::Mend(Mend { file: case.file.clone(), blocks, keep_as, header });
+        let task = cx.disk(Purpose::Mend, work);
+        self.set_case_stage(RepairStage::Writing { task, from });
+    }
+
+    fn end_case(&mut self, why: Why, cx: &mut Context) {
+        if let Some(case) = self.case.take() {
+            local_file::put_off(case.generation, &case.starts(), why, cx);
+        }
+    }
+}
+
+impl Mending {
+    /// The own bytes are right, so the table of checksums was wrong. Where it cannot be corrected, the same bytes are
+    /// written again.
+    fn on_ours_right(&mut self, judged: Judged, cx: &mut Context) {
+        cx.damage.count_vouched(judged.vouched);
+        if judged.unvouched.is_empty() {
+            return self.end_right(
+                "the file was right, and its table of checksums was wrong",
+                None,
+                cx,
+            );
+        }
+        let Some(case) = &self.case else { return };
+        let is_left = |at: &u64| judged.unvouched.iter().any(|(left, _)| left == at);
+        let vouched: Vec<u64> = case.blocks.keys().copied().filter(|at| !is_left(at)).collect();
+        cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
+        let Some(case) = &mut self.case else { return };
+        case.blocks = judged.unvouched.iter().map(|(at, it)| (*at, it.len() as u64)).collect();
+        self.write(judged.unvouched, None, cx);
+    }
+
+    /// The disk has written the blocks of the case, or could not.
+    pub fn on_mended(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
+        let Some(case) = &self.case else { return };
+        let (RepairStage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
+        else {
+            return;
+        };
+        if *task != done {
+            return;
+        }
+        let from = *from;
+        match mended {
+            Mended::Done => {
+                cx.damage.count_repaired(case.blocks.len() as u64);
+                self.end_right("written again; the damaged bytes are kept in orphans/", from, cx);
+            }
+            Mended::Grown => self.end_case(Why::Soon("the block has grown".into()), cx),
+            Mended::NotKept { offset } => {
+                let why = format!("the disk does not keep what is written at {offset}: replace it");
+                let why = BTreeMap::from([(cx.setup.id, why)]);
+                self.end_case(Why::Nobody(why), cx);
+            }
+        }
+    }
+
+    // ---- the end ----
+
+    fn end_right(&mut self, how: &str, from: Option<NodeId>, cx: &mut Context) {
+        let Some(case) = self.case.take() else { return };
+        let first = case.blocks.first_key_value().map_or(0, |(at, _)| *at);
+        slog::warn!(cx.log, "damaged blocks are repaired"; "generation" => case.generation.0, "offset" => first,
+            "blocks" => case.blocks.len(), "from" => from.map(|id| id.0), "how" => how);
+        // Everything else that these hashes cover is right, too.
+        let covered: BTreeSet<u64> = case.starts();
+        cx.damage.made_right(case.generation, covered.into_iter(), cx.now);
+        after_repair(cx);
+    }
+}
+
+impl Mending {
+    /// Begins the case again with additional blocks, since more damage was found.
+    fn replan(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
+        let Some(old) = self.case.take() else { return false };
+        let mut starts = old.starts();
+        starts.extend(more);
+        match new_case(old.generation, starts, cx) {
+            Ok(new) => {
+                let bytes: u64 = new.blocks.values().sum();
+                if bytes > CASE_BYTES_MAX {
+                    let why = format!(
+                        "{bytes} bytes in one piece are damaged, more than can be repaired"
+                    );
+                    local_file::put_off(old.generation, &new.starts(), Why::Here(why), cx);
+                    return false;
+                }
+                let Case { got, tried, widened, without_list, stage, .. } = old;
+                // The received bytes of a block stay valid if its length is still the same.
+                let fits =
+                    |at: &u64, bytes: &Bytes| new.blocks.get(at) == Some(&(bytes.len() as u64));
+                let got = got.into_iter().filter(|(at, bytes)| fits(at, bytes)).collect();
+                let case = Case { got, tried, widened, without_list, stage, ..new };
+                self.case = Some(case);
+                true
+            }
+            Err(why) => {
+                local_file::put_off(old.generation, &old.starts(), Why::Soon(why.to_string()), cx);
+                false
+            }
+        }
+    }
+
+    // ---- our own bytes ----
+
+    pub(super) fn judge_ours(&mut self, cx: &mut Context) {
+        if self.wants_list(cx) {
+            let (asked, parts, not) = (None, None, BTreeSet::new());
+            return self.set_case_stage(RepairStage::Listing { asked, parts, not });
+        }
+        let Some(case) = &mut self.case else { return };
+        let judge = Judge::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
+        let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
+        case.stage = RepairStage::Ours { job };
+    }
+
+    pub fn on_mend_job(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
+        if !self.waits_for_job(job) {
+            return; // its case has ended
+        }
+        let judged = match result {
+            Ok(JobOutcome::Judged(judged)) => judged,
+            Ok(_) => {
+                return self.end_case(Why::Here("the check had another result".into()), cx);
+            }
+            Err(error) => return self.end_case(Why::Here(error.to_string()), cx),
+        };
+        let Some(case) = &self.case else { return };
+        let generation = case.generation;
+        local_file::doubt_more(generation, &judged.rot, cx);
+        let Some(case) = &self.case else { return };
+        match &case.stage {
+            RepairStage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
+            RepairStage::Ours { .. } => {
+                let is_all = judged.rot.is_empty();
+                if is_all || self.replan(judged.rot, cx) {
+                    self.ask_anew(cx);
+                }
+            }
+            RepairStage::Theirs { from, .. } => {
+                let from = *from;
+                self.on_theirs_judged(from, judged, cx);
+            }
+            _ => {}
+        }
+    }
+
+    // ---- a peer's bytes ----
+
+    /// The own bytes are damaged: asks the peers, if that is possible.
+    fn ask_anew(&mut self, cx: &mut Context) {
+        let Some(case) = &mut self.case else { return };
+        let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed());
+        if !committed {
+            let until = case.anchor.map_or_else(Default::default, |tip| tip.seq);
+            return self.end_case(Why::Uncommitted(until), cx);
+        }
+        if cx.control.data_members().count() <= 1 {
+            self.end_case(Why::Alone, cx);
+            return after_repair(cx);
+        }
+        case.got.clear();
+        case.stage = RepairStage::Asking { from: None, asked: None };
+        self.poll_case(cx);
+    }
+
+    pub(super) fn poll_case(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Some(case) = &mut self.case else { return };
+        if cx.file.generation() != case.generation && !cx.file.old().contains_key(&case.generation)
+        {
+            // Its file was closed.
+            if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
+                jobs::cancel_job(job, cx);
+            }
+            self.case = None;
+            return;
+        }
+        match &mut case.stage {
+            RepairStage::Ours { .. } | RepairStage::Theirs { .. } | RepairStage::Writing { .. } => {
+            }
+            RepairStage::Listing { .. } => self.poll_list(cx),
+            RepairStage::Asking { asked: Some(asked), .. } => {
+                let waited_ms = now.since_ms(asked.at);
+                if asked.rests && waited_ms >= LENDER_BUSY_MS {
+                    self.ask(cx);
+                } else if !asked.rests && waited_ms >= LENDER_PATIENCE_MS {
+                    let (of, why) = (asked.of, format!("no answer for {waited_ms} ms"));
+                    self.next_lender(of, why, cx);
+                }
+            }
+            // Each failed attempt to connect resets the question, so the time for an answer would never run out.
+            RepairStage::Asking { from: Some(peer), asked: None } if !is_alive(*peer, cx) => {
+                let peer = *peer;
+                self.next_lender(peer, "it cannot be reached".into(), cx);
+            }
+            RepairStage::Asking { from: Some(_), asked: None } => self.ask(cx),
+            RepairStage::Asking { from: None, asked: None } => match self.next_peer(cx) {
+                Some(peer) => {
+                    self.set_case_stage(RepairStage::Asking { from: Some(peer), asked: None });
+                    self.ask(cx);
+                }
+                None => {
+                    let said = self.case.as_mut().map(|case| std::mem::take(&mut case.tried));
+                    self.end_case(Why::Nobody(said.unwrap_or_default()), cx);
+                }
+            },
+        }
+    }
+
+    /// A peer has sent the requested bytes, or has said why it cannot.
+    pub fn on_repair_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::RepairReply,
+        cx: &mut Context,
+    ) -> Handled {
+        let now = cx.now;
+        let Some(case) = &mut self.case else { return Ok(()) };
+        let RepairStage::Asking { asked: Some(asked), .. } = &mut case.stage else { return Ok(()) };
+        // The answer is late, or was not asked for.
+        if (reply.id, reply.offset, from) != (case.id, asked.offset, asked.of) || asked.rests {
+            return Ok(());
+        }
+        if reply.busy && asked.busy < BUSY_MAX {
+            (asked.busy, asked.rests, asked.at) = (asked.busy + 1, true, now);
+            return Ok(());
+        }
+        if reply.data.is_empty() {
+            let why =
+                if reply.refused.is_empty() { "it sent nothing".into() } else { reply.refused };
+            let why = why.chars().filter(|it| !it.is_control()).take(SAID_MAX).collect();
+            self.next_lender(from, why, cx);
+            return Ok(());
+        }
+        let (offset, len) = (asked.offset, asked.len);
+        if reply.data.len() as u64 != len {
+            let why = format!("it sent {} bytes instead of {len}", reply.data.len());
+            self.next_lender(from, why.clone(), cx);
+            return bad(format!("repair: {why}"));
+        }
+        for at in blocks_of(offset, offset + len) {
+            let (begin, end) =
+                ((at - offset) as usize, ((at - offset) + CHECK_BLOCK).min(len) as usize);
+            case.got.insert(at, reply.data.slice(begin..end));
+        }
+        cx.file.count_repair(len);
+        self.set_case_stage(RepairStage::Asking { from: Some(from), asked: None });
+        self.ask(cx);
+        Ok(())
+    }
+
+    /// This peer cannot help.
+    fn next_lender(&mut self, peer: NodeId, why: String, cx: &mut Context) {
+        let Some(case) = &mut self.case else { return };
+        case.tried.insert(peer, why);
+        case.got.clear();
+        case.stage = RepairStage::Asking { from: None, asked: None };
+        self.poll_case(cx);
+    }
+
+    fn on_theirs_judged(&mut self, from: NodeId, judged: Judged, cx: &mut Context) {
+        let Some(case) = &mut self.case else { return };
+        if judged.right {
+            let patches = std::mem::take(&mut case.got);
+            return self.write(patches.into_iter().collect(), Some(from), cx);
+        }
+        case.stage = RepairStage::Asking { from: Some(from), asked: None };
+        if !judged.rot.is_empty() {
+            if self.replan(judged.rot, cx) {
+                self.ask(cx);
+            }
+            return;
+        }
+        let all: BTreeSet<u64> =
+            case.proof.ranges().into_iter().flat_map(|(from, to)| blocks_of(from, to)).collect();
+        if !case.widened && all.len() > case.blocks.len() {
+            // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
+            case.widened = true;
+            let generation = case.generation;
+            all.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
+            if self.replan(all, cx) {
+                self.ask(cx);
+            }
+            return;
+        }
+        slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: is its disk sound?"; "peer" => from.0);
+        self.next_lender(from, "its bytes do not match the hashes".into(), cx);
+    }
+}

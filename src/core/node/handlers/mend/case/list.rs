@@ -1,0 +1,131 @@
+//! Fetches the agreed list of the base's blocks, with which single blocks can be checked.
+
+use std::sync::Arc;
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+
+use super::{Asked, BUSY_MAX, RepairStage};
+use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
+use crate::failover::health::PeerStatus;
+use crate::node::handlers::mend::Mending;
+use crate::node::handlers::mend::case::plan::{agreed_list, agreed_root, new_case};
+use crate::node::state::{Context, Why, local_file};
+use crate::pack::blocks::Parts;
+use crate::replication::wire;
+use crate::types::NodeId;
+
+impl Mending {
+    /// Whether a root was agreed, but the list with this root is not here.
+    pub(super) fn wants_list(&self, cx: &Context) -> bool {
+        let Some(case) = &self.case else { return false };
+        let Some(shelf) = cx.file.shelf_of(case.generation) else { return false };
+        let of_base = case.blocks.first_key_value().is_some_and(|(at, _)| *at < shelf.base_end());
+        of_base
+            && !case.without_list
+            && cx.control.data_members().count() > 1
+            && agreed_root(case.generation, case.base_hash, cx).is_some()
+            && agreed_list(shelf, cx).is_none()
+    }
+
+    pub(super) fn poll_list(&mut self, cx: &mut Context) {
+        let (now, timing) = (cx.now, cx.setup.timing.silence_ms);
+        let me = cx.setup.id;
+        let others: Vec<NodeId> =
+            cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
+        let Some(case) = &mut self.case else { return };
+        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return };
+        let mut busy = 0;
+        if let Some(it) = asked {
+            let waited_ms = now.since_ms(it.at);
+            busy = it.busy;
+            match it.rests {
+                true if waited_ms < LENDER_BUSY_MS => return,
+                false if waited_ms < LENDER_PATIENCE_MS => return,
+                true if it.busy < BUSY_MAX => {}
+                _ => {
+                    not.insert(it.of);
+                    (*parts, busy) = (None, 0);
+                }
+            }
+        }
+        let health = cx.peers.health();
+        let is_there = |id: &&NodeId| {
+            !not.contains(id) && health.peer_status(**id, timing, now) == PeerStatus::Alive
+        };
+        let Some(peer) = others.iter().find(is_there).copied() else {
+            case.without_list = true;
+            return self.judge_ours(cx);
+        };
+        *asked = Some(Asked { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
+        let request = pb::BlockListRequest {
+            id: case.id,
+            generation: case.generation.0,
+            base_hash: wire::put_chain(case.base_hash),
+            first: parts.as_ref().map_or(0, Parts::next),
+        };
+        cx.send(peer, Kind::BlockListRequest(request));
+    }
+
+    /// Takes a part of the list. Returns whether it was for a repair.
+    pub fn on_repair_list(
+        &mut self,
+        from: NodeId,
+        answer: &pb::BlockList,
+        cx: &mut Context,
+    ) -> bool {
+        let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
+        let Some(case) = self.case.as_mut().filter(|case| case.id == answer.id) else {
+            return false;
+        };
+        let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return true };
+        let next = parts.as_ref().map_or(0, Parts::next);
+        let Some(it) = asked.as_mut().filter(|it| it.of == from && !it.rests) else { return true };
+        if answer.counting {
+            (it.busy, it.rests, it.at) = (it.busy + 1, true, now);
+            return true;
+        }
+        let fits =
+            !answer.hashes.is_empty() && answer.block_bytes == block_bytes && answer.first == next;
+        let taken = fits.then(|| {
+            let mut known = match parts.take() {
+                Some(known) => known,
+                None => Parts::new(answer.base_len, block_bytes).ok()?,
+            };
+            let whole = known.take(answer.base_len, answer.first, &answer.hashes).ok()?;
+            Some((known, whole))
+        });
+        *asked = None;
+        match taken.flatten() {
+            Some((whole, true)) => {
+                let blocks = Arc::new(whole.whole());
+                let (generation, base) = (case.generation, case.base_hash);
+                not.insert(from);
+                if agreed_root(generation, base, cx) == Some(blocks.root()) {
+                    local_file::doubt_by_list(generation, base, &blocks, cx);
+                    cx.file.keep_list(generation, base, blocks);
+                    // With the list, other hashes cover the same blocks.
+                    let starts = self.case.take().map(|case| case.starts());
+                    match new_case(generation, starts.unwrap_or_default(), cx) {
+                        Ok(case) => self.case = Some(case),
+                        Err(why) => {
+                            let blocks = cx.damage.of(generation);
+                            local_file::put_off(
+                                generation,
+                                &blocks,
+                                Why::Soon(why.to_string()),
+                                cx,
+                            );
+                        }
+                    }
+                    self.judge_ours(cx);
+                    return true;
+                }
+            }
+            Some((more, false)) => *parts = Some(more),
+            None => _ = not.insert(from),
+        }
+        self.poll_list(cx);
+        true
+    }
+}

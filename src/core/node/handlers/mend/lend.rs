@@ -1,0 +1,111 @@
+//! Sends blocks to a node whose own ones are damaged.
+//!
+//! This node only sends bytes that are certainly right: they are checked when they are read. They are also the bytes
+//! that the other node needs, since a committed transaction at or after them has the same chain in both files. Jobs
+//! read them, a few at a time.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::node::handlers::mend::Mending;
+use crate::node::state::{Context, Handled, JobPurpose, bad, jobs, local_file};
+use crate::pack::blocks::Read;
+use crate::pack::{Job, JobError, JobOutcome};
+use crate::replication::wire::{self, WireError};
+use crate::shelf::ShelfError;
+use crate::types::{NodeId, Seq, Tip};
+
+/// Greatest number of bytes in one answer.
+pub const REPAIR_BYTES_MAX: u64 = 64 << 10;
+/// Number of reads for other nodes that run at once. Further requests are answered with "busy", and are repeated.
+const READS_MAX: usize = 2;
+
+/// By job: the node that asked, and the answer without its data.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Lending {
+    reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
+}
+
+/// Why this node cannot send the bytes. The texts go to the other node, whose status shows them after this node's name.
+#[derive(Debug, thiserror::Error)]
+enum NotLent {
+    #[error("the offset is too large")]
+    Offset,
+    #[error("it lacks the file of generation {0}")]
+    NoFile(u64),
+    #[error("these bytes are not all in the base")]
+    AfterBase,
+    #[error(transparent)]
+    Anchor(#[from] WireError),
+    #[error("it does not know that seq {0} is committed")]
+    Uncommitted(Seq),
+    #[error("its file has another transaction than {0}")]
+    OtherHistory(Tip),
+    #[error("it can't read its own file: {0}")]
+    Unread(#[from] ShelfError),
+}
+
+/// The name of the file to read from.
+fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, NotLent> {
+    let end = request.offset.checked_add(request.len.into()).ok_or(NotLent::Offset)?;
+    let shelf = local_file::file_of(request.generation, &request.base_hash, cx)
+        .ok_or(NotLent::NoFile(request.generation))?;
+    let name = shelf.name().to_string();
+    let Some(anchor) = &request.anchor else {
+        return match end <= shelf.base_end() {
+            true => Ok(name),
+            false => Err(NotLent::AfterBase),
+        };
+    };
+    let anchor = wire::tip("anchor", Some(anchor))?;
+    if anchor.offset < end || anchor.seq > cx.file.committed() {
+        return Err(NotLent::Uncommitted(anchor.seq));
+    }
+    match shelf.find(&anchor)? {
+        true => Ok(name),
+        false => Err(NotLent::OtherHistory(anchor)),
+    }
+}
+
+impl Mending {
+    /// A peer asks for bytes to repair its own file.
+    pub fn on_repair_request(
+        &mut self,
+        from: NodeId,
+        request: pb::RepairRequest,
+        cx: &mut Context,
+    ) -> Handled {
+        let (id, offset) = (request.id, request.offset);
+        let mut reply = pb::RepairReply { id, offset, ..Default::default() };
+        let len = u64::from(request.len);
+        if len == 0 || len > REPAIR_BYTES_MAX {
+            return bad(format!("repair: {len} bytes in one request"));
+        }
+        match may_lend(&request, cx) {
+            Ok(name) if self.lending.reads.len() < READS_MAX => {
+                let job =
+                    jobs::start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }), cx);
+                self.lending.reads.insert(job, (from, reply));
+                return Ok(());
+            }
+            Ok(_) => (reply.refused, reply.busy) = ("it is busy".into(), true),
+            Err(why) => reply.refused = why.to_string(),
+        }
+        cx.send(from, Kind::RepairReply(reply));
+        Ok(())
+    }
+
+    pub fn on_lent(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+        let Some((to, mut reply)) = self.lending.reads.remove(&job) else { return };
+        match result {
+            Ok(JobOutcome::Read(bytes)) => reply.data = bytes,
+            Ok(_) => reply.data = Bytes::new(),
+            Err(error) => reply.refused = format!("it can't read its own file: {error}"),
+        }
+        cx.send(to, Kind::RepairReply(reply));
+    }
+}

@@ -1,0 +1,107 @@
+//! Which transactions the master shows and acknowledges. It depends on the setting `durability`
+//! (`local_file::acknowledged`).
+
+use packmaster_proto::control::NodeReport;
+
+use crate::durus::Answer;
+use crate::milestones::{self, Milestone};
+use crate::mutants;
+use crate::mutants::Mutant;
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Event, local_file};
+use crate::replication::quorum::Durability;
+use crate::types::Seq;
+
+/// If commits wait longer than this for a voter, the status names it.
+const WAITS_MS: u64 = 500;
+
+impl Role {
+    /// The last transaction that loads on this node can see. It never decreases, except when the file is cut back.
+    pub fn visible(&self, cx: &Context) -> Seq {
+        match self {
+            Role::Master(_) => cx.file.committed().max(cx.acknowledged.upto()),
+            _ => cx.file.committed(),
+        }
+    }
+
+    /// The answer to a sync. It covers everything that clients of the asking node may have been told before.
+    pub fn synced_to(&self, asker: &Asker, cx: &Context) -> Seq {
+        match asker.is_of(cx.setup.id) {
+            true => self.visible(cx),
+            false => cx.file.committed(),
+        }
+    }
+
+    fn answer_acknowledged(&mut self, cx: &mut Context) {
+        let Role::Master(master) = &*self else { return };
+        let done = |(seq, asker): &(&Seq, &Asker)| **seq <= told_to(asker, cx);
+        let done = master.in_flight.range(..=self.visible(cx)).filter(done);
+        let done: Vec<(Seq, Asker)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
+        for (seq, asker) in done {
+            milestones::reach(Milestone::Acknowledged(seq));
+            if let Some(master) = self.master() {
+                master.in_flight.remove(&seq);
+            }
+            send_answer(asker, Answer::Committed(seq), cx);
+        }
+    }
+
+    // ---- for the status ----
+
+    /// Fills in since when transactions are only on this master, and for which voters commits wait.
+    pub fn put_durability(&self, report: &mut NodeReport, cx: &Context) {
+        let Role::Master(master) = self else { return };
+        if !master.open {
+            return;
+        }
+        if cx.acknowledged.upto() > cx.file.committed() {
+            let oldest = cx.acknowledged.alone().front();
+            report.alone_ms = oldest.map_or(0, |(_, at)| cx.now.since_ms(*at));
+        }
+        let waited_ms = cx.now.since_ms(cx.acknowledged.moved());
+        if let Some((seq, _)) = master.in_flight.first_key_value()
+            && cx.settings.durability == Durability::All
+            && *seq <= cx.file.committed()
+            && waited_ms >= WAITS_MS
+        {
+            report.waits_for = master.quorum.lacking(*seq).map(|voter| voter.0).collect();
+            report.waits_ms = waited_ms;
+        }
+    }
+
+    /// Called before a commit is appended. If no other commit waits, the waiting time begins now.
+    pub fn note_waiting(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let Role::Master(master) = &*self else { return };
+        if master.in_flight.is_empty() {
+            cx.acknowledged.begin_wait(now);
+        }
+    }
+
+    // ---- the acknowledged position ----
+
+    /// Called when more is committed or durable here, or when the setting has changed. Answers commits that waited for
+    /// that.
+    pub fn advance_acknowledged(&mut self, cx: &mut Context) {
+        let (me, durability) = (cx.setup.id, cx.settings.durability);
+        let Role::Master(master) = &*self else { return };
+        if master.has_new_voters {
+            return;
+        }
+        let mark = master.quorum.acknowledged(durability, me).unwrap_or_default();
+        cx.acknowledged.advance(mark, cx.now);
+        local_file::note_alone(cx);
+        cx.tell(Event::Committed);
+        self.answer_acknowledged(cx);
+    }
+}
+
+/// Up to where the client behind this request may be told that a commit is stored.
+pub(super) fn told_to(asker: &Asker, cx: &Context) -> Seq {
+    let elsewhere = !asker.is_of(cx.setup.id);
+    match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
+        true => cx.acknowledged.upto().min(cx.file.committed()),
+        false => cx.acknowledged.upto(),
+    }
+}

@@ -1,0 +1,141 @@
+//! Confirms for a sync that the master has not been replaced.
+//!
+//! A sync must see every commit that was acknowledged before it arrived. The open master of an epoch has all of them,
+//! unless a newer epoch has begun. That needs the promises of a majority of the voters. So it is enough that a majority
+//! confirms, after the sync arrived, that it has promised no newer epoch. The confirmations are collected in one of
+//! three ways:
+//!
+//! * The master asks all voters (`replication::confirm`). This always works.
+//! * A slave's request is its confirmation. That is enough if the slave and the master are a majority.
+//! * A proxy asks the master and other voters at the same time (`proxy::confirm`).
+//!
+//! `voter::confirms` decides in all three cases whether a node confirms, and the master says whose confirmation counts.
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::proxy::{self, MasterPosition, Voter};
+use packmaster_proto::replication as pb;
+
+use crate::delays::{ASK_AGAIN_MS, Retry};
+use crate::durus::Answer;
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Handled, voter};
+use crate::types::{BootId, Epoch, NodeId};
+
+/// Answers a master that asks whether it is still the master.
+pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handled {
+    let pb::Confirm { epoch, boot, round } = confirm;
+    if voter::confirms(Epoch(epoch), cx) {
+        cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
+    }
+    Ok(())
+}
+
+/// The process and the disk of a member whose messages this node accepts.
+fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
+    let (boot, disk) = if id == cx.setup.id {
+        (cx.setup.boot.0, cx.setup.disk_uuid)
+    } else {
+        (cx.peers.health().beat(id)?.boot, cx.control.member(id)?.disk_uuid?)
+    };
+    Some(Voter { boot, disk: disk.to_vec().into() })
+}
+
+impl Role {
+    /// A node asks for the committed position. `sender_confirms`: it has confirmed this epoch with its request.
+    pub(super) fn on_sync(&mut self, asker: Asker, sender_confirms: bool, cx: &mut Context) {
+        let Some(master) = self.master() else { return };
+        if sender_confirms && master.confirm.is_majority_with(asker.node) {
+            self.answer_synced(vec![asker], cx);
+        } else {
+            master.confirm.ask(asker);
+        }
+    }
+
+    /// Answers a proxy that collects the confirmations itself.
+    pub fn confirm_to_proxy(
+        &self,
+        question: &proxy::Confirm,
+        incarnation: u64,
+        cx: &mut Context,
+    ) -> proxy::ConfirmReply {
+        let voter =
+            identify(cx.setup.id, cx).filter(|_| voter::confirms(Epoch(question.epoch), cx));
+        let master = voter.as_ref().and_then(|_| self.position_for(question, incarnation, cx));
+        proxy::ConfirmReply { round: question.round, voter, master }
+    }
+
+    fn position_for(
+        &self,
+        question: &proxy::Confirm,
+        incarnation: u64,
+        cx: &mut Context,
+    ) -> Option<MasterPosition> {
+        let Role::Master(master) = self else { return None };
+        if !master.open || master.epoch.0 != question.epoch {
+            return None;
+        }
+        let committed = cx.file.committed();
+        // The registration shows that the proxy's position belongs to this history.
+        let followed = master.node_of_proxy(BootId(question.proxy), incarnation)?;
+        // The proxy waits until its node has passed this position on.
+        cx.peers.note_awaited(followed, committed);
+        let members = cx.control.members().map(|member| member.id);
+        let voters = members.filter(|id| master.confirm.is_voter(*id));
+        Some(MasterPosition {
+            committed_seq: committed.0,
+            voters: voters.filter_map(|id| identify(id, cx)).collect(),
+            majority: master.confirm.majority() as u32,
+        })
+    }
+
+    /// Asks the voters to confirm this mastership if reads wait for that.
+    pub fn poll_confirm(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let boot = cx.setup.boot;
+        let Some(master) = self.master() else { return };
+        let round = match master.confirm.begin() {
+            Some(round) => Some(round),
+            None => {
+                master.confirm.pending().filter(|_| master.confirm_sent.is_due(ASK_AGAIN_MS, now))
+            }
+        };
+        if let Some(round) = round {
+            master.confirm_sent = Retry::since(now);
+            let confirm = pb::Confirm { epoch: master.epoch.0, boot: boot.0, round };
+            let voters: Vec<NodeId> = master.followers.keys().copied().collect();
+            for voter in voters {
+                cx.send(voter, Kind::Confirm(confirm));
+            }
+        }
+        if let Some(master) = self.master() {
+            let done = master.confirm.done();
+            self.answer_synced(done, cx);
+        }
+    }
+
+    pub fn on_confirm_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::ConfirmReply,
+        cx: &mut Context,
+    ) -> Handled {
+        let boot = cx.setup.boot;
+        let Some(master) = self.master() else { return Ok(()) };
+        if (reply.epoch, reply.boot) == (master.epoch.0, boot.0) {
+            let done = master.confirm.confirmed(from, reply.round);
+            self.answer_synced(done, cx);
+        }
+        Ok(())
+    }
+
+    fn answer_synced(&mut self, waiting: Vec<Asker>, cx: &mut Context) {
+        for asker in waiting {
+            let seq = self.synced_to(&asker, cx);
+            send_answer(asker, Answer::Synced(seq), cx);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,56 @@
+//! How damage in the current file affects the role of this node.
+
+use crate::delays::{DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS};
+use crate::node::handlers::role::Role;
+use crate::node::state::{Context, Purpose, local_file};
+use crate::storage::CHECK_BLOCK;
+use crate::storage::loss::LossBound;
+use crate::storage::task::DiskTask;
+
+impl Role {
+    /// Whether this node is master, and transactions are damaged that perhaps no other node has. They can neither be
+    /// sent nor committed.
+    pub fn is_master_of_rot(&self, cx: &Context) -> bool {
+        let known = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
+        let from = known - known % CHECK_BLOCK;
+        matches!(self, Role::Master(_))
+            && local_file::uncommitted_damage(from, DAMAGED_MASTER_PATIENCE_MS, cx).is_some()
+    }
+
+    /// Handles a slave whose file ends with another history than its master's, but is damaged there, so that the two
+    /// cannot be compared. The slave does what a start would do: it notes what it may have acknowledged, cuts off the
+    /// damaged end, and fetches everything again. Until then it neither votes nor acknowledges.
+    pub fn give_up_tail(&mut self, cx: &mut Context) {
+        let Role::Slave(slave) = &*self else { return };
+        let stuck = !slave.matched && cx.control.is_open() && cx.voter.quarantined().is_none();
+        if !stuck || cx.file.cutting() || cx.file.durable().seq != cx.file.tip().seq {
+            return;
+        }
+        let Some(block) = local_file::uncommitted_damage(0, DAMAGED_TAIL_PATIENCE_MS, cx) else {
+            return;
+        };
+        let generation = cx.file.generation();
+        let bad = cx.damage.of(generation);
+        let point = cx.file.shelf().sound_before(block, &bad);
+        let Some(point) = point.filter(|point| point.seq >= cx.file.committed()) else {
+            // One block contains the end of the committed part and the beginning of what is not committed. It cannot be
+            // repaired from another node, whose file may differ there, and it cannot be cut off. A start can cut off
+            // the committed part, too, and fetch it again.
+            let why = "the end of the file is damaged and differs from the master's: the next start repairs it from \
+                the other nodes";
+            return cx.exit(why, true);
+        };
+        let epoch = cx.voter.promised();
+        let end = cx.file.tip().offset;
+        let tip = cx.file.tip();
+        // A node that recovers already has acknowledged nothing since the first loss.
+        let bound = cx.voter.recovering().map_or(Some(tip), |loss| loss.bound);
+        let end = cx.voter.recovering().map_or(end, |loss| loss.end.max(end));
+        let loss = LossBound { epoch, generation, end, bound };
+        slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and fetched \
+            again. Until then this node neither votes nor acknowledges"; "from" => %point);
+        cx.voter.begin_recovery(loss);
+        cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+        local_file::cut_back(point, "a damaged end of the file", cx);
+    }
+}

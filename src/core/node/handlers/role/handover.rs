@@ -1,0 +1,79 @@
+//! A master that does not build the new generation (`pack.master = hand_over`) hands over to a slave that has built it.
+//! The master holds new commits until the slave has everything, and says so in its heartbeat. Then the Raft leader
+//! elects the slave in the new generation.
+//!
+//! This is not needed for safety. The election itself decides by reported positions which node is elected, and in which
+//! generation (`failover::election`). The held commits are sent again to the next master, like all unanswered ones. If
+//! the slave lacks something at the election, the old generation continues, and the pack begins again.
+
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{HOLD_COMMITS_AGAIN_MS, HOLD_COMMITS_MS};
+use crate::node::handlers::role::Role;
+use crate::node::state::Context;
+use crate::types::{NodeId, Now};
+
+/// The state on the master.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Handover {
+    /// The slave for which commits are held, and since when.
+    hold: Option<(NodeId, Now)>,
+    said: bool,
+}
+
+impl Role {
+    /// Begins to hold commits for `heir`. The leader repeats this request; after a failed attempt there is a pause.
+    pub fn hold_commits(&mut self, heir: NodeId, cx: &mut Context) {
+        let now = cx.now;
+        let Some(master) = self.master().filter(|master| master.open) else { return };
+        let hold = &mut master.handover.hold;
+        if hold
+            .is_none_or(|(_, since)| now.since_ms(since) >= HOLD_COMMITS_MS + HOLD_COMMITS_AGAIN_MS)
+        {
+            *hold = Some((heir, now));
+            slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => heir.0);
+        }
+    }
+
+    /// The pack for which commits were held has ended.
+    pub fn end_hold(&mut self) {
+        if let Some(master) = self.master() {
+            master.handover = Handover::default();
+        }
+    }
+
+    /// The slave for which commits are held at present.
+    pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
+        let Role::Master(master) = self else { return None };
+        let holding = |(_, since): &(NodeId, Now)| cx.now.since_ms(*since) < HOLD_COMMITS_MS;
+        master.handover.hold.filter(holding).map(|(heir, _)| heir)
+    }
+
+    /// The slave for which commits are held, if it has everything.
+    pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
+        let heir = self.holds_for(cx)?;
+        let Role::Master(master) = self else { return None };
+        let tip = cx.file.tip();
+        let has_all = master.followers.get(&heir).is_some_and(|it| it.acked() == tip);
+        (has_all && cx.file.committed() == tip.seq).then_some(heir)
+    }
+
+    /// Returns false while commits are held.
+    pub fn poll_handover(&mut self, cx: &mut Context) -> bool {
+        let (drained, holding) = (self.drained_for(cx).is_some(), self.holds_for(cx).is_some());
+        let Some(master) = self.master() else { return true };
+        if drained && !std::mem::replace(&mut master.handover.said, drained) {
+            cx.beat_soon();
+        } else if !holding {
+            master.handover.said = false;
+        }
+        !holding
+    }
+
+    /// When held commits continue, in microseconds of the monotonic clock.
+    pub fn handover_due_us(&self) -> Option<u64> {
+        let Role::Master(master) = self else { return None };
+        let (_, since) = master.handover.hold.filter(|_| !master.held.is_empty())?;
+        Some(since.mono_us + HOLD_COMMITS_MS * 1000)
+    }
+}

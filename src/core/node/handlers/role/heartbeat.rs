@@ -1,0 +1,96 @@
+//! The role's part of heartbeats and reports.
+
+use packmaster_proto::control::{Beat, NodeReport};
+
+use crate::node::handlers::role::Role;
+use crate::node::state::{Context, local_file, members};
+use crate::plausible::Claim;
+use crate::policy::disk_space;
+
+impl Role {
+    /// Why another node should be master, although this one answers; None if nothing is wrong.
+    pub fn failing(&self, cx: &Context) -> Option<String> {
+        if let Some(why) = cx.stopping.stopped() {
+            return Some(why.to_owned());
+        }
+        if let Some(ms) = local_file::stuck_ms(cx) {
+            return Some(format!("its disk has not finished a task for {ms} ms"));
+        }
+        if let Some(text) = cx.file.nameless_text() {
+            return Some(text);
+        }
+        // If this node were elected, it would never learn of it.
+        if cx.peers.claims().stands(Claim::OtherLog, cx.now) {
+            return Some("its Raft log and the leader's differ in what is committed, so it learns of no decision: the disk of one of \
+                them was reset"
+                .into());
+        }
+        if self.is_master_of_rot(cx) {
+            return Some(
+                "transactions that the other nodes lack are damaged on its disk".to_string(),
+            );
+        }
+        match cx.file.free_bytes() {
+            Some(free) if free < disk_space::FREE_BYTES_MIN => {
+                Some(format!("its disk is nearly full: {} KiB are left", free >> 10))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether this node is the open master, or follows the current master in the current generation.
+    pub fn in_step(&self, cx: &Context) -> bool {
+        if cx.voter.quarantined().is_some()
+            || cx.voter.recovering().is_some()
+            || !local_file::is_current_file(cx)
+            || cx.file.cutting()
+            || cx.file.is_nameless()
+        {
+            return false;
+        }
+        match self {
+            Role::Master(master) => master.open,
+            Role::Slave(slave) => {
+                let is_stalled = cx.peers.is_stalled(slave.master);
+                slave.is_prefix(cx.file.tip().seq)
+                    && slave.epoch == cx.control.epoch()
+                    && !is_stalled
+            }
+            Role::None => false,
+        }
+    }
+
+    /// Fills in the role's fields of a heartbeat.
+    pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
+        beat.open = self.is_open_master();
+        beat.in_step = self.in_step(cx);
+        beat.failing = self.failing(cx).unwrap_or_default();
+        beat.drained_for = self.drained_for(cx).map_or(0, |heir| heir.0);
+        self.put_voters(beat, cx);
+        beat.opening_moved_bytes = self.opening_moved_bytes();
+        beat.acknowledged_seq = if beat.open { cx.acknowledged.upto().0 } else { 0 };
+    }
+
+    pub fn put_report(&self, report: &mut NodeReport, cx: &Context) {
+        if let Role::Slave(slave) = self {
+            report.lag_bytes = slave.announced.offset.saturating_sub(cx.file.durable().offset);
+        }
+        self.put_durability(report, cx);
+    }
+
+    /// What the node is doing, for the status.
+    pub fn text(&self, is_fetching: bool, cx: &Context) -> String {
+        let tip = cx.file.tip().seq;
+        let text = match self {
+            Role::Master(master) if master.open => "open",
+            Role::Master(_) if is_fetching => "elected, fetching what it lacks",
+            Role::Master(_) => "elected, opening",
+            Role::Slave(slave) if !slave.is_prefix(tip) => "connecting to the master",
+            Role::Slave(slave) if slave.announced.seq > cx.file.durable().seq => "catching up",
+            Role::Slave(_) => "in step",
+            Role::None if members::is_witness(cx) => "votes, keeps no data",
+            Role::None => "waiting for an election",
+        };
+        text.into()
+    }
+}

@@ -1,0 +1,62 @@
+//! Builds large commits on the master in several steps. To copy and hash one takes long, and in a single step it would
+//! block this node. Other commits wait meanwhile, because their chains depend on it. Loads, heartbeats and Raft
+//! continue.
+//!
+//! The commit was checked before, and is checked again when it is appended, since a pack may have been sealed in
+//! between. If the mastership ends meanwhile, the commit's node asks the next master, as for every unanswered commit.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::durus::CommitAsk;
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::serve::Asker;
+use crate::node::state::Context;
+use crate::shelf::Building;
+
+/// The commit whose transaction is being built.
+#[derive(Serialize, Deserialize)]
+pub struct Preparing {
+    pub(super) asker: Asker,
+    commit: Arc<CommitAsk>,
+    building: Building,
+}
+
+/// Whether the commit is too long to be built in the step in which it is appended.
+pub(super) fn is_large(commit: &CommitAsk, cx: &Context) -> bool {
+    commit.bytes() > cx.setup.pacing.piece_max
+}
+
+impl Role {
+    /// Begins to build the commit's transaction. `prepare_on` does the rest.
+    pub fn prepare(&mut self, asker: Asker, commit: Arc<CommitAsk>, cx: &mut Context) {
+        let building = Building::new(&cx.file.tip().chain, &commit.records);
+        let Some(master) = self.master() else { return };
+        assert!(master.preparing.is_none(), "other commits are held meanwhile");
+        master.preparing = Some(Preparing { asker, commit, building });
+    }
+
+    pub fn is_preparing(&self) -> bool {
+        matches!(self, Role::Master(master) if master.preparing.is_some())
+    }
+}
+
+impl Role {
+    /// Builds the next piece. After the last one the commit is appended.
+    pub fn prepare_on(&mut self, cx: &mut Context) {
+        let bytes_max = cx.setup.pacing.piece_max as usize;
+        let Some(master) = self.master() else { return };
+        let is_made = |it: &mut Preparing| it.building.go_on(&it.commit.records, bytes_max);
+        let Some(made) = master.preparing.take_if(is_made) else { return };
+        let Preparing { asker, commit, building } = made;
+        // The next process of the node may have given the same oids to other sessions.
+        if !master.has_registered(&asker) {
+            return;
+        }
+        let Some(commit) = self.unless_held(asker, commit, cx) else { return };
+        if let Err(why) = self.judge_and_append(asker, commit, Some(building), cx) {
+            slog::warn!(cx.log, "can't check a large commit"; "why" => why.why());
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! The master's part of replication: opens the epoch, streams transactions to the slaves, counts their
+//! acknowledgements, and commits.
+
+mod missed;
+mod stream;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::delays::Retry;
+use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, Holder, OidPool, Reservations};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::handover::Handover;
+use crate::node::handlers::role::large_commits::Preparing;
+use crate::node::handlers::role::register::Registered;
+use crate::node::handlers::role::serve::{Asker, WantedOids};
+use crate::node::state::{Context, Event, Handled, MasterOf, bad, local_file};
+use crate::replication::confirm::Confirm;
+use crate::replication::follower::{AppendAck, Follower};
+use crate::replication::points::newest_match;
+use crate::replication::quorum::Quorum;
+use crate::replication::transfer::Moved;
+use crate::replication::wire::{self, Position};
+use crate::shelf::{self, Building, TxMeta};
+use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
+
+/// The positions in a slave's answer, after the check of their format.
+struct Acknowledged {
+    durable: Tip,
+    written: Tip,
+    number: u64,
+    /// The end of the transaction after `written`, and how many bytes of it have arrived.
+    incoming: Option<(Tip, u64)>,
+}
+
+/// A mastership of this node, from its election to the next fence.
+#[derive(Serialize, Deserialize)]
+pub struct Master {
+    pub(super) epoch: Epoch,
+    voters: Vec<NodeId>,
+    /// Its voters are not the settled ones, so it commits nothing before Raft has its `Opened`.
+    pub(super) has_new_voters: bool,
+    /// Slaves that lack durable data of this node: how many bytes have moved to each, and since when.
+    pub(super) lagging: BTreeMap<NodeId, (u64, Now)>,
+    /// The position that this node must have before it opens, and a node that has it.
+    floor: Position,
+    floor_holder: NodeId,
+    /// The seq of the epoch start, once it is written.
+    pub(super) start: Option<Seq>,
+    pub(super) open: bool,
+    /// How much data this node's own file has received since the election.
+    pub(super) moved: Moved,
+    pub(super) quorum: Quorum,
+    pub(super) followers: BTreeMap<NodeId, Follower>,
+    pub(super) missed: missed::Missed,
+    /// Reads that wait until a majority has confirmed this mastership.
+    pub(super) confirm: Confirm<Asker>,
+    pub(super) confirm_sent: Retry,
+    /// Commits that are not acknowledged yet, with the requests to answer.
+    pub(super) in_flight: BTreeMap<Seq, Asker>,
+    pub(super) registered: BTreeMap<Holder, Registered>,
+    /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
+    /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
+    pub(super) refused: BTreeMap<Asker, Answer>,
+    pub(super) oids: OidPool,
+    /// Requests that wait for the next block of oids.
+    pub(super) oids_wanted: VecDeque<WantedOids>,
+    pub(super) block_asked: Retry,
+    /// Blocks of oids that arrived before this master opened.
+    pub(super) oid_blocks: Vec<(Oid, Oid)>,
+    /// When a pack was last proposed for a client. Reset when the replicated state changes.
+    pub(super) pack_asked: Retry,
+    pub(super) opened_at: Option<Now>,
+    pub(super) handover: Handover,
+    pub(super) reservations: Reservations<Asker>,
+    /// Decides which client creates the root of a new, empty database.
+    pub(super) first_root: FirstRoot<Asker>,
+    /// Commits that are checked later: see `held`.
+    pub(super) held: Vec<(Asker, Arc<CommitAsk>)>,
+    /// Some of them were delayed for another reason than the reservation, and need not wait for its end.
+    pub(super) held_for_other_reason: bool,
+    /// The large commit that is being built. Other commits wait for it.
+    pub(super) preparing: Option<Preparing>,
+}
+
+impl Master {
+    pub fn new(
+        me: NodeId,
+        epoch: Epoch,
+        voters: Vec<NodeId>,
+        floor: Position,
+        floor_holder: NodeId,
+        now: Now,
+    ) -> Master {
+        Master {
+            epoch,
+            floor,
+            floor_holder,
+            has_new_voters: false,
+            lagging: BTreeMap::new(),
+            start: None,
+            open: false,
+            moved: Moved::default(),
+            quorum: Quorum::new(voters.iter().copied(), Seq(u64::MAX)),
+            followers: BTreeMap::new(),
+            missed: missed::Missed::default(),
+            confirm: Confirm::new(me, voters.iter().copied()),
+            voters,
+            confirm_sent: Retry::since(now),
+            in_flight: BTreeMap::new(),
+            registered: BTreeMap::new(),
+            refused: BTreeMap::new(),
+            oids: OidPool::default(),
+            oids_wanted: VecDeque::new(),
+            block_asked: Retry::default(),
+            oid_blocks: Vec::new(),
+            pack_asked: Retry::default(),
+            opened_at: None,
+            handover: Handover::default(),
+            reservations: Reservations::default(),
+            first_root: FirstRoot::default(),
+            held: Vec::new(),
+            held_for_other_reason: false,
+            preparing: None,
+        }
+    }
+}
+
+impl Master {
+    /// Every other member is a slave. `tip`: the end of this node's file, from which a new slave is tried.
+    pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
+        let is_other = |id: &NodeId| *id != cx.setup.id;
+        let slaves: Vec<NodeId> =
+            cx.control.data_members().map(|member| member.id).filter(is_other).collect();
+        self.followers.retain(|id, _| slaves.contains(id));
+        for id in slaves {
+            let new = || Follower::new(tip, cx.setup.pacing, cx.now);
+            self.followers.entry(id).or_insert_with(new);
+        }
+    }
+
+    /// Number of oids that can be given out before the next block is needed, including blocks that arrived before this
+    /// master opened.
+    pub fn oid_left(&self) -> u64 {
+        let early: u64 = self.oid_blocks.iter().map(|(from, below)| below.0 - from.0).sum();
+        self.oids.blocks_left() + early
+    }
+}
+
+/// The time of the next transaction. It is never before that of the previous one.
+pub(super) fn next_time_us(cx: &Context) -> u64 {
+    if mutants::broken(Mutant::TimeGoesBack) {
+        return cx.now.wall_us;
+    }
+    cx.clock.next_transaction_us(cx.file.shelf().last_time_us())
+}
+
+impl Role {
+    /// The epoch of this node's mastership, if it is master.
+    pub fn master_of(&self) -> Option<MasterOf> {
+        match self {
+            Role::Master(master) => Some(MasterOf { epoch: master.epoch, open: master.open }),
+            _ => None,
+        }
+    }
+
+    pub fn master(&mut self) -> Option<&mut Master> {
+        match self {
+            Role::Master(master) => Some(master),
+            _ => None,
+        }
+    }
+
+    pub fn is_open_master(&self) -> bool {
+        matches!(self, Role::Master(master) if master.open)
+    }
+
+    fn start_epoch(&mut self, cx: &mut Context) {
+        let before = cx.file.tip();
+        let time_us = next_time_us(cx);
+        let Role::Master(master) = self else { return };
+        let floor = master.floor.tip;
+        assert!(
+            before.order() >= floor.order(),
+            "LeaderCompleteness: elected at {before} below the floor {floor}"
+        );
+        let epoch = master.epoch;
+        let start = before.seq.next();
+        master.start = Some(start);
+        master.quorum = Quorum::new(master.voters.iter().copied(), start);
+        // Members that are not voters follow, too, but their acknowledgements do not count.
+        master.followers = BTreeMap::new();
+        master.lead_all(before, cx);
+        slog::info!(cx.log, "elected: opening the epoch"; "epoch" => epoch.0, "seq" => start.0);
+        let meta = TxMeta {
+            kind: shelf::Kind::EpochStart,
+            epoch,
+            seq: start,
+            time_us,
+            commit_id: CommitId::NONE,
+        };
+        self.append_own(&meta, &[], None, cx);
+        if mutants::broken(Mutant::ServeBeforeEpochStart) {
+            self.open(cx);
+        }
+    }
+
+    /// Appends a transaction of this epoch in memory and gives it to the disk. `stream` sends it to the slaves at the
+    /// same time. `made` is the transaction as it was built before, from the same records.
+    pub fn append_own(
+        &mut self,
+        meta: &TxMeta,
+        records: &[(Oid, Bytes)],
+        made: Option<Building>,
+        cx: &mut Context,
+    ) {
+        let tip = cx.file.tip();
+        let built = match made.filter(|made| made.follows(&tip.chain)) {
+            Some(made) => made.finish(meta),
+            None => shelf::build(&tip.chain, meta, records),
+        };
+        let tx = shelf::parse(&built.bytes).expect("a transaction that was just built");
+        assert!(meta.epoch >= tip.epoch, "ChainEpochMonotone: {} after {tip}", meta.epoch);
+        cx.file.extend(&tx, built.bytes.clone());
+        local_file::write_appended(tip.offset, built.bytes, cx);
+        let me = cx.setup.id;
+        if mutants::broken(Mutant::OwnUnsyncedCounts)
+            && let Some(master) = self.master()
+        {
+            master.quorum.acked(me, meta.seq);
+        }
+    }
+
+    fn on_mismatch(
+        &mut self,
+        from: NodeId,
+        points: &[Tip],
+        // The number of the refused append; None if the slave has said hello.
+        number: Option<u64>,
+        cx: &mut Context,
+    ) -> Handled {
+        let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
+        let Some(found) = found else {
+            return bad(format!(
+                "node {from} has no common point with this node, not even the seal"
+            ));
+        };
+        let Some(master) = self.master() else { return Ok(()) };
+        let epoch = master.epoch;
+        if found.newer_mismatch.is_none() {
+            if let Some(follower) = master.followers.get_mut(&from) {
+                follower.mismatched(found.point, number.unwrap_or(0));
+                if number.is_none() {
+                    follower.restart_from(found.point);
+                }
+            }
+            return Ok(());
+        }
+        let common = pb::CommonPoint {
+            epoch: epoch.0,
+            boot: cx.setup.boot.0,
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
+            point: Some(wire::put_tip(&found.point)),
+            newer_mismatch: found.newer_mismatch.as_ref().map(wire::put_tip),
+        };
+        cx.send(from, Kind::CommonPoint(common));
+        Ok(())
+    }
+
+    /// A majority has the epoch start: this master takes commits and gives out oids from now on.
+    pub fn open(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let base = BaseOids {
+            unused: cx.file.shelf().base_unused().cloned(),
+            map_end: cx.file.shelf().map_end(),
+            objects_end: cx.file.shelf().next_free(),
+            packed_below: cx.control.packed_below(),
+        };
+        let oid_limit = cx.control.oid_limit();
+        let Some(master) = self.master() else { return };
+        master.open = true;
+        master.opened_at = Some(now);
+        let blocks = std::mem::take(&mut master.oid_blocks);
+        master.oids = OidPool::new(base, oid_limit);
+        for (from, below) in blocks {
+            master.oids.add_block(from, below);
+        }
+        let epoch = master.epoch;
+        slog::info!(cx.log, "open: serving as master"; "epoch" => epoch.0, "oid_limit" => oid_limit.0);
+        self.register_kept(cx);
+        cx.beat_soon();
+    }
+}
+
+impl Role {
+    /// Begins the epoch when this node has everything that it must have. Then does all periodic work of a master.
+    pub fn poll_master(&mut self, is_fetching: bool, cx: &mut Context) {
+        let Role::Master(master) = &*self else { return };
+        if master.start.is_none() {
+            if !self.may_start(is_fetching, cx) {
+                return;
+            }
+            self.start_epoch(cx);
+        }
+        self.note_lagging(cx);
+        self.poll_oid_block(cx);
+        self.poll_confirm(cx);
+        self.poll_held(cx);
+        self.poll_first_root(cx);
+        self.stream(cx);
+    }
+
+    /// Whether the elected node can begin its epoch: it must have the agreed file, with everything up to the greatest
+    /// reported position.
+    fn may_start(&mut self, is_fetching: bool, cx: &mut Context) -> bool {
+        let Role::Master(master) = &*self else { return false };
+        let (floor, holder) = (master.floor, master.floor_holder);
+        if !local_file::is_current_file(cx) || cx.file.cutting() || cx.voter.quarantined().is_some()
+        {
+            return false;
+        }
+        let lacking = cx.file.tip().order() < floor.tip.order();
+        if lacking && !mutants::broken(Mutant::FloorNotFetched) {
+            cx.tell(Event::LacksFloor(floor, holder));
+            return false;
+        }
+        !is_fetching
+    }
+
+    // ---- from the slaves ----
+
+    /// A slave says what it has, or that an append did not fit.
+    pub fn on_append_reply(
+        &mut self,
+        from: NodeId,
+        reply: pb::AppendReply,
+        cx: &mut Context,
+    ) -> Handled {
+        let Role::Master(master) = &*self else { return Ok(()) };
+        // An acknowledgement names the epoch, the boot, the generation and the base hash. If one of them differs, it is
+        // not for this mastership.
+        let of_this_epoch = reply.epoch == master.epoch.0 || mutants::broken(Mutant::OldEpochReply);
+        if !of_this_epoch
+            || reply.boot != cx.setup.boot.0
+            || reply.generation != cx.file.generation().0
+            || reply.base_hash[..] != cx.file.base_hash().0
+            || !master.followers.contains_key(&from)
+        {
+            return Ok(());
+        }
+        let text = |error: wire::WireError| format!("append reply: {error}");
+        if let Some(bad_after) = &reply.bad_after {
+            let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
+            slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file there";
+                "node" => from.0, "after" => %bad_after);
+            local_file::doubt_after(&bad_after, cx);
+        }
+        let durable = wire::tip("durable", reply.durable.as_ref()).map_err(text)?;
+        if reply.matched {
+            let written = reply.written.as_ref();
+            let written = written.map(|tip| wire::tip("written", Some(tip))).transpose();
+            let written = written.map_err(text)?.unwrap_or(durable);
+            let number = reply.number;
+            let incoming = reply.incoming.as_deref().map(wire::incoming).transpose();
+            let incoming = incoming.map_err(text)?;
+            let said = Acknowledged { durable, written, number, incoming };
+            return self.on_acknowledged(from, &said, reply.recovering, cx);
+        }
+        let points = wire::tips("points", &reply.points).map_err(text)?;
+        self.on_mismatch(from, &points, (!reply.hello).then_some(reply.number), cx)
+    }
+
+    fn on_acknowledged(
+        &mut self,
+        from: NodeId,
+        said: &Acknowledged,
+        recovering: bool,
+        cx: &mut Context,
+    ) -> Handled {
+        let durable = said.durable;
+        let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
+        let ours = find(&durable)?;
+        if !ours && !mutants::broken(Mutant::AckBySeqOnly) {
+            // The slave has transactions of an earlier epoch that this node lacks. The next append will show it the
+            // difference.
+            return Ok(());
+        }
+        let Role::Master(master) = &*self else { return Ok(()) };
+        // In a continuous stream of complete transactions, this node knows what the slave has written. Otherwise the
+        // slave's answer says it.
+        let follower = master.followers.get(&from);
+        let asked = follower.is_some_and(|it| !it.is_streaming() || it.is_sent_pieces());
+        let written = if asked && find(&said.written)? { said.written } else { durable };
+        let incoming = match said.incoming {
+            Some((end, bytes)) if end.seq == written.seq.next() && find(&end)? => {
+                bytes.min(end.offset - written.offset)
+            }
+            _ => 0,
+        };
+        let (now, number) = (cx.now, said.number);
+        let Some(master) = self.master() else { return Ok(()) };
+        if let Some(follower) = master.followers.get_mut(&from) {
+            follower.matched(AppendAck { durable, written, number, incoming }, now);
+        }
+        let epoch = master.epoch;
+        let counts = !recovering || mutants::broken(Mutant::RecoveringCounts);
+        if counts && master.quorum.acked(from, durable.seq) {
+            cx.peers.health_mut().on_acked(from, epoch.0, durable.seq.0);
+            self.advance_commit(cx);
+        }
+        Ok(())
+    }
+    /// More of this node's own file is durable.
+    pub fn on_durable(&mut self, cx: &mut Context) {
+        match &*self {
+            Role::Master(_) => self.on_own_durable(cx),
+            Role::Slave(_) => self.acknowledge(cx),
+            Role::None => {}
+        }
+    }
+
+    // ---- commit ----
+
+    /// More of the master's own file is durable, which counts like a slave's acknowledgement.
+    pub fn on_own_durable(&mut self, cx: &mut Context) {
+        let seq = cx.file.durable().seq;
+        let (promised, me) = (cx.voter.promised(), cx.setup.id);
+        let Some(master) = self.master() else { return };
+        assert_eq!(master.epoch, promised, "a fenced master has no role");
+        if master.start.is_some_and(|start| seq >= start) && master.quorum.acked(me, seq) {
+            self.advance_commit(cx);
+        }
+    }
+
+    pub(super) fn advance_commit(&mut self, cx: &mut Context) {
+        let known = cx.file.committed();
+        let Some(master) = self.master() else { return };
+        if master.has_new_voters {
+            return cx.beat_soon();
+        }
+        let Some(committed) = master.quorum.committed().filter(|seq| *seq > known) else {
+            // Only the acknowledged position may have changed.
+            return self.advance_acknowledged(cx);
+        };
+        let start = master.start.expect("nothing is acknowledged before the start");
+        let own = committed >= start || mutants::broken(Mutant::CommitByCounting);
+        assert!(own, "CommitNeedsOwnEpoch: {committed} before the start {start}");
+        cx.file.commit_to(committed);
+        self.advance_acknowledged(cx);
+        if !self.is_open_master() {
+            cx.tell(Event::Open);
+        }
+    }
+}

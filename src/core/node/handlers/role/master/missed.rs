@@ -1,0 +1,65 @@
+//! Has another thread bring the transactions that a slave has missed into the page cache, so that the core does not wait
+//! for the disk when it sends them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::handlers::role::Role;
+use crate::node::state::{Action, Context};
+use crate::types::{ConnId, NodeId};
+
+/// A read has this number plus its slave's id. Those of clients are lower, and those of proxies higher.
+const FIRST_READ: u64 = 1 << 62;
+/// Bytes of one read.
+const READ_BYTES: u64 = 4 << 20;
+
+/// The last read for each slave.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Missed(BTreeMap<NodeId, Read>);
+
+#[derive(Serialize, Deserialize)]
+struct Read {
+    from: u64,
+    is_done: bool,
+}
+
+impl Missed {
+    /// Whether the core may read these bytes for the slave now. Otherwise they are being fetched.
+    pub(super) fn is_ready(&mut self, id: NodeId, range: Range<u64>, cx: &mut Context) -> bool {
+        // A file that is too short for a saved index is read in a moment.
+        if cx.file.tip().offset < cx.setup.index_bytes_min {
+            return true;
+        }
+        match self.0.get(&id) {
+            Some(Read { is_done: false, .. }) => return false,
+            // Even if they have left the cache again: the slave must get on.
+            Some(read) if read.from == range.start => return true,
+            _ if cx.file.shelf().is_cached(range.clone()) => return true,
+            _ => {}
+        }
+        let from = range.start;
+        let read = cx.file.shelf().prefetch_range(from..from + READ_BYTES);
+        cx.out.push(Action::Prefetch { conn: ConnId(FIRST_READ + id.0), read });
+        self.0.insert(id, Read { from, is_done: false });
+        false
+    }
+
+    pub fn is_reading(&self) -> bool {
+        self.0.values().any(|read| !read.is_done)
+    }
+}
+
+impl Role {
+    pub fn has_asked(read: ConnId) -> bool {
+        read.0 >= FIRST_READ
+    }
+
+    pub fn on_prefetched(&mut self, read: ConnId) {
+        let slave = NodeId(read.0 - FIRST_READ);
+        if let Some(read) = self.master().and_then(|master| master.missed.0.get_mut(&slave)) {
+            read.is_done = true;
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Sends each slave the transactions that it lacks, and the committed position.
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+
+use crate::mutants::Mutant;
+use crate::node::handlers::role::Role;
+use crate::node::state::{Context, local_file};
+use crate::replication::follower::{Brings, Plan};
+use crate::replication::wire;
+use crate::shelf::ShelfError;
+use crate::types::{NodeId, Tip};
+use crate::{mutants, shelf};
+
+/// Bytes of transactions that are sent to one slave in one step. Its acknowledgements cause the next steps.
+const STEP_BYTES: u64 = 4 << 20;
+
+impl Role {
+    pub(super) fn stream(&mut self, cx: &mut Context) {
+        let Role::Master(master) = &*self else { return };
+        let slaves: Vec<NodeId> = master.followers.keys().copied().collect();
+        for id in slaves {
+            let mut begun = 0;
+            while begun < STEP_BYTES
+                && let Some(plan) = self.plan_append(id, cx)
+            {
+                match self.send_append(id, plan, cx) {
+                    0 => break,
+                    bytes => begun += bytes,
+                }
+            }
+        }
+    }
+
+    fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<Plan> {
+        let (tip, committed, now) = (cx.file.tip(), cx.file.committed(), cx.now);
+        let Role::Master(master) = self else { return None };
+        let shelf = cx.file.shelf();
+        // A slave sends its clients' commits again when it has applied the epoch start.
+        let awaited = cx.peers.awaited().get(&id).copied().max(master.start).unwrap_or_default();
+        master.followers.get_mut(&id)?.plan(tip, committed, awaited, |seq| shelf.end_of(seq), now)
+    }
+
+    /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
+    fn must_announce_to(&self, id: NodeId, cx: &Context) -> bool {
+        let Role::Master(master) = self else { return false };
+        master
+            .followers
+            .get(&id)
+            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed()))
+    }
+
+    /// Whether the data of this append can be read without waiting for the disk.
+    fn may_read(&mut self, id: NodeId, prev: &Tip, brings: Brings, cx: &mut Context) -> bool {
+        let (from, bytes) = match brings {
+            Brings::Nothing => return true,
+            Brings::Whole { bytes_max, .. } => (prev.offset, bytes_max),
+            Brings::Piece { offset, bytes } => (prev.offset + offset, bytes),
+        };
+        let range = from..from.saturating_add(bytes);
+        self.master().is_some_and(|master| master.missed.is_ready(id, range, cx))
+    }
+
+    /// Returns how many bytes of transactions were sent.
+    fn send_append(&mut self, id: NodeId, plan: Plan, cx: &mut Context) -> u64 {
+        // A slave is never ahead of this node. But a guessed position may belong to a file that this node has replaced.
+        let Ok(Some(prev)) = cx.file.shelf().tip_at(plan.prev.seq.min(cx.file.tip().seq)) else {
+            return 0;
+        };
+        let sound = sound_bytes(prev.offset, cx);
+        let needed = match plan.brings {
+            Brings::Nothing | Brings::Piece { bytes: 0, .. } => 0,
+            _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
+        };
+        let must_wait =
+            needed > sound || (needed > 0 && !self.may_read(id, &prev, plan.brings, cx));
+        let brings = if must_wait { Brings::Nothing } else { plan.brings };
+        if must_wait && !self.must_announce_to(id, cx) {
+            return 0;
+        }
+        let read = match brings {
+            Brings::Nothing => Ok((Bytes::new(), None)),
+            Brings::Whole { bytes_max, one_at_least } => {
+                let fits = one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max);
+                match fits && prev.offset < cx.file.tip().offset {
+                    true => {
+                        let bytes_max = bytes_max.min(sound);
+                        read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
+                    }
+                    false => Ok((Bytes::new(), None)),
+                }
+            }
+            Brings::Piece { offset, bytes } => cx
+                .file
+                .read_piece(&prev, offset, bytes)
+                .map(|(end, piece)| (Bytes::new(), Some((end, piece)))),
+        };
+        let (data, piece) = match read {
+            Ok(read) => read,
+            Err(error) if local_file::doubted(&error, cx) => return 0,
+            Err(error) => {
+                cx.exit(&format!("can't read transactions that the slaves lack: {error}"), true);
+                return 0;
+            }
+        };
+        let upto = match data.is_empty() {
+            true => prev,
+            false => last_tip(prev.offset, &data),
+        };
+        let commit = match mutants::broken(Mutant::LocalAnnounced) {
+            true => cx.file.committed().max(cx.acknowledged.upto()),
+            false => cx.file.committed(),
+        };
+        let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
+        let Role::Master(master) = self else { return 0 };
+        let Some(follower) = master.followers.get_mut(&id) else { return 0 };
+        let bytes = match &piece {
+            Some((end, piece)) => {
+                let bytes = piece.data.len() as u64;
+                follower.sent_piece(*end, piece.offset, bytes, commit.seq, cx.now);
+                bytes
+            }
+            None => {
+                follower.sent(upto, data.len() as u64, commit.seq, cx.now);
+                data.len() as u64
+            }
+        };
+        let append = pb::Append {
+            epoch: master.epoch.0,
+            boot: cx.setup.boot.0,
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
+            prev: Some(wire::put_tip(&prev)),
+            transactions: data,
+            want_reply: plan.want_reply,
+            commit: Some(wire::put_tip(&commit)),
+            acknowledged_seq: cx.acknowledged.upto().0,
+            number: plan.number,
+            piece: piece.map(|(_, piece)| Box::new(piece)),
+        };
+        cx.send(id, Kind::Append(append));
+        bytes
+    }
+}
+
+/// How many bytes of the file can be read from `from` on, as far as is known. Damaged blocks cannot be sent before
+/// they are repaired.
+fn sound_bytes(from: u64, cx: &Context) -> u64 {
+    let first = cx.damage.first_in(cx.file.generation(), from, u64::MAX);
+    // What is not on the disk yet is in memory.
+    let first = first.filter(|_| from < cx.file.durable().offset);
+    first.map_or(u64::MAX, |block| block.saturating_sub(from))
+}
+
+/// Reads complete transactions from this node's file. Their format is checked again, since a disk can return other
+/// bytes than were written.
+fn read_back(offset: u64, bytes_max: u64, cx: &Context) -> Result<Bytes, ShelfError> {
+    let data = cx.file.shelf().read_range(offset, bytes_max)?;
+    for tx in shelf::split_transactions(&data) {
+        let parsed = tx.and_then(shelf::parse);
+        parsed.map_err(|error| ShelfError::Corrupt {
+            name: cx.file.shelf().name().to_string(),
+            offset,
+            seq: cx.file.tip().seq,
+            why: error.to_string(),
+        })?;
+    }
+    Ok(data)
+}
+
+/// The end of the last transaction in `data`, which contains complete transactions and begins at `offset`.
+fn last_tip(offset: u64, data: &[u8]) -> Tip {
+    let last = shelf::split_transactions(data).last().expect("not empty").expect("our own file");
+    let begins = offset + (data.len() - last.len()) as u64;
+    shelf::parse(last).expect("our own file").tip(begins)
+}

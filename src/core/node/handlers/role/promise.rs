@@ -1,0 +1,164 @@
+//! How this node takes part in an election: it ends its role, promises the epoch, and reports its position.
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
+
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::state::{
+    Change, Context, Event, Handled, LostPromise, Purpose, local_file, voter,
+};
+use crate::replication::wire::{self};
+use crate::storage::loss::LossBound;
+use crate::storage::task::DiskTask;
+use crate::types::{Epoch, Generation, NodeId};
+
+impl Role {
+    /// The promise is on the disk: this node may report its position and acknowledge in this epoch.
+    pub fn on_promise_durable(&mut self, epoch: Epoch, cx: &mut Context) {
+        assert!(epoch > cx.voter.promise_durable(), "promises are made durable in order");
+        match voter::on_promise_durable(epoch, cx) {
+            // The leader's request can arrive before this node has applied the fence.
+            Some(leader) => self.report(leader, cx),
+            None => self.report_to_leader(cx),
+        }
+        if matches!(self, Role::Slave(_)) {
+            self.acknowledge(cx);
+        }
+    }
+
+    /// Reports this node's position if an election is in progress. This is also called after a rebase, which makes the
+    /// position count.
+    pub fn report_to_leader(&mut self, cx: &mut Context) {
+        let fenced = cx.control.fencing().map(|fencing| fencing.epoch) == Some(cx.voter.promised());
+        if fenced
+            && cx.voter.promise_durable() == cx.voter.promised()
+            && let Some(leader) = cx.raft.driver().leader()
+        {
+            self.report(leader, cx);
+        }
+    }
+
+    fn report(&mut self, to: NodeId, cx: &mut Context) {
+        // When an older promise becomes durable, a newer one may still be on its way to the disk. It must not be
+        // reported before it is durable.
+        let promising = cx.voter.promise_durable() != cx.voter.promised()
+            && !mutants::broken(Mutant::PositionBeforePromise);
+        let settled = (!cx.file.cutting() && cx.file.durable().seq == cx.file.tip().seq)
+            || mutants::broken(Mutant::UnsettledReported);
+        let just_damaged = local_file::is_just_damaged(cx);
+        let settled = settled && !cx.file.next_is_coming();
+        if cx.voter.is_unproved() || voter::is_accused(cx) || promising || !settled || just_damaged
+        {
+            return; // the leader asks again soon
+        }
+        if let Some(why) = voter::other_file(cx) {
+            cx.exit(&why, true);
+            return;
+        }
+        let next = cx.file.next_complete();
+        let report = FenceReport {
+            epoch: cx.voter.promised().0,
+            boot: cx.setup.boot.0,
+            position: Some(wire::put_position(&cx.file.position())),
+            quarantined: cx.voter.told_quarantine(),
+            next_generation: next.map_or(0, |(generation, _)| generation.0),
+            next_base_hash: next.map(|(_, base)| wire::put_chain(base)).unwrap_or_default(),
+            next_pack: next.and(cx.control.pack()).map(|pack| pack.id).map_or(0, |id| id.0),
+            blank: cx.file.shelf().is_blank(),
+            may_be_master: !cx.stopping.is_leaving(),
+            failing: self.failing(cx).is_some(),
+            bad_from: local_file::bad_for_election(cx).map_or(0, |offset| offset + 1),
+            recovering: cx.voter.recovering().is_some() && cx.voter.quarantined().is_none(),
+            bound: voter::bound(cx).map(|bound| wire::put_position(&bound)),
+        };
+        cx.send(to, Kind::FenceReport(report));
+    }
+
+    /// From now on this node takes nothing of epochs before `epoch`. The disk writes everything that was appended
+    /// before, and then the promise.
+    pub fn promise(&mut self, epoch: Epoch, cx: &mut Context) {
+        assert!(epoch > cx.voter.promised(), "promise {epoch} after {}", cx.voter.promised());
+        cx.voter.promise(epoch);
+        if let Role::Master(master) = &*self {
+            slog::info!(cx.log, "no longer master"; "epoch" => master.epoch.0, "fenced_by" => epoch.0);
+        }
+        let goes_on = match &*self {
+            Role::Master(_) => mutants::broken(Mutant::FencedMasterGoesOn),
+            _ => mutants::broken(Mutant::PromiseNotRechecked),
+        };
+        if !goes_on {
+            *self = Role::None;
+            cx.tell(Event::Fenced);
+        }
+        if mutants::broken(Mutant::TransferForgotten) {
+            cx.file.forget_incoming();
+        }
+        // If the next generation's file follows the current one, both must have the last transactions when this node
+        // reports.
+        local_file::follow_at_once(cx);
+        cx.disk(Purpose::Promise { epoch }, DiskTask::Promise { epoch });
+        cx.beat_soon();
+    }
+
+    /// The Raft leader asks for this node's promise and position.
+    pub fn on_fence_request(
+        &mut self,
+        from: NodeId,
+        request: FenceRequest,
+        cx: &mut Context,
+    ) -> Handled {
+        if cx.voter.is_unproved() || voter::is_accused(cx) {
+            return Ok(()); // the leader asks again soon
+        }
+        let epoch = Epoch(request.epoch);
+        if !voter::believes_epoch(from, "epoch of a fence", epoch, cx) {
+            return Ok(());
+        }
+        if epoch > cx.voter.promise_durable() && epoch >= cx.voter.promised() {
+            cx.voter.report_later(epoch, from);
+        }
+        if epoch > cx.voter.promised() {
+            self.promise(epoch, cx);
+            if mutants::broken(Mutant::PositionBeforePromise) {
+                self.report(from, cx);
+            }
+        } else if epoch == cx.voter.promise_durable() && epoch == cx.voter.promised() {
+            self.report(from, cx);
+        }
+        Ok(())
+    }
+
+    /// A barrier was applied (`voter::barrier`).
+    pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
+        let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
+        if !ours || !matches!(cx.voter.lost_promise(), Some(LostPromise::Unknown { .. })) {
+            return;
+        }
+        let epoch = cx.control.epoch();
+        if epoch == Epoch(0) {
+            // There was no election yet, so nothing was ever promised or acknowledged.
+            cx.voter.change(Change::PromiseReplaced);
+            cx.disk(Purpose::Housekeeping, DiskTask::Promise { epoch });
+            cx.tell(Event::TakesPart);
+            return;
+        }
+        let me = cx.setup.id;
+        cx.voter.change(Change::BarrierApplied);
+        let elected = cx.control.mastership().is_some_and(|it| it.voters.contains(&me));
+        let counts = elected || cx.control.voters().contains(&me);
+        if !counts && cx.control.promise_of(me) == Epoch(0) {
+            slog::info!(cx.log, "this node has never counted for commits, and takes part now"; "epoch" => epoch.0);
+            return self.promise(epoch, cx);
+        }
+        slog::warn!(cx.log, "this disk had lost its promise, and Raft shows which epoch it can have been for; until the next one \
+            this node neither votes nor acknowledges"; "epoch" => epoch.0);
+        // Only an epoch after this one shows that the file has everything that this node has acknowledged.
+        let unknown =
+            LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
+        let loss = cx.voter.recovering().map_or(unknown, |loss| LossBound { epoch, ..loss });
+        cx.voter.begin_recovery(loss);
+        cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+        self.promise(epoch, cx);
+    }
+}

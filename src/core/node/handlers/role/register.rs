@@ -1,0 +1,336 @@
+//! Nodes and proxies tell the open master which oids their sessions hold.
+//!
+//! A proxy registers through its node, and again as a new *incarnation* whenever it changes that node. From then on the master
+//! refuses requests of older incarnations, which may still be on their way through another node. Its first registration is answered
+//! only when Raft has enrolled it (`control::proxies`).
+//!
+//! A proxy that has a position or oids which this history never gave it has outlived a reset of all disks, and is forgotten. To a
+//! master that was replaced every proxy may look like that, but Raft refuses the commands of an ended epoch.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::control::{ProxyEnrolled, ProxyForgotten};
+use packmaster_proto::replication as pb;
+use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
+
+use crate::control::PROXIES_MAX;
+use crate::durus::{Answer, BLOCK_SESSION, CommitAsk, Holder, OidUse, SessionKey, StillCached};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::master::Master;
+use crate::node::handlers::role::serve::{Asker, send_answer};
+use crate::node::state::{Context, Handled, bad, consensus};
+use crate::replication::{requests, wire};
+use crate::types::{BootId, Generation, NodeId, Oid};
+
+#[derive(Serialize, Deserialize)]
+pub struct Registered {
+    pub(super) boot: BootId,
+    /// The node that has sent the registration, or passed it on for a proxy.
+    node: NodeId,
+    incarnation: u64,
+    told: Generation,
+    still_cached: Option<StillCached>,
+    /// By session: oids that it takes for unused, although a restore has brought their objects back.
+    revived: BTreeMap<u64, Vec<Oid>>,
+}
+
+impl Registered {
+    /// Whether the commit would store a new object in place of a restored one. It may have begun before its session learned that.
+    pub(super) fn is_mistaken(&self, commit: &CommitAsk) -> bool {
+        let of = |session| self.revived.get(&session).into_iter().flatten();
+        of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
+            || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
+    }
+
+    fn has_sent(&self, asker: &Asker) -> bool {
+        self.boot == asker.boot && self.incarnation == asker.incarnation
+    }
+
+    /// The removed objects that its clients may have, if not all of them were told of this generation and that is known.
+    fn cached(&self, generation: Generation) -> Option<&RoaringTreemap> {
+        let cached = self.still_cached.as_ref().filter(|_| self.told < generation)?;
+        (cached.generation == generation).then_some(&cached.oids)
+    }
+}
+
+impl Master {
+    /// Whether the process that has sent the request has registered its sessions.
+    pub fn has_registered(&self, asker: &Asker) -> bool {
+        self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
+    }
+
+    /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
+    pub(super) fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
+        let known = self.registered.get(&Holder::Proxy(proxy))?;
+        (known.incarnation == incarnation).then_some(known.node)
+    }
+
+    /// What shows that a proxy comes from another history, if anything does.
+    fn sign_of_lost_history(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
+        if mutants::broken(Mutant::PositionNotProved) {
+            return None;
+        }
+        let (said, shelf) = (register.proxy?, cx.file.shelf());
+        let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
+        // The election of a generation follows all positions in earlier ones.
+        let is_beyond = if said.generation < generation { said.seq >= tip } else { said.seq > tip };
+        if said.generation > generation || said.generation > 0 && is_beyond {
+            return Some("it has seen transactions that the master does not have");
+        }
+        let limit = cx.control.oid_limit().max(shelf.next_free()).0;
+        if register.pools.iter().flat_map(|pool| &pool.oids).any(|oid| *oid > limit) {
+            return Some("it has oids that were never given out");
+        }
+        // A later registration may be overtaken by the commits that use its oids.
+        let holder = Holder::Proxy(BootId(register.boot));
+        let is_first = !self.registered.contains_key(&holder);
+        let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
+        let key = SessionKey { holder, session: BLOCK_SESSION };
+        let exists = |oid| shelf.contains(oid);
+        let is_news = cx
+            .control
+            .last_restore()
+            .is_some_and(|restore| restore.generation > register.told_generation);
+        let oids = block
+            .flat_map(|pool| &pool.oids)
+            .map(|oid| Oid(*oid))
+            .filter(|oid| !(is_news && is_revived(*oid, cx)));
+        let mut uses = oids.map(|oid| self.oids.check(key, oid, &exists));
+        let is_taken = uses.any(|used| matches!(used, OidUse::Existing | OidUse::Foreign));
+        is_taken.then_some("it has oids that were given to others")
+    }
+}
+
+impl Role {
+    /// Kept for later if this node is not open yet, or Raft must decide something first.
+    pub fn on_register(
+        &mut self,
+        from: NodeId,
+        register: pb::Register,
+        cx: &mut Context,
+    ) -> Handled {
+        // A late registration of an ended process would release the oids that the next process's sessions hold. If the
+        // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
+        let beat = cx.peers.health().beat(from).filter(|_| from != cx.setup.id);
+        if register.proxy.is_none() && beat.is_some_and(|beat| beat.boot != register.boot) {
+            return Ok(());
+        }
+        if self.master().is_some_and(|master| master.open && master.epoch.0 == register.epoch) {
+            return self.register(from, register, cx);
+        }
+        // The node may have learned of this node's election before this node has.
+        if register.epoch >= cx.voter.promised().0 {
+            keep(from, register, cx);
+        }
+        Ok(())
+    }
+
+    /// The proxy that holds the oid of a missing root, if another client waits for that.
+    pub fn root_blocker(&self) -> Option<BootId> {
+        let Role::Master(master) = self else { return None };
+        master.first_root.blocker()
+    }
+
+    /// This master has opened.
+    pub(super) fn register_kept(&mut self, cx: &mut Context) {
+        let Some(epoch) = self.master().map(|master| master.epoch) else { return };
+        let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
+        for (from, register) in kept.filter(|(_, said)| said.epoch == epoch.0) {
+            let done = self.register(from, register, cx);
+            cx.note_refused(from, done);
+        }
+    }
+
+    /// Raft has enrolled or forgotten this proxy.
+    pub(super) fn on_enrollment(&mut self, proxy: BootId, cx: &mut Context) {
+        let Some(master) = self.master().filter(|master| master.open) else { return };
+        let holder = Holder::Proxy(proxy);
+        master.registered.remove(&holder);
+        master.oids.unregister(holder);
+        if let Some((from, register)) = cx.peers.early_registers_mut().remove(&holder) {
+            let done = self.on_register(from, register, cx);
+            cx.note_refused(from, done);
+        }
+        self.judge_holes(cx);
+    }
+
+    fn register(&mut self, from: NodeId, register: pb::Register, cx: &mut Context) -> Handled {
+        let Some(said) = register.proxy else {
+            self.take_registration(from, register, 0, cx);
+            return Ok(());
+        };
+        // A command counts in the epoch of the state, and must not outlive this mastership.
+        if cx.control.epoch().0 != register.epoch {
+            return Ok(());
+        }
+        let proxy = register.boot;
+        let command = match cx.control.enrolled(BootId(proxy)) {
+            None if said.enrolled == 0 && cx.control.proxies().len() >= PROXIES_MAX => {
+                return bad(format!("a proxy must wait: {PROXIES_MAX} are enrolled already"));
+            }
+            None if said.enrolled == 0 => CommandKind::ProxyEnrolled(ProxyEnrolled { proxy }),
+            Some(enrolled) if said.enrolled == enrolled && said.leaves => {
+                CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
+            }
+            Some(enrolled) if [0, enrolled].contains(&said.enrolled) => {
+                let sign =
+                    self.master().and_then(|master| master.sign_of_lost_history(&register, cx));
+                let Some(why) = sign else {
+                    self.take_registration(from, register, enrolled, cx);
+                    return Ok(());
+                };
+                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were the disks put \
+                    back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
+                CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
+            }
+            _ => {
+                let forgotten =
+                    pb::RegisterReply { epoch: register.epoch, boot: proxy, ..Default::default() };
+                cx.send(from, Kind::RegisterReply(forgotten));
+                return Ok(());
+            }
+        };
+        consensus::propose(command, cx);
+        keep(from, register, cx);
+        Ok(())
+    }
+
+    /// The answer says which of the oids belong to other sessions now.
+    pub(super) fn take_registration(
+        &mut self,
+        from: NodeId,
+        register: pb::Register,
+        enrolled: u64,
+        cx: &mut Context,
+    ) {
+        let Role::Master(master) = self else { return };
+        let (holder, boot, incarnation) =
+            (holder(from, &register), BootId(register.boot), incarnation(&register));
+        if master.registered.get(&holder).is_some_and(|known| known.incarnation > incarnation) {
+            return;
+        }
+        let pools: Vec<_> = register.pools.into_iter().map(wire::pool).collect();
+        let shelf = cx.file.shelf();
+        let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
+        let knows_restore =
+            cx.control.last_restore().is_some() && !mutants::broken(Mutant::RevivedOidOverwritten);
+        if matches!(holder, Holder::Proxy(_)) || knows_restore {
+            revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
+        }
+        let mut revived = BTreeMap::new();
+        for (session, oids) in pools.iter().filter(|_| knows_restore) {
+            let oids = Vec::from_iter(oids.iter().copied().filter(|oid| is_revived(*oid, cx)));
+            revived.extend((!oids.is_empty()).then_some((*session, oids)));
+        }
+        revoked.extend(revived.get(&BLOCK_SESSION).map(|oids| (BLOCK_SESSION, oids.clone())));
+        // No client can have been told of a generation that the master does not have. Such a number counts as 0.
+        let told = Some(Generation(register.told_generation));
+        let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
+        // Without a readable set, the master waits until all clients were told.
+        let still_cached =
+            register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
+        let registered = Registered { boot, node: from, incarnation, told, still_cached, revived };
+        // Reservations of an earlier process or incarnation have ended.
+        master
+            .reservations
+            .retain(|it| it.asker.holder() != holder || registered.has_sent(&it.asker));
+        master.registered.insert(holder, registered);
+        let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
+        let (epoch, revoked) = (master.epoch.0, revoked.collect());
+        cx.send(
+            from,
+            Kind::RegisterReply(pb::RegisterReply { epoch, boot: boot.0, revoked, enrolled }),
+        );
+        self.judge_holes(cx);
+    }
+
+    pub(super) fn on_told(&mut self, asker: Asker, told: Generation, cx: &mut Context) {
+        let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
+        if let Some(known) = known {
+            known.told = known.told.max(told);
+        }
+        self.judge_holes(cx);
+        send_answer(asker, Answer::Done, cx);
+    }
+
+    pub(super) fn on_still_cached(&mut self, asker: Asker, cached: StillCached, cx: &mut Context) {
+        let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
+        if let Some(known) = known.filter(|_| cached.generation == cx.file.generation()) {
+            known.still_cached = Some(cached);
+        }
+        self.judge_holes(cx);
+        send_answer(asker, Answer::Done, cx);
+    }
+
+    /// Holes may be given out when all nodes and proxies have registered, so that every session is known. Each of them must have
+    /// told its clients which objects the last pack has removed, or have said which of these its clients may still have.
+    fn judge_holes(&mut self, cx: &mut Context) {
+        let generation = cx.file.generation();
+        let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
+        let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));
+        let everybody: Vec<Holder> =
+            nodes.chain(proxies.map(|(id, _)| Holder::Proxy(id))).collect();
+        let Role::Master(master) = self else { return };
+        let never_waits = mutants::broken(Mutant::HolesBeforeTold);
+        let was_told = |known: &Registered| {
+            known.told >= generation || known.cached(generation).is_some() || never_waits
+        };
+        let known = everybody.iter().all(|id| master.registered.contains_key(id));
+        let told = everybody.iter().all(|id| master.registered.get(id).is_some_and(was_told));
+        let too_early = mutants::broken(Mutant::HolesTooEarly);
+        master.oids.set_usable(known || too_early, told || too_early);
+        let cached = master.registered.values().filter_map(|known| known.cached(generation));
+        let cached = cached.filter(|_| !never_waits).cloned().reduce(|all, oids| all | oids);
+        master.oids.set_cached(cached);
+        if known && !master.oids_wanted.is_empty() {
+            self.grant_wanted(cx);
+        }
+    }
+}
+
+/// For an oid that a session holds as unused: whether the base has an object for it, which only a restore brings about.
+fn is_revived(oid: Oid, cx: &Context) -> bool {
+    let shelf = cx.file.shelf();
+    let is_in_base = || {
+        oid < shelf.map_end() && shelf.base_unused().is_some_and(|unused| !unused.contains(oid.0))
+    };
+    cx.control.last_restore().is_some() && is_in_base()
+}
+
+/// Adds the oids that have objects. Only their holder knows whether its session has stored them, or whether a lost history
+/// gave them out or a restore has brought their objects back.
+fn with_stored(
+    revoked: Vec<(u64, Vec<Oid>)>,
+    pools: &[(u64, Vec<Oid>)],
+    exists: impl Fn(Oid) -> bool,
+) -> Vec<(u64, Vec<Oid>)> {
+    let mut revoked = BTreeMap::from_iter(revoked);
+    for (session, oids) in pools.iter().filter(|(session, _)| *session != BLOCK_SESSION) {
+        for oid in oids.iter().filter(|oid| **oid != Oid::ROOT && exists(**oid)) {
+            revoked.entry(*session).or_default().push(*oid);
+        }
+    }
+    revoked.into_iter().collect()
+}
+
+fn holder(from: NodeId, register: &pb::Register) -> Holder {
+    register.proxy.map_or(Holder::Node(from), |_| Holder::Proxy(BootId(register.boot)))
+}
+
+fn incarnation(register: &pb::Register) -> u64 {
+    register.proxy.map_or(0, |it| it.incarnation)
+}
+
+/// If there is no space, the proxy repeats its registration.
+fn keep(from: NodeId, register: pb::Register, cx: &mut Context) {
+    let (kept, holder) = (cx.peers.early_registers_mut(), holder(from, &register));
+    let is_late =
+        kept.get(&holder).is_some_and(|(_, known)| incarnation(known) > incarnation(&register));
+    if !is_late && (register.proxy.is_none() || kept.len() < PROXIES_MAX) {
+        kept.insert(holder, (from, register));
+    }
+}

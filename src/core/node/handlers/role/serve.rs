@@ -1,0 +1,475 @@
+//! The open master answers requests that nodes send on behalf of their clients.
+//!
+//! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests may arrive twice:
+//! repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
+
+use std::sync::Arc;
+
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{OidBlock, PackStart};
+use serde::{Deserialize, Serialize};
+
+use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
+use crate::durus::{
+    Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Holder,
+    SessionKey,
+};
+use crate::milestones::{self, Milestone};
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::acknowledged::told_to;
+use crate::node::handlers::role::large_commits::is_large;
+use crate::node::handlers::role::master::next_time_us;
+use crate::node::state::{Context, Handled, consensus, peers};
+use crate::plausible::{SESSION_MAX, within};
+use crate::replication::requests::{Reply, Request};
+use crate::shelf::{self, Building, TxMeta};
+use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
+
+/// Number of oids that are taken through Raft at a time.
+const OID_BLOCK: u64 = 16_384;
+/// When fewer oids than this are left, the next block is requested.
+const OID_BLOCK_LOW: u64 = 4096;
+
+/// Greatest number of refused commits that are remembered. Beyond it, old ones are forgotten.
+const REFUSED_MAX: usize = 10_000;
+
+/// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
+/// again with number 1, so the answer for one process must never be sent to another.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Asker {
+    /// For a proxy: the node that has passed the request on, and gets the answer.
+    pub(super) node: NodeId,
+    pub(super) boot: BootId,
+    pub(super) incarnation: u64,
+    pub(super) id: u64,
+}
+
+/// A request for oids, which waits if the master has too few left.
+#[derive(Serialize, Deserialize)]
+pub struct WantedOids {
+    asker: Asker,
+    session: u64,
+    count: u32,
+}
+
+impl Asker {
+    /// Whether the request is that of a client of `node`.
+    pub fn is_of(&self, node: NodeId) -> bool {
+        self.holder() == Holder::Node(node)
+    }
+
+    pub fn holder(&self) -> Holder {
+        match self.incarnation {
+            0 => Holder::Node(self.node),
+            _ => Holder::Proxy(self.boot),
+        }
+    }
+
+    pub fn session(&self, session: u64) -> SessionKey {
+        SessionKey { holder: self.holder(), session }
+    }
+}
+
+pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
+    let Asker { node, boot, id, .. } = to;
+    let epoch = cx.voter.promised();
+    // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
+    let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
+    cx.peers.note_awaited(node, seq);
+    cx.reply(node, Reply { epoch, boot, id, answer });
+}
+
+/// Answers a repeated request that must still wait. A proxy that gets no answers leaves its node, and its sessions lose
+/// their reservations. No request has the number 0, so nothing else happens.
+pub(super) fn send_sign_of_life(to: Asker, cx: &mut Context) {
+    if matches!(to.holder(), Holder::Proxy(_)) {
+        send_answer(Asker { id: 0, ..to }, Answer::Done, cx);
+    }
+}
+
+/// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
+/// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
+/// the same epoch and seq.
+fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
+    if seq == Seq(0) || seq > cx.file.tip().seq {
+        return Ok(None);
+    }
+    let ours = cx.file.shelf().tip_at(seq)?;
+    let known = ours.is_some_and(|ours| ours.epoch == epoch);
+    Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
+}
+
+/// Whether this node has the generation of which a request speaks. If not, the request is repeated.
+fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bool {
+    let checked = within("told generation", generation.0, cx.file.generation().0, 0);
+    // A proxy may be ahead of the master that it asks, and its node is not to blame.
+    if let Err(number) = &checked
+        && asker.is_of(asker.node)
+    {
+        consensus::disbelieve(asker.node, &number.to_string(), cx);
+    }
+    checked.is_ok()
+}
+
+impl Role {
+    /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
+    fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, copy: u32, cx: &mut Context) {
+        if self.answer_refused(&asker, cx) {
+            return;
+        }
+        let told = told_to(&asker, cx);
+        match cx.file.checker().find(commit_id) {
+            Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
+                send_answer(asker, Answer::Committed(seq), cx);
+            }
+            Some(seq) => {
+                if let Some(master) = self.master() {
+                    master.in_flight.insert(seq, asker);
+                }
+            }
+            None if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            // The commit did not arrive, or was in conflict. The master decides when it has the whole commit again.
+            None => send_answer(asker, Answer::SendRecords { copy }, cx),
+        }
+    }
+
+    fn append_commit(
+        &mut self,
+        asker: Asker,
+        request: &CommitRequest<'_>,
+        made: Option<Building>,
+        cx: &mut Context,
+    ) {
+        let seq = cx.file.tip().seq.next();
+        let time_us = next_time_us(cx);
+        self.note_waiting(cx);
+        let Some(master) = self.master() else { return };
+        master.in_flight.insert(seq, asker);
+        master.oids.used(request.records.iter().map(|(oid, _)| *oid));
+        let meta = TxMeta {
+            kind: shelf::Kind::Commit,
+            epoch: master.epoch,
+            seq,
+            time_us,
+            commit_id: request.commit_id,
+        };
+        self.append_own(&meta, request.records, made, cx);
+    }
+
+    // ---- oids ----
+
+    fn grant_oids(&mut self, wanted: WantedOids, cx: &mut Context) {
+        let WantedOids { asker, session, count } = wanted;
+        let key = asker.session(session);
+        let shelf = cx.file.shelf();
+        let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
+        let Role::Master(master) = self else { return };
+        let answer = match master.oids.allocate(key, asker.id, count, &exists) {
+            Allocation::Granted(oids) => Answer::Oids(oids),
+            Allocation::NeedBlock => {
+                master.oids_wanted.push_back(wanted);
+                return;
+            }
+            Allocation::Gone => return,
+            Allocation::RegisterFirst => Answer::RegisterFirst,
+        };
+        send_answer(asker, answer, cx);
+    }
+
+    /// How many oids earlier masters have taken and not given out, and whether more of them can be used soon. They can
+    /// if all nodes are alive and about to register their sessions.
+    fn earlier_oids(&self, limit: Oid, cx: &Context) -> (u64, bool) {
+        let Role::Master(master) = self else { return (0, false) };
+        let now = master.oids.earlier_left(false);
+        if master.oids.are_holes_usable() {
+            return (now, false);
+        }
+        let me = cx.setup.id;
+        let others = || cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
+        let all_heard = others().all(|id| peers::is_heard(id, cx));
+        let takes_part = |id| cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part);
+        let will_register = !master.oids.is_everybody_known() && others().all(takes_part);
+        let wait_ms = if will_register { REGISTER_MS_MAX } else { REGISTER_MS };
+        let needs_none = master.oid_left() == 0 && master.oids_wanted.is_empty();
+        let left = match master.opened_at {
+            None if all_heard => limit.0.saturating_sub(cx.file.shelf().next_free().0),
+            Some(at) if all_heard && (cx.now.since_ms(at) < wait_ms || needs_none) => {
+                master.oids.earlier_left(true)
+            }
+            _ => now,
+        };
+        (left, left > now)
+    }
+
+    /// Raft has given this epoch the oids from `before` up to the limit in the state.
+    pub fn on_oid_block(&mut self, epoch: Epoch, before: Oid, cx: &mut Context) {
+        let from = before.max(cx.file.shelf().next_free());
+        let below = cx.control.oid_limit();
+        let Some(master) = self.master() else { return };
+        if master.epoch == epoch && from < below {
+            self.use_block(from, below, cx);
+        }
+    }
+
+    /// Lets this master give out the oids from `from` to below `below`.
+    pub fn use_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
+        let Some(master) = self.master() else { return };
+        master.block_asked.reset();
+        if !master.open {
+            master.oid_blocks.push((from, below));
+            return;
+        }
+        master.oids.add_block(from, below);
+        self.grant_wanted(cx);
+    }
+
+    /// More oids are available: answers the requests that wait for them.
+    pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
+        let Some(master) = self.master() else { return };
+        let mut wanted = std::mem::take(&mut master.oids_wanted);
+        // If oids were given to a session of an ended process, no session would return them, and the root's oid could
+        // be among them (soak, seed 8107301).
+        wanted.retain(|it| master.has_registered(&it.asker));
+        for wanted in wanted {
+            self.grant_oids(wanted, cx);
+        }
+    }
+}
+
+impl Role {
+    // ---- commits ----
+
+    /// Checks a commit and appends it, unless it must wait. If it was refused before, the answer is repeated.
+    pub fn on_commit(&mut self, asker: Asker, commit: Arc<CommitAsk>, cx: &mut Context) -> Handled {
+        if self.answer_refused(&asker, cx) {
+            return Ok(());
+        }
+        milestones::reach(Milestone::Arrived(commit.commit_id));
+        match self.unless_held(asker, commit, cx) {
+            Some(commit) => self.judge_and_append(asker, commit, None, cx),
+            None => Ok(()),
+        }
+    }
+
+    /// Repeats the answer if the commit was refused before, and returns whether it was.
+    fn answer_refused(&mut self, asker: &Asker, cx: &mut Context) -> bool {
+        let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
+        let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
+        answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
+    }
+
+    /// Checks a commit, and appends it or answers it. `made` is its transaction if it was built before
+    /// (`large_commits`).
+    pub fn judge_and_append(
+        &mut self,
+        asker: Asker,
+        commit: Arc<CommitAsk>,
+        made: Option<Building>,
+        cx: &mut Context,
+    ) -> Handled {
+        let session = asker.session(commit.session);
+        if let Some(master) = self.master() {
+            master.oids.claim(session, &commit.claimed);
+        }
+        let ahead = match commit.ahead {
+            Some((epoch, seq)) => known_ahead(epoch, seq, cx)?,
+            None => None,
+        };
+        let request = CommitRequest {
+            commit_id: commit.commit_id,
+            session,
+            base: commit.base,
+            ahead,
+            records: &commit.records,
+            touched: commit.touched.as_ref(),
+        };
+        let mut verdict = self.judge_commit(&asker, &request, cx)?;
+        let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
+        if verdict == CommitCheck::Accept && registered.is_some_and(|it| it.is_mistaken(&commit)) {
+            verdict = CommitCheck::Refused(
+                "it uses an oid that a restore has given back to its former object".into(),
+            );
+        }
+        if verdict != CommitCheck::SendTouched {
+            self.release(&asker, commit.session);
+        }
+        let answer = match verdict {
+            CommitCheck::Accept => {
+                match made.is_none() && is_large(&commit, cx) {
+                    true => self.prepare(asker, commit, cx),
+                    false => self.append_commit(asker, &request, made, cx),
+                }
+                return Ok(());
+            }
+            CommitCheck::InFlight(seq) => {
+                if let Some(master) = self.master() {
+                    master.in_flight.insert(seq, asker);
+                }
+                return Ok(());
+            }
+            CommitCheck::AlreadyCommitted(seq) => Answer::Committed(seq),
+            CommitCheck::SendTouched => Answer::SendTouched,
+            CommitCheck::Conflict { why, dead, changed_by } => {
+                slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.node.0, "why" => &why);
+                Answer::Conflict { why, dead, changed_by }
+            }
+            CommitCheck::Refused(why) => Answer::Refused(why),
+        };
+        if let (Answer::Conflict { .. } | Answer::Refused(_), Some(master)) =
+            (&answer, self.master())
+        {
+            master.refused.insert(asker, answer.clone());
+            while master.refused.len() > REFUSED_MAX {
+                master.refused.pop_first();
+            }
+        }
+        send_answer(asker, answer, cx);
+        Ok(())
+    }
+
+    fn judge_commit(
+        &mut self,
+        asker: &Asker,
+        request: &CommitRequest<'_>,
+        cx: &mut Context,
+    ) -> Handled<CommitCheck> {
+        let acknowledged = told_to(asker, cx);
+        let Role::Master(master) = &*self else { return Err("not master".into()) };
+        // This master serves before Raft has its `Opened`.
+        let restored =
+            cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
+                0 => master.start.unwrap_or_default(),
+                seq => Seq(seq),
+            });
+        cx.file.check_commit(request, acknowledged, restored, &master.oids)
+    }
+}
+
+impl Role {
+    // ---- requests ----
+
+    /// A node passes on a request of one of its clients. Ignored unless this node is the open master of that epoch.
+    pub fn on_client_request(
+        &mut self,
+        from: NodeId,
+        request: Request,
+        cx: &mut Context,
+    ) -> Handled {
+        let Role::Master(master) = &*self else { return Ok(()) };
+        let Request { epoch, boot, incarnation, id, ask } = request;
+        if !master.open || epoch != master.epoch {
+            return Ok(());
+        }
+        let asker = Asker { node: from, boot, incarnation, id };
+        if !master.has_registered(&asker) {
+            send_answer(asker, Answer::RegisterFirst, cx);
+            return Ok(());
+        }
+        match ask {
+            Ask::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            Ask::Commit(commit) => {
+                // No client was told of transactions that the master does not have. With a base after the master's tip,
+                // the commit could overwrite changes that its client has not seen.
+                let ours = cx.file.tip().seq.0;
+                let session = within("session of a commit", commit.session, 0, SESSION_MAX);
+                if let Err(number) = within("base of a commit", commit.base.0, ours, 0).and(session)
+                    && !mutants::broken(Mutant::FarSeqBelieved)
+                {
+                    if asker.is_of(from) {
+                        consensus::disbelieve(from, &number.to_string(), cx);
+                    }
+                    return Ok(());
+                }
+                return self.on_commit(asker, commit, cx);
+            }
+            Ask::CommitAgain { commit_id, copy } => {
+                self.on_commit_again(asker, commit_id, copy, cx)
+            }
+            Ask::NewOids { session, count } => {
+                self.grant_oids(
+                    WantedOids { asker, session, count: count.min(BLOCK_OIDS_MAX) },
+                    cx,
+                );
+            }
+            Ask::Sync => self.on_sync(asker, false, cx),
+            Ask::ConfirmedSync => self.on_sync(asker, true, cx),
+            Ask::Pack => {
+                self.propose_pack(from, cx);
+                send_answer(asker, Answer::Done, cx);
+            }
+            Ask::Told(told) if has_generation(&asker, told, cx) => self.on_told(asker, told, cx),
+            Ask::StillCached(cached) if has_generation(&asker, cached.generation, cx) => {
+                self.on_still_cached(asker, cached, cx);
+            }
+            Ask::Told(_) | Ask::StillCached(_) => {}
+            ask => self.on_session_ask(asker, ask, cx),
+        }
+        Ok(())
+    }
+
+    /// Handles requests that concern only the session and nothing in the file.
+    fn on_session_ask(&mut self, asker: Asker, ask: Ask, cx: &mut Context) {
+        let now = cx.now;
+        let Some(master) = self.master() else { return };
+        match ask {
+            Ask::FirstRoot { session } => {
+                master.first_root.ask(asker, asker.session(session), now);
+            }
+            Ask::Reserve { session, touched, hold_ms } => {
+                self.on_reserve(asker, session, touched, hold_ms, cx);
+            }
+            Ask::Release { session } => {
+                self.release(&asker, session);
+                send_answer(asker, Answer::Done, cx);
+            }
+            Ask::FreeSession { session } => {
+                let session = asker.session(session);
+                master.oids.free(session);
+                master.first_root.end(session);
+                master.reservations.end(session, asker.id);
+                send_answer(asker, Answer::Done, cx);
+            }
+            _ => unreachable!("only requests that concern a session come here"),
+        }
+    }
+
+    /// A client may ask for a pack again and again. It is proposed once, and again only if the state has changed or the
+    /// proposal must have been lost.
+    fn propose_pack(&mut self, from: NodeId, cx: &mut Context) {
+        let (now, packing) = (cx.now, cx.control.pack().is_some());
+        let Some(master) = self.master() else { return };
+        if packing || !master.pack_asked.take(ASK_AGAIN_MS, now) {
+            return;
+        }
+        let generation = cx.file.generation().next().0;
+        let asked_by = format!("a client of node {from}");
+        let after = cx.control.packs_changed();
+        consensus::propose(CommandKind::PackStart(PackStart { generation, asked_by, after }), cx);
+    }
+
+    /// Requests the next block of oids before the present one is used up.
+    pub fn poll_oid_block(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let limit = cx.control.oid_limit();
+        let from = limit.max(cx.file.shelf().next_free());
+        let (earlier, soon) = self.earlier_oids(limit, cx);
+        let Some(master) = self.master() else { return };
+        let asked = !master.block_asked.is_due(ASK_AGAIN_MS, now);
+        let enough = master.oid_left() + earlier >= OID_BLOCK_LOW;
+        let is_new = master.opened_at.is_none_or(|at| now.since_ms(at) < OID_BLOCK_AFTER_MS);
+        if asked || enough && soon || (enough || is_new) && master.oids_wanted.is_empty() {
+            return;
+        }
+        master.block_asked = Retry::since(now);
+        let below = from.0.saturating_add(OID_BLOCK);
+        if mutants::broken(Mutant::OidsBeforeRaft) {
+            return self.use_block(from, Oid(below), cx);
+        }
+        let block = OidBlock { epoch: master.epoch.0, below, from: limit.0 };
+        consensus::propose(CommandKind::OidBlock(block), cx);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,507 @@
+//! The slave's part of replication: verifies, writes and acknowledges transactions.
+
+use bytes::Bytes;
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+use serde::{Deserialize, Serialize};
+
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::state::{
+    BadMessage, Context, Event, Handled, Piece, Purpose, bad, consensus, local_file, voter,
+};
+use crate::plausible::{SEQ_AHEAD_MAX, within};
+use crate::replication::wire;
+use crate::storage::loss::LossBound;
+use crate::storage::task::{DiskTask, RECOVERING};
+use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
+use crate::{shelf, work};
+
+mod cut_back;
+
+/// The master that this node follows.
+#[derive(Serialize, Deserialize)]
+pub struct Slave {
+    pub(super) epoch: Epoch,
+    pub(super) master: NodeId,
+    boot: BootId,
+    /// An append of this epoch has matched this node's file.
+    pub(super) matched: bool,
+    /// Up to here, appends of this epoch have proved that this node's file equals the master's.
+    proved: Seq,
+    /// The committed position that the master has announced last. The status shows how far this node is behind it.
+    pub(super) announced: Tip,
+    /// The number of the append that was processed last. It is not the greatest number, since a wrong one far ahead
+    /// would then be answered for ever.
+    number: u64,
+    /// The transaction after which wrong data arrived, and how often that has happened in a row.
+    bad_after: Option<(Tip, u32)>,
+}
+
+/// If wrong data arrives this often, the network is not the cause, and this node reports it to the master.
+const BAD_TIMES: u32 = 2;
+
+/// An append, after the check of its format.
+struct Checked {
+    epoch: Epoch,
+    boot: BootId,
+    generation: Generation,
+    base_hash: Chain,
+    prev: Tip,
+    commit: Tip,
+    acknowledged: Seq,
+    transactions: Bytes,
+    want_reply: bool,
+    number: u64,
+    piece: Option<Piece>,
+}
+
+fn checked(append: pb::Append) -> Result<Checked, wire::WireError> {
+    Ok(Checked {
+        epoch: Epoch(append.epoch),
+        boot: BootId(append.boot),
+        generation: Generation(append.generation),
+        base_hash: wire::chain("base hash", &append.base_hash)?,
+        prev: wire::tip("prev", append.prev.as_ref())?,
+        commit: wire::tip("commit", append.commit.as_ref())?,
+        acknowledged: Seq(append.acknowledged_seq),
+        transactions: append.transactions,
+        want_reply: append.want_reply,
+        number: append.number,
+        piece: append.piece.map(|piece| Piece::checked(*piece)).transpose()?,
+    })
+}
+
+impl Slave {
+    /// Whether this node's file, which ends at `tip`, is proved to be a prefix of the master's file.
+    pub fn is_prefix(&self, tip: Seq) -> bool {
+        self.matched && (self.proved >= tip || mutants::broken(Mutant::ForkMatches))
+    }
+}
+
+/// Takes the acknowledged position from an append, if it is plausible. With durability `local` a master may have
+/// acknowledged more than it has committed or sent, but never more than it has written.
+fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
+    let written = cx.peers.health().beat(from).map_or(0, |beat| beat.written_seq);
+    let known = written.max(cx.file.tip().seq.0);
+    let far = within("acknowledged seq", announced.0, known, SEQ_AHEAD_MAX);
+    if let Err(number) = far
+        && !mutants::broken(Mutant::FarSeqBelieved)
+    {
+        return consensus::disbelieve(from, &number.to_string(), cx);
+    }
+    local_file::learn_acknowledged(announced, cx);
+}
+
+/// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
+fn take_one(
+    append: &Checked,
+    bytes: Bytes,
+    made: Option<Chain>,
+    cx: &mut Context,
+) -> Handled<Took> {
+    let tip = cx.file.tip();
+    let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
+    if seq <= tip.seq {
+        // The transaction was sent twice, or belongs to another history. The chain shows which.
+        let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
+        let mine = cx.file.shelf().tip_at(seq)?;
+        let blind = mutants::broken(Mutant::ChainNotCompared);
+        return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
+            true => Took::Known(seq),
+            false => Took::Fork,
+        });
+    }
+    let tx = match made {
+        Some(made) => shelf::verify_made(made, &bytes),
+        None => shelf::verify(&tip.chain, &bytes),
+    };
+    let tx = tx.map_err(|error| format!("append at seq {seq}: {error}"))?;
+    cx.file.shelf().check_next(&tx).map_err(|why| format!("append: {why}"))?;
+    if tx.meta.epoch > append.epoch {
+        return bad(format!(
+            "append: seq {seq} is of epoch {}, which is later than the append's",
+            tx.meta.epoch
+        ));
+    }
+    cx.file.extend(&tx, bytes.clone());
+    Ok(Took::New(bytes, seq))
+}
+
+fn is_in_file(tip: &Tip, cx: &Context) -> Handled<bool> {
+    Ok(cx.file.shelf().find(tip)?)
+}
+
+/// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
+/// positions.
+fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> Handled<bool> {
+    match cx.file.shelf().find(tip) {
+        Ok(found) => Ok(found),
+        Err(error) if local_file::doubted(&error, cx) => Ok(false),
+        Err(error) => bad(error),
+    }
+}
+
+impl Role {
+    /// Handles an append of an epoch that has ended. A piece of a long transaction is still useful.
+    fn on_stale_append(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
+        if let Some(piece) = &append.piece {
+            let key = piece.key(append.generation, append.base_hash, append.prev);
+            cx.file.take_late_piece(&key, piece)?;
+            // If the sender is master again in the present epoch, it asks what this node has anyway, and needs no
+            // answer to this append.
+            let boot = append.boot;
+            if matches!(&*self, Role::Slave(slave) if (slave.master, slave.boot) == (from, boot)) {
+                return Ok(());
+            }
+        }
+        // The answer tells the former master the present epoch. It acknowledges nothing.
+        self.refuse_append(from, &append, cx);
+        Ok(())
+    }
+
+    /// Whether the append comes from the master that this node follows. The first append of an epoch decides which one
+    /// that is.
+    fn follows(&mut self, from: NodeId, append: &Checked, cx: &mut Context) -> Handled<bool> {
+        match &*self {
+            // Raft has elected this node in this epoch. So no other node can be its master.
+            Role::Master(master) if master.epoch == append.epoch => {
+                bad(format!("EpochUnique: two masters in {}", append.epoch))
+            }
+            Role::Master(_) => Ok(false),
+            Role::Slave(slave) if slave.epoch == append.epoch => {
+                Ok(slave.master == from && slave.boot == append.boot)
+            }
+            _ => {
+                self.follow(append.epoch, from, append.boot, cx);
+                Ok(true)
+            }
+        }
+    }
+
+    /// Makes this node a slave of that process of `master`.
+    pub fn follow(&mut self, epoch: Epoch, master: NodeId, boot: BootId, cx: &mut Context) {
+        let (matched, proved, announced) = (false, Seq(0), Tip::default());
+        let bad_after = None;
+        let slave = Slave { epoch, master, boot, matched, proved, announced, number: 0, bad_after };
+        *self = Role::Slave(slave);
+        cx.beat_soon();
+    }
+
+    /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
+    /// whose disk may return other bytes than were written.
+    fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &Checked, cx: &mut Context) {
+        let tip = cx.file.tip();
+        let boot = append.boot;
+        let Role::Slave(slave) = self else { return };
+        if !is_bad {
+            slave.bad_after = None;
+            return;
+        }
+        let times = slave.bad_after.filter(|(at, _)| *at == tip).map_or(0, |(_, times)| times) + 1;
+        slave.bad_after = Some((tip, times));
+        if times >= BAD_TIMES {
+            let shown = cx.file.coarse_points();
+            let mut reply = self.append_reply(boot, false, shown, cx);
+            (reply.number, reply.bad_after) = (append.number, Some(Box::new(wire::put_tip(&tip))));
+            cx.send(from, Kind::AppendReply(reply));
+        }
+    }
+
+    /// Takes the committed position from an append. It counts only now, when this node's file is proved to be a prefix
+    /// of the master's. `proved`: up to here, this append has proved that the files are equal. `forks`: they differ
+    /// after that. `before`: the end of this node's file before the append.
+    fn matched(
+        &mut self,
+        from: NodeId,
+        commit: Tip,
+        proved: Seq,
+        forks: bool,
+        before: Seq,
+        cx: &mut Context,
+    ) {
+        let tip = cx.file.tip().seq;
+        let by_chain = commit.seq <= tip && cx.file.shelf().find(&commit).unwrap_or(false);
+        let Role::Slave(slave) = self else { return };
+        let was_prefix = slave.is_prefix(before);
+        slave.matched |= !forks || mutants::broken(Mutant::ForkMatches);
+        slave.proved = slave.proved.max(proved);
+        if slave.is_prefix(tip) != was_prefix {
+            cx.beat_soon();
+        }
+        // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
+        // proved part is committed. It must be plausible.
+        let far = within("commit position", commit.seq.0, proved.0, SEQ_AHEAD_MAX);
+        if let Err(number) = far
+            && !by_chain
+            && !mutants::broken(Mutant::FarSeqBelieved)
+        {
+            return consensus::disbelieve(from, &number.to_string(), cx);
+        }
+        if commit.seq >= slave.announced.seq {
+            slave.announced = commit;
+        }
+        let proved = if mutants::broken(Mutant::CommitBeyondProved) { tip } else { proved };
+        let known = if by_chain { commit.seq } else { proved.min(commit.seq) };
+        cx.file.commit_to(known);
+    }
+
+    /// Tells the master what is durable here, after checking the promise again.
+    pub fn acknowledge(&mut self, cx: &mut Context) {
+        let Role::Slave(slave) = &*self else { return };
+        let durable = cx.voter.promise_durable() == cx.voter.promised()
+            || mutants::broken(Mutant::AckBeforePromise);
+        let promised = (slave.epoch == cx.voter.promised() && durable)
+            || mutants::broken(Mutant::PromiseNotRechecked)
+            || mutants::broken(Mutant::AppendBelowPromise);
+        if !promised || !slave.matched || voter::is_accused(cx) {
+            return; // the master asks again soon
+        }
+        let (master, boot) = (slave.master, slave.boot);
+        // Finds out whether everything is restored that this node may have acknowledged before it lost data. The
+        // committed position that an open master announces covers everything that was committed before its epoch. What
+        // this file has received since the loss came from masters of the same or later epochs, and each of them had
+        // everything that this node had acknowledged. So a file that is long enough has all of that, even if its end
+        // must still be cut off (model: damaged tail).
+        let all_back =
+            slave.announced.epoch == slave.epoch && cx.file.durable().seq >= slave.announced.seq;
+        let (epoch, generation, durable) = (slave.epoch, cx.file.generation(), cx.file.durable());
+        let known = !voter::is_remembered_beyond(epoch, durable.seq, cx);
+        let has = |tip: &Tip| tip.seq <= durable.seq && cx.file.shelf().find(tip).unwrap_or(false);
+        let is_good =
+            |loss: LossBound| loss.is_made_good(epoch, generation, durable, all_back, has);
+        let recovered = known && cx.voter.recovering().is_some_and(is_good);
+        let awaits_epoch = known && all_back && cx.voter.recovering().is_some() && !recovered;
+        if cx.voter.note_awaits_epoch(awaits_epoch.then_some(epoch)) {
+            cx.beat_soon();
+        }
+        let reply =
+            pb::AppendReply { epoch: epoch.0, ..self.append_reply(boot, true, Vec::new(), cx) };
+        cx.send(master, Kind::AppendReply(reply));
+        if recovered {
+            let names = vec![RECOVERING.to_string()];
+            cx.disk(Purpose::Recovered, DiskTask::Remove { names });
+        }
+    }
+
+    fn refuse_append(&mut self, to: NodeId, append: &Checked, cx: &mut Context) {
+        let shown = cx.file.coarse_points();
+        let mut reply = self.append_reply(append.boot, false, shown, cx);
+        reply.number = append.number;
+        cx.send(to, Kind::AppendReply(reply));
+    }
+
+    /// Tells the epoch's master, unasked, that this node can take appends now.
+    pub fn hello_master(&mut self, cx: &mut Context) {
+        let Role::Slave(slave) = &*self else { return };
+        let (master, boot) = (slave.master, slave.boot);
+        let shown = cx.file.coarse_points();
+        let mut reply = self.append_reply(boot, false, shown, cx);
+        reply.hello = true;
+        cx.send(master, Kind::AppendReply(reply));
+    }
+
+    fn append_reply(
+        &self,
+        boot: BootId,
+        matched: bool,
+        points: Vec<Tip>,
+        cx: &Context,
+    ) -> pb::AppendReply {
+        let number = match self {
+            Role::Slave(slave) if matched => slave.number,
+            _ => 0,
+        };
+        pb::AppendReply {
+            number,
+            incoming: cx.file.incoming_told().filter(|_| matched).map(Box::new),
+            epoch: cx.voter.promised().0,
+            boot: boot.0,
+            generation: cx.file.generation().0,
+            base_hash: wire::put_chain(cx.file.base_hash()),
+            durable: Some(wire::put_tip(&cx.file.durable())),
+            matched,
+            hello: false,
+            recovering: cx.voter.recovering().is_some(),
+            written: matched.then(|| wire::put_tip(&cx.file.tip())),
+            points: wire::put_tips(&points),
+            bad_after: None,
+        }
+    }
+}
+
+impl Role {
+    /// Everything that this node may have acknowledged is restored and durable: it counts again.
+    pub fn on_recovered(&mut self, cx: &mut Context) {
+        if cx.voter.recovering().is_some() {
+            slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable().seq.0);
+        }
+        cx.voter.end_recovery();
+        // The note is written at once, since only it shows at the next start whether the file lacks something.
+        local_file::note_synced_at_once(cx);
+        cx.beat_soon();
+        self.acknowledge(cx);
+        self.report_to_leader(cx);
+    }
+}
+
+impl Role {
+    /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
+    pub fn on_append(&mut self, from: NodeId, append: pb::Append, cx: &mut Context) -> Handled {
+        let append = checked(append).map_err(|error| format!("append: {error}"))?;
+        if !voter::believes_epoch(from, "epoch of an append", append.epoch, cx) {
+            return Ok(());
+        }
+        let quarantined =
+            cx.voter.quarantined().is_some() && !mutants::broken(Mutant::SuspectTakes);
+        let cutting = cx.file.cutting() && !mutants::broken(Mutant::AppendWhileCutting);
+        let unproved = cx.voter.is_unproved() && !mutants::broken(Mutant::UnprovedTakes);
+        if quarantined || cutting || unproved || voter::is_accused(cx) {
+            return Ok(());
+        }
+        if append.epoch < cx.voter.promised() && !mutants::broken(Mutant::AppendBelowPromise) {
+            return self.on_stale_append(from, append, cx);
+        }
+        if append.epoch > cx.voter.promised() {
+            self.promise(append.epoch, cx);
+        }
+        if !self.follows(from, &append, cx)? {
+            return Ok(());
+        }
+        if (append.generation, append.base_hash) != (cx.file.generation(), cx.file.base_hash()) {
+            self.refuse_append(from, &append, cx);
+            return Ok(());
+        }
+        self.take(from, append, cx)
+    }
+
+    fn take(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
+        let tip = cx.file.tip();
+        if mutants::broken(Mutant::CommitBeforeMatch) {
+            cx.file.commit_to(append.commit.seq.min(tip.seq));
+        }
+        let blind = mutants::broken(Mutant::ChainNotCompared) && append.prev.seq <= tip.seq;
+        let fits = blind
+            || append.prev == tip
+            || (append.prev.seq < tip.seq && is_readable_in_file(&append.prev, cx)?);
+        if !fits {
+            self.refuse_append(from, &append, cx);
+            return Ok(());
+        }
+        if let Role::Slave(slave) = self {
+            slave.number = append.number;
+        }
+        if let Some(piece) = &append.piece {
+            return self.take_piece(from, &append, piece, cx);
+        }
+        let offset = tip.offset;
+        let mut taken = Vec::new();
+        let mut proved = append.prev.seq;
+        let mut forks = false;
+        let mut outcome = Ok(());
+        for tx in shelf::split_transactions(&append.transactions) {
+            let took = tx
+                .map_err(|error| BadMessage::from(format!("append: {error}")))
+                .and_then(|tx| take_one(&append, append.transactions.slice_ref(tx), None, cx));
+            match took {
+                Ok(Took::New(bytes, seq)) => {
+                    taken.push(bytes);
+                    proved = seq;
+                }
+                Ok(Took::Known(seq)) => proved = seq,
+                Ok(Took::Fork) => {
+                    self.refuse_append(from, &append, cx);
+                    forks = true;
+                    break;
+                }
+                Err(why) => {
+                    outcome = Err(why);
+                    break;
+                }
+            }
+        }
+        self.note_bad(from, outcome.is_err(), &append, cx);
+        // Transactions that were taken are in the file, even if something after them in the message was wrong.
+        self.matched(from, append.commit, proved, forks, tip.seq, cx);
+        learn_announced(from, append.acknowledged, cx);
+        if !taken.is_empty() {
+            local_file::write_appended(offset, join(taken), cx);
+        } else if append.want_reply && outcome.is_ok() && !forks {
+            self.acknowledge(cx);
+        }
+        cx.tell(Event::Committed);
+        cx.tell(Event::Grown);
+        outcome
+    }
+
+    fn take_piece(
+        &mut self,
+        from: NodeId,
+        append: &Checked,
+        piece: &Piece,
+        cx: &mut Context,
+    ) -> Handled {
+        let tip = cx.file.tip();
+        let key = piece.key(append.generation, append.base_hash, append.prev);
+        let mut outcome = Ok(());
+        if append.prev == tip {
+            outcome = cx
+                .file
+                .incoming_mut()
+                .take(&key, piece.offset, &piece.data)
+                .map_err(BadMessage::from);
+        } else if !is_in_file(&key.end, cx)? {
+            self.refuse_append(from, append, cx);
+            self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
+            learn_announced(from, append.acknowledged, cx);
+            cx.tell(Event::Committed);
+            return Ok(());
+        }
+        let known = append.prev.seq < tip.seq;
+        let whole = cx.file.incoming_mut().take_whole(&key).filter(|_| append.prev == tip);
+        if let Some((bytes, chain)) = whole {
+            let mut is_bad = true;
+            // A right chain does not make it the master's transaction. It must also be the one that was named.
+            let took = match bytes.ends_with(&key.end.chain.0) {
+                true => take_one(append, bytes, Some(chain), cx),
+                false => Ok(Took::Fork),
+            };
+            match took {
+                Ok(Took::New(bytes, _)) => {
+                    is_bad = false;
+                    local_file::write_appended(tip.offset, bytes, cx);
+                }
+                // The master sends the whole transaction again.
+                Ok(_) => outcome = bad(format!("the received pieces are not {}", key.end)),
+                Err(why) => outcome = Err(why),
+            }
+            self.note_bad(from, is_bad, append, cx);
+        }
+        let taken =
+            known || cx.file.tip().seq > tip.seq || mutants::broken(Mutant::PieceProvesWhole);
+        let proved = if taken { key.end.seq } else { tip.seq };
+        self.matched(from, append.commit, proved, false, tip.seq, cx);
+        learn_announced(from, append.acknowledged, cx);
+        // This is sent even if the transaction was wrong: the master must know that nothing of it is here.
+        self.acknowledge(cx);
+        cx.tell(Event::Committed);
+        cx.tell(Event::Grown);
+        outcome
+    }
+}
+
+enum Took {
+    New(Bytes, Seq),
+    Known(Seq),
+    Fork,
+}
+
+fn join(mut parts: Vec<Bytes>) -> Bytes {
+    match parts.len() {
+        1 => parts.pop().expect("one"),
+        _ => {
+            work::copied(parts.iter().map(Bytes::len).sum());
+            parts.concat().into()
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Cuts this node's file back to the common point with the master's file, if they have different histories.
+
+use packmaster_proto::control::peer_message::Kind;
+use packmaster_proto::replication as pb;
+
+use crate::mutants::{self, Mutant};
+use crate::node::handlers::role::Role;
+use crate::node::handlers::role::slave::is_in_file;
+use crate::node::state::{Context, Handled, local_file};
+use crate::replication::{points, wire};
+use crate::types::NodeId;
+
+impl Role {
+    /// The master says where the two files part. This node cuts back its own, or shows more positions.
+    pub fn on_common_point(
+        &mut self,
+        from: NodeId,
+        common: pb::CommonPoint,
+        cx: &mut Context,
+    ) -> Handled {
+        let Role::Slave(slave) = &*self else { return Ok(()) };
+        let same = slave.epoch == cx.voter.promised()
+            && (slave.epoch.0, slave.master, slave.boot.0) == (common.epoch, from, common.boot)
+            && common.generation == cx.file.generation().0
+            && common.base_hash[..] == cx.file.base_hash().0;
+        let boot = slave.boot;
+        if !same || cx.file.cutting() {
+            return Ok(());
+        }
+        let point = wire::tip("common point", common.point.as_ref())?;
+        let mismatch = wire::tip("newer mismatch", common.newer_mismatch.as_ref())?;
+        // Both positions are compared with the present file. So a late message about an earlier state of the file cuts
+        // nothing.
+        let ours = is_in_file(&point, cx)?
+            && (is_in_file(&mismatch, cx)? || mutants::broken(Mutant::LateMismatchTaken));
+        if !ours && !mutants::broken(Mutant::LateCutTaken) {
+            return Ok(());
+        }
+        let mismatch = mismatch.seq;
+        if mismatch > point.seq.next() {
+            let shown = cx.file.tips_at(&points::fine(point.seq, mismatch));
+            let reply = self.append_reply(boot, false, shown, cx);
+            cx.send(from, Kind::AppendReply(reply));
+            return Ok(());
+        }
+        if mismatch == point.seq.next() {
+            local_file::cut_back(point, &format!("epoch {} of node {from}", common.epoch), cx);
+        }
+        Ok(())
+    }
+}
+
+impl Role {
+    /// The disk has cut back the file.
+    pub fn on_cut_back(&mut self, cx: &mut Context) {
+        cx.file.end_cut();
+        if let Some(master) = self.master() {
+            master.moved.begins_again();
+        }
+        self.hello_master(cx);
+        self.report_to_leader(cx);
+    }
+}

@@ -1,0 +1,26 @@
+//! Lets the tests of other machines set up a mastership.
+
+use crate::durus::OidPool;
+use crate::node::handlers::role::master::Master;
+use crate::replication::follower::Follower;
+use crate::types::{NodeId, Seq};
+
+impl Master {
+    pub fn set_open(&mut self) {
+        self.open = true;
+    }
+
+    /// The epoch has begun at `start`, and has this slave.
+    pub fn set_started(&mut self, start: Seq, slave: NodeId, follower: Follower) {
+        self.start = Some(start);
+        self.followers.insert(slave, follower);
+    }
+
+    pub fn has_started(&self) -> bool {
+        self.start.is_some()
+    }
+
+    pub fn oids(&self) -> &OidPool {
+        &self.oids
+    }
+}

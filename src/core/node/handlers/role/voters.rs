@@ -1,0 +1,57 @@
+//! The master's part in a change of the data voters (`control::members`). It never changes them itself: it reports which slaves it
+//! cannot count on, and with new voters it waits until Raft has settled them.
+
+use packmaster_proto::control::Beat;
+
+use crate::delays::SLAVE_STALLED_MS;
+use crate::node::handlers::role::Role;
+use crate::node::state::Context;
+use crate::types::NodeId;
+
+impl Role {
+    /// Lets a master with new voters commit, if Raft has its `Opened` now.
+    pub(super) fn open_if_settled(&mut self, cx: &mut Context) {
+        let Some(master) = self.master().filter(|master| master.has_new_voters) else { return };
+        if cx.control.is_open() && cx.control.epoch() == master.epoch {
+            master.has_new_voters = false;
+            self.advance_commit(cx);
+        }
+    }
+
+    /// Notes since when each slave has made no progress. Only clusters with a witness act on that.
+    pub(super) fn note_lagging(&mut self, cx: &Context) {
+        let Some(master) = self.master() else { return };
+        if !cx.control.may_shrink() {
+            return master.lagging.clear();
+        }
+        for (id, follower) in &master.followers {
+            let moved = follower.moved_bytes();
+            if follower.acked().seq >= cx.file.durable().seq {
+                master.lagging.remove(id);
+            } else if master.lagging.get(id).is_none_or(|(before, _)| *before != moved) {
+                master.lagging.insert(*id, (moved, cx.now));
+            }
+        }
+    }
+
+    /// Fills in the master's fields of a heartbeat that are about its voters.
+    pub(super) fn put_voters(&self, beat: &mut Beat, cx: &Context) {
+        let Role::Master(master) = self else { return };
+        let ready = master.quorum.committed().filter(|_| master.has_new_voters);
+        beat.ready_seq = ready.map_or(0, |seq| seq.0);
+        let (me, health) = (cx.setup.id, cx.peers.health());
+        // After a pause of this master, its slaves seem absent for a moment. To drop one would cancel a pack.
+        let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
+        let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
+        let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS);
+        let is_absent = |id: &NodeId| {
+            let lagging = master.lagging.get(id);
+            lagging.is_some_and(|(_, since)| cx.now.since_ms(*since) >= stalled_ms)
+                || !health.is_mutual(me, *id, silence_ms, cx.now)
+                || cx.peers.is_stalled(*id)
+                || health.beat(*id).is_some_and(|beat| beat.quarantined.is_some())
+        };
+        let slaves = cx.control.data_members().map(|member| member.id).filter(|id| *id != me);
+        beat.absent = slaves.filter(is_absent).map(|id| id.0).collect();
+    }
+}

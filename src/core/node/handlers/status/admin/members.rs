@@ -1,0 +1,359 @@
+//! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`, and `ctl promote --accept-loss`. The Raft leader answers them.
+
+use packmaster_proto::admin::{AddMember, Promote, RemoveMember, ReplaceDisk, SetMember};
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{
+    Beat, DiskReplaced, LossAccepted, Member as MemberMessage, MemberAdded, MemberChange,
+    MemberLeaves, MemberSet, Seen,
+};
+
+use super::Asks;
+use super::declined::Declined;
+use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
+use crate::delays::NEWCOMER_MS;
+use crate::failover::health::PeerStatus;
+use crate::node::handlers::status::admin::{member_named, try_out};
+use crate::node::state::{Context, consensus, members, peers};
+use crate::policy::quorums::{self, Voters};
+use crate::types::{NodeId, Now};
+
+/// The old disk may have transactions that only one other voter has. So all others must be in step, unless the old disk is
+/// known to be gone for good.
+pub(super) fn ask_replace_disk(
+    replace: &ReplaceDisk,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    let member = member_named(&replace.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
+        // A new process accepts connections before its first heartbeat has shown its disk.
+        let runs =
+            peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some() || id == cx.setup.id;
+        let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
+        let why = format!(
+            "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
+             directory, and repeat this command"
+        );
+        return Err(if runs {
+            why.into()
+        } else if seen.other_disk.is_empty() {
+            Declined::until_it_runs(why)
+        } else {
+            Declined::soon(why) // the node that was asked hears it already
+        });
+    };
+    if !disk.can_replace {
+        return Err(Declined::soon(format!(
+            "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
+             command in a few seconds"
+        )));
+    }
+    if seen.other_disk[..] != disk.uuid {
+        return Err(Declined::soon(format!(
+            "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the request"
+        )));
+    }
+    let behind: Vec<String> =
+        members::others_behind(id, own, cx).into_iter().map(|id| cx.control.name_of(id)).collect();
+    if cx.control.voters() == [id] {
+        return Err(format!(
+            "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the command for a rescue"
+        ).into());
+    }
+    if !behind.is_empty() && !replace.force {
+        return Err(Declined::soon(format!(
+            "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
+             ctl status` shows all others in step. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
+            behind.join(" and ")
+        )));
+    }
+    let (was, disk_uuid) = (was.to_vec().into(), disk.uuid.to_vec().into());
+    let (node, reason) = (id.0, replace.reason.clone());
+    let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
+    let kind = CommandKind::DiskReplaced(replaced);
+    match replace.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_change(
+            kind,
+            format!(
+                "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
+                 without this command"
+            ),
+            seen,
+            cx,
+        ),
+    }
+}
+
+/// Only if no voter that answers has its data, and the target has a file that an election counts.
+pub(super) fn ask_accept_loss(
+    promote: &Promote,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Refusal> {
+    let (name, id, view) =
+        (&promote.node, member_named(&promote.node, cx)?.id, consensus::view(own, cx));
+    let sound =
+        |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
+    if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
+        let voter = cx.control.name_of(voter);
+        return Err(format!("{voter} runs and counts as a voter, so nothing needs to be given up: see `packmaster ctl status`").into());
+    }
+    if seen.epoch != cx.control.epoch().0 {
+        return Err(
+            "there was an election since this request was made: see `packmaster ctl status`".into(),
+        );
+    }
+    let is_current = |beat: &&Beat| {
+        let both = beat.position.as_ref().zip(cx.control.generation());
+        beat.takes_part && both.is_some_and(|(has, agreed)| has.base_hash[..] == agreed.base_hash.0)
+    };
+    let Some(beat) = sound(id).filter(is_current) else {
+        return Err(format!(
+            "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue show --help`"
+        ).into());
+    };
+    let has_more = |it: &&Member| sound(it.id).is_some_and(|theirs| theirs.order() > beat.order());
+    if let Some(better) = cx.control.members().find(has_more) {
+        return Err(format!(
+            "{} has commits that {name} lacks. A rescue from its disk keeps them: packmaster ctl rescue show {}",
+            better.name, better.peer
+        ).into());
+    }
+    let may_run = |id: &NodeId| {
+        let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
+        *id != cx.setup.id
+            && matches!(status, PeerStatus::Silent { .. })
+            && members::other_disk(*id, cx).is_none()
+    };
+    if let Some(silent) =
+        cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
+    {
+        return Err(format!(
+            "{} is silent, so it may only be cut off or suspended, and would go on acknowledging commits. Make sure that it has \
+             stopped, and repeat this with --force",
+            cx.control.name_of(silent)
+        ).into());
+    }
+    let (after, reason) = (seen.members_changed, promote.reason.clone());
+    let kind = CommandKind::LossAccepted(LossAccepted {
+        node: id.0,
+        boot: beat.boot,
+        after,
+        asked_by,
+        reason,
+    });
+    if !promote.dry_run {
+        return Ok(Asks::For(kind));
+    }
+    let what = format!(
+        "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. Make sure that the \
+         last master has stopped: if it is only cut off, it still acknowledges commits. Then repeat this without --dry-run",
+        beat.written_seq
+    );
+    try_out(kind, what, cx)
+}
+
+pub(super) fn ask_add_member(
+    add: &AddMember,
+    asked_by: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    let name = &add.node;
+    if cx.control.member_by_name(name).is_some() {
+        return Ok(Asks::Already(format!("{name} is a member already")));
+    }
+    let asks = |(member, heard): &&(MemberMessage, Now)| {
+        member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
+    };
+    let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
+        return Err(Declined::until_it_runs(format!(
+            "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
+             empty data directory. Then repeat this command"
+        )));
+    };
+    if !add.peer.is_empty() && add.peer != member.peer {
+        return Err(format!(
+            "{name} reports the peer address {}, and not {}",
+            member.peer, add.peer
+        )
+        .into());
+    }
+    let role = if add.role.is_empty() { &member.role } else { &add.role };
+    let id = if member.id < PROVISIONAL_ID_MIN { member.id } else { cx.control.last_node().0 + 1 };
+    let (member, after) =
+        (MemberMessage { id, role: role.into(), ..member.clone() }, seen.members_changed);
+    let peer = member.peer.clone();
+    let (member, reason) = (Some(member), add.reason.clone());
+    let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
+    match add.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx),
+    }
+}
+
+pub(super) fn ask_remove_member(
+    remove: &RemoveMember,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    let member = member_named(&remove.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    if !remove.force {
+        survives_without(id, name, own, cx)?;
+    }
+    let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
+    let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
+    match remove.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => {
+            try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
+        }
+    }
+}
+
+pub(super) fn ask_set_member(
+    set: &SetMember,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    let member = member_named(&set.node, cx)?;
+    let (name, id) = (&member.name, member.id);
+    let change = set.change.clone().unwrap_or_default();
+    if change == MemberChange::default() {
+        return Err(format!("nothing is to be changed of {name}: {CAN_BE_SET}").into());
+    }
+    let changes = cx.control.changes_of(id, &change)?;
+    if changes.is_empty() {
+        return Ok(Asks::Already(format!("{name} is like that already")));
+    }
+    let steps_down = change.role.as_deref() == Some(Role::Learner.name())
+        && (cx.control.voters().contains(&id) || cx.control.raft_voters().contains(&id));
+    if steps_down && !set.force {
+        survives_without(id, name, own, cx)?;
+    }
+    let is_away = |it: &&Member| it.id != cx.setup.id && it.id != id && !peers::is_heard(it.id, cx);
+    if let Some(away) =
+        cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
+    {
+        return Err(format!(
+            "{} does not answer, and with TLS would refuse a certificate with the new name until it has learned of it. Start it first, or use \
+             --force --reason TEXT",
+            away.name
+        )
+        .into());
+    }
+    let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
+    if moves && (id == cx.setup.id || peers::is_heard(id, cx)) && !set.force {
+        return Err(format!(
+            "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
+             another name for the same place, use --force --reason TEXT",
+            member.peer
+        )
+        .into());
+    }
+    let (node, after, reason) = (id.0, seen.members_changed, set.reason.clone());
+    let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
+    let kind = CommandKind::MemberSet(set_to);
+    match set.dry_run {
+        false => Ok(Asks::For(kind)),
+        true => try_change(kind, format!("{name} would be changed: {changes}"), seen, cx),
+    }
+}
+
+/// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
+fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Declined> {
+    let view = consensus::view(own, cx);
+    let in_step = |id: &NodeId| {
+        view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
+    };
+    let votes =
+        |id: &NodeId| view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.takes_part);
+    let state = &cx.control;
+    // Changes that were asked for before count as complete, so two of them cannot each rely on the other's member.
+    let stays = |id: &NodeId| {
+        !state.is_leaving(*id) && state.member(*id).is_some_and(|it| it.role != Role::Learner)
+    };
+    let survives = |without: Option<NodeId>, works: &dyn Fn(&NodeId) -> bool| {
+        let [raft, data] = [state.raft_voters(), state.voters()].map(|mut voters| {
+            voters.retain(|id| stays(id) && Some(*id) != without);
+            voters
+        });
+        let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
+        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, works), may_shrink)
+    };
+    // During an election, and until the next heartbeats, no voter is in step. So those that vote are counted instead.
+    let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
+        Some(_) if state.is_open() => ("now", &in_step),
+        _ => ("once its voters are in step,", &votes),
+    };
+    let (now, then) = (survives(None, works), survives(Some(id), works));
+    // After the last failure that it survives, the cluster would take no commits.
+    if then < now && then < Some(1) {
+        let told = |failures: Option<usize>| match failures {
+            None => "would take no commits".to_owned(),
+            Some(0) => "survives no failure".to_owned(),
+            Some(1) => "survives one failure".to_owned(),
+            Some(more) => format!("survives {more} failures"),
+        };
+        let why = format!(
+            "{when} the cluster {}; without {name} it {}. Add another node first, or use --force --reason TEXT",
+            told(now),
+            told(then)
+        );
+        return Err(if is_changing(own, cx) { Declined::soon(why) } else { why.into() });
+    }
+    Ok(())
+}
+
+/// Whether a member that answers is still on the way to its role, or to being in step. No voter is in step during an election.
+fn is_changing(own: &Beat, cx: &Context) -> bool {
+    let (view, state) = (consensus::view(own, cx), &cx.control);
+    let has_its_role = |member: &Member, beat: &Beat| {
+        let has_data = state.voters().contains(&member.id) && (beat.in_step || beat.open);
+        let counts = beat.takes_part && state.raft_voters().contains(&member.id);
+        member.role == Role::Learner || (counts && (has_data || member.role == Role::Witness))
+    };
+    let mut answering = state.members().filter(|member| view.is_alive(member.id));
+    !state.is_open()
+        || answering
+            .any(|member| view.beat(member.id).is_some_and(|beat| !has_its_role(member, beat)))
+}
+
+/// Answers the dry run of a change of the members.
+fn try_change(
+    kind: CommandKind,
+    what: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<Asks, Declined> {
+    try_out(kind, what, cx).map_err(|why| Declined::by_state(why, seen, cx))
+}
+
+const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
+
+/// The answer for the administrator who has changed a member.
+pub(super) fn what_was_set(set: &MemberSet) -> String {
+    if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
+        return format!(
+            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until it starts with \
+             the new one. Correct it in the other nodes' [[member]] lists as well: on a new disk, they have nothing else"
+        );
+    }
+    match set.change.as_ref().and_then(|change| change.role.as_deref()) {
+        Some(role) => format!(
+            "the node becomes a {role}, step by step. `packmaster ctl member list` shows when that is complete"
+        ),
+        None => "the member is changed".into(),
+    }
+}
