@@ -117,7 +117,7 @@ pub struct World {
     last_reply: Option<packmaster_proto::admin::AdminReply>,
     mending: bool,
     /// When all faults were last healed.
-    mended_at: u64,
+    repaired_at: u64,
     /// After its damage, the cluster need not heal: see `sound`.
     unprovable: bool,
     soundness: sound::Soundness,
@@ -266,7 +266,7 @@ impl World {
             last_reply: None,
             calm_until: 0,
             mending: false,
-            mended_at: 0,
+            repaired_at: 0,
             unprovable: false,
             soundness: Default::default(),
             fragile: false,

@@ -39,7 +39,7 @@ pub fn check(bytes: &[u8]) {
     let judged = format::whole(bytes);
     check_open(bytes, &judged);
     check_verify(bytes, &judged);
-    check_mend(bytes);
+    check_repair(bytes);
     check_adopt(bytes, &judged);
 }
 
@@ -133,7 +133,7 @@ fn check_verify(bytes: &[u8], judged: &Result<Whole, String>) {
 }
 
 /// Cuts off what is torn or damaged, as the start of a node does. The rest must open.
-fn check_mend(bytes: &[u8]) {
+fn check_repair(bytes: &[u8]) {
     let disk = disk_with(NAME, bytes);
     let Ok((Opened { shelf, torn }, damage)) = Shelf::open_proved(&disk, NAME) else { return };
     let tip = shelf.tip();

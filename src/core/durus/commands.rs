@@ -346,13 +346,13 @@ impl Sessions {
     }
 
     /// The command needs data that is damaged on this node's disk.
-    pub(super) fn wait_mended(&mut self, conn: ConnId, rest: Unanswered, now: Now) {
+    pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: Unanswered, now: Now) {
         self.wait(conn, Waiting::Mended(rest), now);
         self.damaged.insert(conn);
     }
 
     /// Something was repaired, or turned out to be beyond repair: all sessions that wait for a repair try again.
-    pub fn mended(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn resume_after_repair(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         for conn in std::mem::take(&mut self.damaged) {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
             let since = session.waiting_since;

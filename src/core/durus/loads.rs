@@ -56,7 +56,7 @@ impl Sessions {
             }
             Loaded::NotCached => (0, true),
             Loaded::Damaged => {
-                self.wait_mended(conn, Unanswered::All(Reading::Bulk(oids.into_owned())), now);
+                self.wait_for_repair(conn, Unanswered::All(Reading::Bulk(oids.into_owned())), now);
                 return Ok(());
             }
         };
@@ -126,7 +126,7 @@ impl Sessions {
                 }
             }
             Loaded::NotCached => self.wait_prefetch(conn, bulk, now, out),
-            Loaded::Damaged => self.wait_mended(conn, Unanswered::Rest(bulk), now),
+            Loaded::Damaged => self.wait_for_repair(conn, Unanswered::Rest(bulk), now),
         }
         Ok(())
     }

@@ -169,7 +169,7 @@ impl Node {
 
     /// Something was repaired.
     pub fn mended(&mut self) {
-        self.sessions.mended(self.now, &self.store, &mut self.out);
+        self.sessions.resume_after_repair(self.now, &self.store, &mut self.out);
     }
 
     /// The objects that the session asked for are in memory, for this step.

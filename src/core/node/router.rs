@@ -24,9 +24,9 @@ use super::handlers::generations;
 use super::handlers::generations::Generations;
 use super::handlers::indexer::{Findings, Indexer};
 use super::handlers::leading::Leading;
-use super::handlers::mend::Mending;
 use super::handlers::names::Names;
 use super::handlers::proxies::Proxies;
+use super::handlers::repair::BlockRepair;
 use super::handlers::restore::Restoring;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
@@ -61,7 +61,7 @@ pub struct Core {
     pub(super) clients: Clients,
     pub(super) proxies: Proxies,
     pub(super) generations: Generations,
-    pub(super) mending: Mending,
+    pub(super) repair: BlockRepair,
     pub(super) restoring: Restoring,
     pub(super) scrub: Scrub,
     pub(super) indexer: Indexer,
@@ -252,7 +252,7 @@ impl Core {
             Core::poll_leading,
             |core| core.role.give_up_tail(&mut core.cx),
             |core| core.restoring.poll_restore(&mut core.cx),
-            |core| core.mending.poll_mend(&mut core.cx),
+            |core| core.repair.poll_repair(&mut core.cx),
             |core| {
                 let scrub = Findings::new(core.scrub.is_owed(), core.scrub.fatal());
                 core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
@@ -316,7 +316,7 @@ impl Core {
                 Event::Rebased(rebased) => self.on_rebased(*rebased),
                 Event::NextComplete => self.on_next_complete(),
                 Event::Repaired => {
-                    self.clients.mended_sessions(cx);
+                    self.clients.resume_repaired_sessions(cx);
                     self.generations.go_on_with_tail(cx);
                     self.role.report_to_leader(cx);
                     cx.beat_soon();
@@ -377,7 +377,7 @@ impl Core {
             Purpose::Rejoined => voter::on_rejoining_ended(cx),
             Purpose::Founded => voter::on_founded(cx),
             Purpose::Outdated => voter::on_outdated_marked(cx),
-            Purpose::Mend => self.mending.on_mended(task, done, cx),
+            Purpose::Mend => self.repair.on_blocks_written(task, done, cx),
             Purpose::Restore => self.restoring.on_written(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
@@ -393,9 +393,9 @@ impl Core {
         let Some(done) = jobs::check_job(job, result, cx) else { return };
         match cx.jobs.end_job(job) {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
-            Some(JobPurpose::Repair) => self.mending.on_mend_job(job, done.result, cx),
-            Some(JobPurpose::Examine) => self.mending.on_examined(done, cx),
-            Some(JobPurpose::Lend) => self.mending.on_lent(job, done.result, cx),
+            Some(JobPurpose::Repair) => self.repair.on_repair_job(job, done.result, cx),
+            Some(JobPurpose::Examine) => self.repair.on_examined(done, cx),
+            Some(JobPurpose::Lend) => self.repair.on_lent(job, done.result, cx),
             Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
             Some(JobPurpose::Index) => self.indexer.on_job(done, cx),
@@ -445,10 +445,10 @@ impl Core {
             Kind::BlockListRequest(request) => {
                 self.generations.on_block_list_request(from, request, cx)
             }
-            Kind::BlockList(list) if self.mending.on_repair_list(from, &list, cx) => Ok(()),
+            Kind::BlockList(list) if self.repair.on_repair_list(from, &list, cx) => Ok(()),
             Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
-            Kind::RepairRequest(request) => self.mending.on_repair_request(from, request, cx),
-            Kind::RepairReply(reply) => self.mending.on_repair_reply(from, reply, cx),
+            Kind::RepairRequest(request) => self.repair.on_repair_request(from, request, cx),
+            Kind::RepairReply(reply) => self.repair.on_repair_reply(from, reply, cx),
             Kind::CompareRequest(request) => self.restoring.on_compare_request(from, request, cx),
             Kind::CompareReply(reply) => self.restoring.on_compare_reply(from, reply, cx),
             Kind::Confirm(question) => confirm::on_confirm(from, question, cx),
@@ -502,14 +502,14 @@ impl Core {
         self.beats.on_peer_up(peer);
         self.cx.beat_soon();
         self.generations.fetch_connection(peer, true);
-        self.mending.mend_connection(peer, true, &mut self.cx);
+        self.repair.repair_connection(peer, true, &mut self.cx);
         self.role.on_peer_up(peer, &self.cx);
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
         self.beats.on_peer_down(peer, refused);
         self.generations.fetch_connection(peer, false);
-        self.mending.mend_connection(peer, false, &mut self.cx);
+        self.repair.repair_connection(peer, false, &mut self.cx);
         if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);
             self.cx.beat_soon();

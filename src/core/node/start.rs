@@ -28,7 +28,7 @@
 //! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates the promise.
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
-//! (`shelf::bad_base`, `mend`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
+//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
 //! A master sends that again. Without one, the nodes restore their files from each other (`restore`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
 //! looks complete or as if a crash has interrupted an append.
 //!
@@ -53,7 +53,7 @@ use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leading::Leading;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::status::{admin, beats, copies};
-use crate::node::handlers::{generations, indexer, mend, names, restore, scrub};
+use crate::node::handlers::{generations, indexer, names, repair, restore, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
     AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
@@ -306,7 +306,7 @@ pub fn start_with(
         role: Role::None,
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
-        mending: mend::Mending::default(),
+        repair: repair::BlockRepair::default(),
         restoring: restore::Restoring::new(kept::read(&*disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),

@@ -21,7 +21,7 @@ use crate::shelf::{
     self, Detour, Gap, OidMap, PREFIX, Progress, Reached, Reader, Scan, ShelfError, blocks_of,
     u64_at,
 };
-use crate::storage::mend::as_it_is;
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::{Chain, Epoch, Oid, Tip};
@@ -97,7 +97,7 @@ impl Passage {
         let mut blocks = BTreeMap::new();
         for block in &detour.blocks {
             let len = CHECK_BLOCK.min(detour.len.saturating_sub(*block));
-            blocks.insert(*block, as_it_is(&*file, *block, len as usize)?);
+            blocks.insert(*block, read_unchecked(&*file, *block, len as usize)?);
         }
         let file: Arc<dyn DiskFile> = Arc::new(ReadOnly(AsItIs { file, blocks, len: detour.len }));
         let stage = Stage::Base(Box::new(Scan::up_to(file.clone(), detour.base.offset)));

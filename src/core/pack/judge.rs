@@ -18,7 +18,7 @@ use sha1::{Digest, Sha1};
 use super::blocks::Blocks;
 use super::{JobError, JobOutcome, STEP_BYTES, Step};
 use crate::shelf::{Span, blocks_of};
-use crate::storage::mend::as_it_is;
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::Chain;
 
@@ -161,7 +161,7 @@ impl Judge {
             None => {
                 let file = self.file.insert(disk.open(&self.name)?).clone();
                 for (offset, len) in &self.ours {
-                    let bytes = as_it_is(&*file, *offset, *len as usize)?;
+                    let bytes = read_unchecked(&*file, *offset, *len as usize)?;
                     self.patches.insert(*offset, bytes.into());
                 }
                 file
@@ -285,7 +285,7 @@ impl Judge {
                 }
                 Err(_) => {
                     let len = CHECK_BLOCK.min(file.len()?.max(end) - block);
-                    let there = as_it_is(file, block, len as usize)?;
+                    let there = read_unchecked(file, block, len as usize)?;
                     self.patches.insert(block, there.into());
                     self.rot.insert(block);
                 }

@@ -69,7 +69,7 @@ pub use prefetch::{Prefetch, Prefetched};
 pub use reader::Reader;
 pub(crate) use reader::hash_before;
 pub use record_cache::RECORD_CACHE_BYTES;
-pub use repair::{Repaired, repair, repair_uncut, turned_bit};
+pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
 pub(crate) use saved_places::is_lost_page;
 pub use scan::{End, Found, Hashing, PREFIX, Progress, Reached, Scan, Torn, trailing_zeros};
 use serde::{Deserialize, Serialize};
@@ -184,3 +184,7 @@ mod format_tests;
 #[cfg(test)]
 mod rot_tests;
 pub mod testing;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::find_flipped_bit as turned_bit;

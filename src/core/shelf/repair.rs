@@ -18,7 +18,7 @@ use super::scan::{Found, Reached, Scan};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{End, ShelfError, Torn, blocks_of};
-use crate::storage::mend::{Mend, as_it_is};
+use crate::storage::block_repair::{BlockPatch, read_unchecked};
 use crate::storage::task::{DiskTask, TaskDone, perform};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -48,7 +48,7 @@ pub struct Repaired {
 }
 
 /// Verified bytes and their offsets.
-type Right = Vec<(u64, Bytes)>;
+type VerifiedPatches = Vec<(u64, Bytes)>;
 
 /// Repairs `name` as far as the result can be verified. `copy` is another copy of the file. It may also be damaged,
 /// longer or shorter.
@@ -132,7 +132,7 @@ fn transaction(
     file: &Arc<dyn DiskFile>,
     reached: &Reached,
     copy: Option<&Arc<dyn DiskFile>>,
-) -> Result<Option<Right>, ShelfError> {
+) -> Result<Option<VerifiedPatches>, ShelfError> {
     let (at, Some(before)) = (reached.end, reached.chain()) else { return Ok(None) };
     let proved = |bytes: &[u8]| verify(&before, bytes).is_ok();
     if let Some(copy) = copy
@@ -141,7 +141,7 @@ fn transaction(
         return Ok(Some(vec![(at, bytes.into())]));
     }
     if let Some(mut bytes) = transaction_at(file, at, 0)?
-        && let Some((place, bit)) = turned_bit(&before, &bytes)
+        && let Some((place, bit)) = find_flipped_bit(&before, &bytes)
     {
         bytes[place] ^= bit;
         if proved(&bytes) {
@@ -181,7 +181,7 @@ fn transaction_at(
 
 /// Finds the only flipped bit of a transaction: returns the offset of the byte, and the bit. `before` is the chain of
 /// the transaction before it. None if nothing or more is wrong, or if the transaction is too long for the search.
-pub fn turned_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
+pub fn find_flipped_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
     let end = tx.len().checked_sub(Chain::LEN).filter(|end| *end > 8)?;
     let (hashed, found) = tx.split_at(end);
     let mut sha = Sha1::new_with_prefix(before.0);
@@ -214,7 +214,7 @@ pub fn turned_bit(before: &Chain, tx: &[u8]) -> Option<(usize, u8)> {
 fn base(
     file: &Arc<dyn DiskFile>,
     copy: Option<&Arc<dyn DiskFile>>,
-) -> Result<Option<Right>, ShelfError> {
+) -> Result<Option<VerifiedPatches>, ShelfError> {
     let Some(copy) = copy else { return Ok(None) };
     let Some((seal_at, seal)) = first_seal(copy).or_else(|| first_seal(file)) else {
         return Ok(None);
@@ -238,7 +238,7 @@ fn base(
             let bytes = piece(copy, *block, seal.offset.min(block + CHECK_BLOCK))?;
             Ok((*block, Bytes::from(bytes)))
         };
-        return chosen.iter().map(of).collect::<Result<Right, ShelfError>>().map(Some);
+        return chosen.iter().map(of).collect::<Result<VerifiedPatches, ShelfError>>().map(Some);
     }
     Ok(None)
 }
@@ -324,7 +324,7 @@ fn is_ours(
 
 /// The bytes `from..to`, with zeros after the end of the file.
 fn piece(file: &Arc<dyn DiskFile>, from: u64, to: u64) -> Result<Vec<u8>, DiskError> {
-    as_it_is(&**file, from, (to - from) as usize)
+    read_unchecked(&**file, from, (to - from) as usize)
 }
 
 // ---- writing ----
@@ -345,7 +345,7 @@ fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), 
             if let (Some(at), Some(len)) = (numbers.next(), numbers.next()) {
                 let end = file.len()?.min(at.saturating_add(len));
                 if at < end {
-                    file.write_at(at, &as_it_is(file, at, (end - at) as usize)?)?;
+                    file.write_at(at, &read_unchecked(file, at, (end - at) as usize)?)?;
                 }
             }
         }
@@ -363,15 +363,15 @@ fn write(
     disk: &dyn Disk,
     file: &Arc<dyn DiskFile>,
     name: &str,
-    right: &Right,
+    right: &VerifiedPatches,
     kept: &mut Vec<String>,
 ) -> Result<(), ShelfError> {
-    let mut blocks: Right = Vec::new();
+    let mut blocks: VerifiedPatches = Vec::new();
     for (offset, bytes) in right {
         let end = offset + bytes.len() as u64;
         for block in blocks_of(*offset, end) {
             let len = file.len()?.max(end).min(block + CHECK_BLOCK) - block;
-            let mut there = as_it_is(&**file, block, len as usize)?;
+            let mut there = read_unchecked(&**file, block, len as usize)?;
             let (from, to) = (block.max(*offset), end.min(block + CHECK_BLOCK));
             there[(from - block) as usize..(to - block) as usize]
                 .copy_from_slice(&bytes[(from - offset) as usize..(to - offset) as usize]);
@@ -383,9 +383,9 @@ fn write(
         let places = blocks.iter().map(|(at, bytes)| format!("{BLOCK}{at} {}\n", bytes.len()));
         let header = format!("packmaster rot 1\nfile {name}\n{}\n", places.collect::<String>());
         let (file, blocks) = (file.clone(), blocks.to_vec());
-        let mend = Mend { file, blocks, keep_as: keep_as.clone(), header };
+        let mend = BlockPatch { file, blocks, keep_as: keep_as.clone(), header };
         match perform(disk, vec![(0, DiskTask::Mend(mend))]).pop() {
-            Some((_, Ok(TaskDone::Mended(crate::storage::mend::Mended::Done)))) => {}
+            Some((_, Ok(TaskDone::Mended(crate::storage::block_repair::RepairOutcome::Done)))) => {}
             Some((_, Err(error))) => return Err(error.into()),
             _ => {
                 let why = std::io::Error::other("the written bytes cannot be read back");

@@ -10,8 +10,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::block_repair::read_unchecked;
 use super::loss::{self, LossBound};
-use super::mend::as_it_is;
 use super::task::generation_of;
 use super::{Disk, DiskError};
 use crate::types::{Chain, Epoch, Generation};
@@ -105,7 +105,7 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<Kept>, DiskError> {
         let Some((file, offset)) = origin(&name) else { continue };
         let orphan = disk.open(&name)?;
         let len = orphan.len()?;
-        let chain = as_it_is(&*orphan, len.saturating_sub(Chain::LEN as u64), Chain::LEN)?;
+        let chain = read_unchecked(&*orphan, len.saturating_sub(Chain::LEN as u64), Chain::LEN)?;
         let known = Some(loss.generation).filter(|generation| generation.0 != u64::MAX);
         if offset.checked_add(len) == Some(bound.offset)
             && chain == bound.chain.0

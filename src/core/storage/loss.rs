@@ -16,8 +16,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::block_repair::read_unchecked;
 use super::kept::Kept;
-use super::mend::as_it_is;
 use super::task::RECOVERING;
 use super::{Disk, DiskError, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -92,7 +92,7 @@ pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
         return Ok(Vec::new());
     }
     let file = disk.open(RECOVERING)?;
-    as_it_is(&*file, LEN as u64, (file.len()? as usize).saturating_sub(LEN))
+    read_unchecked(&*file, LEN as u64, (file.len()? as usize).saturating_sub(LEN))
 }
 
 fn put(disk: &dyn Disk, loss: LossBound, appendix: &[u8]) -> Result<(), DiskError> {

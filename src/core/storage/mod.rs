@@ -20,6 +20,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub(crate) mod again;
+pub mod block_repair;
 mod block_table;
 pub mod checked;
 pub(crate) mod crc;
@@ -28,7 +29,6 @@ pub mod kept;
 pub mod layer;
 pub mod loss;
 pub mod mem;
-pub mod mend;
 #[cfg(test)]
 pub(crate) mod mirror;
 pub mod names;
@@ -253,3 +253,7 @@ pub trait Disk: Send + Sync {
     /// Number of bytes that can still be written.
     fn free_bytes(&self) -> Result<u64, DiskError>;
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::block_repair as mend;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
-use super::mend::{self, Mend, Mended};
 use super::{Disk, DiskError, DiskFile, disk_space, names, promise, synced, whole};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Generation};
@@ -82,7 +82,7 @@ pub enum DiskTask {
         header: String,
     },
     /// Writes verified bytes over damaged blocks, and saves the old ones.
-    Mend(Mend),
+    Mend(BlockPatch),
     /// Records what this disk has lost, before it is cut off; see `loss`.
     NoteLoss(LossBound),
     /// Records how far the file of `generation` is durable; see `synced`.
@@ -126,8 +126,8 @@ pub enum TaskDone {
     Nothing,
     /// Of [`DiskTask::Create`]: the empty file, open.
     Created(Arc<dyn DiskFile>),
-    /// Of [`DiskTask::Mend`].
-    Mended(Mended),
+    /// Of [`DiskTask::BlockPatch`].
+    Mended(RepairOutcome),
     /// Of [`DiskTask::LookAtNames`].
     Looked(names::Looked),
 }
@@ -281,7 +281,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
             whole::while_removed(|| cut_back(disk, &*file, offset, &keep_as, &header))
                 .map_err(|error| disk_space::missed(disk, error, cut_bytes))?;
         }
-        DiskTask::Mend(work) => return mend::perform(disk, &work).map(TaskDone::Mended),
+        DiskTask::Mend(work) => return block_repair::perform(disk, &work).map(TaskDone::Mended),
         DiskTask::LookAtNames(expected) => {
             return Ok(TaskDone::Looked(names::look(disk, &expected)));
         }

@@ -146,7 +146,7 @@ impl<'a> Prover<'a> {
             return false;
         }
         self.searches += 1;
-        let Some((place, bit)) = shelf::turned_bit(before, tx) else { return false };
+        let Some((place, bit)) = shelf::find_flipped_bit(before, tx) else { return false };
         tx[place] ^= bit;
         self.source.patch(at + place as u64, vec![tx[place]]);
         true

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use bytes::Bytes;
-use packmaster_core::storage::mend::{Mend, Mended};
+use packmaster_core::storage::block_repair::{BlockPatch, RepairOutcome};
 use packmaster_core::storage::task::{CURRENT, DiskTask, TaskDone, perform};
 use packmaster_core::storage::{CHECK_BLOCK, Disk};
 
@@ -42,14 +42,17 @@ fn repair() -> Operation {
         name: "repair: kept aside, written over",
         before: Box::new(move |disk| put_current(disk, &before)),
         act: Box::new(move |disk, acked| {
-            let work = Mend {
+            let work = BlockPatch {
                 file: disk.open(CURRENT)?,
                 blocks: blocks(&whole),
                 keep_as: KEPT.into(),
                 header: HEADER.into(),
             };
             let done = perform(&**disk, vec![(1, DiskTask::Mend(work))]).remove(0).1?;
-            ensure!(matches!(done, TaskDone::Mended(Mended::Done)), "the repair was not done");
+            ensure!(
+                matches!(done, TaskDone::Mended(RepairOutcome::Done)),
+                "the repair was not done"
+            );
             *acked = 1;
             Ok(())
         }),

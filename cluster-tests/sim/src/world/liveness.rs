@@ -29,7 +29,7 @@ const OUTVOTED: &str = "pack: this node's base was outvoted";
 impl World {
     pub(super) fn mend(&mut self) {
         self.trace.line(format_args!("everything is repaired;{}", self.ledger.describe()));
-        (self.mending, self.mended_at) = (true, self.now);
+        (self.mending, self.repaired_at) = (true, self.now);
         self.make_well();
         self.heal_rotten();
         for node in 0..self.hosts.len() {

@@ -65,7 +65,7 @@ impl World {
     /// In every run: some time after the faults have ended, no heartbeat may report a stalled link.
     pub(super) fn check_no_false_stall(&self, node: usize, beat: &Beat) {
         let is_healed = self.mending
-            && self.now > self.mended_at + HEALED_US
+            && self.now > self.repaired_at + HEALED_US
             && self.options.hindrance.is_none();
         let stalled = beat.flow.as_ref().map_or(&[][..], |flow| &flow.stalled);
         assert!(

@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::shelf::{
-    End, Found, OffsetMap, Scan, Shelf, ShelfError, Torn, announced_len, parse, turned_bit,
+    End, Found, OffsetMap, Scan, Shelf, ShelfError, Torn, announced_len, find_flipped_bit, parse,
 };
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
@@ -270,7 +270,7 @@ fn tell_transaction(file: &Arc<dyn DiskFile>, offset: u64) -> Result<(String, bo
     file.read_at(offset, &mut head)?;
     let mut bytes = vec![0; announced_len(&head).unwrap_or_default() as usize];
     file.read_at(offset, &mut bytes)?;
-    let turned = turned_bit(&before, &bytes);
+    let turned = find_flipped_bit(&before, &bytes);
     let place = match turned {
         Some((at, _)) => {
             format!("one bit of the byte at offset {} is wrong", offset + at as u64)

@@ -6,7 +6,7 @@
 //! * `proxies`: the proxies that are connected to this node.
 //! * `generations`: packs, and the ways in which a node that is behind reaches the current generation.
 //! * `leading`: the decisions of this node while it is the Raft leader.
-//! * `mend` repairs damaged blocks, and `restore` a damaged file from the damaged files of others.
+//! * `repair` repairs damaged blocks, and `restore` a damaged file from the damaged files of others.
 //! * `scrub` verifies the whole file, and `names` checks that the files still exist.
 //! * `indexer` saves the index by which the next start opens a large file.
 //! * `status`: heartbeats, and the answers to administrators and tools.
@@ -15,9 +15,9 @@ pub(super) mod clients;
 pub(super) mod generations;
 pub(super) mod indexer;
 pub(super) mod leading;
-pub(super) mod mend;
 pub(super) mod names;
 pub(super) mod proxies;
+pub(super) mod repair;
 pub(super) mod restore;
 pub(super) mod role;
 pub(super) mod scrub;

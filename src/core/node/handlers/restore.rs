@@ -1,7 +1,7 @@
 //! Restores this node's file from the files of the other nodes, when these are damaged too.
 //!
 //! The usual ways need an undamaged source. A node that has started with a damaged file gets the rest from a master, and
-//! `mend` gets a committed block from a node that has all of it intact. If neither has helped after a while, this
+//! `block_repair` gets a committed block from a node that has all of it intact. If neither has helped after a while, this
 //! machine makes an *attempt*, which needs no master, no Raft leader and no commit position:
 //!
 //! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
@@ -34,8 +34,8 @@ use crate::shelf::restore::{
     COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, Damaged, Done, Merged, Patches, Restored, Work,
 };
 use crate::storage::CHECK_BLOCK;
+use crate::storage::block_repair::{BlockPatch, RepairOutcome};
 use crate::storage::kept::Kept;
-use crate::storage::mend::{Mend, Mended};
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{NodeId, Now};
 
@@ -373,7 +373,7 @@ impl Restoring {
         if *task != done {
             return;
         }
-        if !matches!(result, TaskDone::Mended(Mended::Done)) {
+        if !matches!(result, TaskDone::Mended(RepairOutcome::Done)) {
             return self.fail(cx);
         }
         slog::warn!(cx.log, "damaged blocks are restored from the damaged files of other nodes; the old bytes are kept \
@@ -404,6 +404,7 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
         places.collect::<String>(),
     );
     let offsets = blocks.keys().copied().collect();
-    let mend = Mend { file: shelf.file(), blocks: blocks.into_iter().collect(), keep_as, header };
+    let mend =
+        BlockPatch { file: shelf.file(), blocks: blocks.into_iter().collect(), keep_as, header };
     Some(Stage::Writing { task: cx.disk(Purpose::Restore, DiskTask::Mend(mend)), blocks: offsets })
 }

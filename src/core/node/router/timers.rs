@@ -25,7 +25,7 @@ const TIMERS: [(Due, u64); 18] = [
     (|core| core.role.followers_due_us(&core.cx), 0),
     (|core| core.scrub.scrub_deadline_us(&core.cx), 5000),
     (|core| core.generations.fetch_deadline_us(), 5000),
-    (|core| core.mending.mend_due_us(&core.cx), 1000),
+    (|core| core.repair.repair_due_us(&core.cx), 1000),
     (|core| Some(core.names.names_due_us()), 0),
 ];
 

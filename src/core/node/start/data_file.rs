@@ -6,9 +6,9 @@ use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
 use crate::shelf::restore::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::{self, Kept, Piece};
 use crate::storage::loss::{self, LossBound};
-use crate::storage::mend::as_it_is;
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
 use crate::types::{Epoch, Generation, Now, Tip};
@@ -171,14 +171,15 @@ fn judge_end(
 /// Whether an unfinished write explains what is wrong with the transaction after `tip`: its part of a sector reads as
 /// zeros. The note of what is synced is up to a second behind, so other damage may be in an acknowledged commit.
 fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
-    let len = shelf::u64_at(&as_it_is(file, tip.offset, 8)?, 0).unwrap_or_default();
+    let len = shelf::u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
     let end = file.len()?.min(len.saturating_add(tip.offset + 8));
     // Objects may contain zeros, and lengths begin with some.
     let flipped = flipped_bit(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
     let mut from = tip.offset;
     while from < end {
         let to = end.min((from / SECTOR + 1) * SECTOR);
-        let is_zeros = as_it_is(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
+        let is_zeros =
+            read_unchecked(file, from, (to - from) as usize)?.iter().all(|byte| *byte == 0);
         if is_zeros && flipped.is_none_or(|at| (from..to).contains(&at)) {
             return Ok(true);
         }

@@ -38,8 +38,8 @@ pub use events::{Event, MasterOf, Rebased};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, Poll};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
-    Damage, Examination, Extent, FETCH_BYTES_MAX, Finding, Given, Listed, LocalFile, Losses, Next,
-    Piece, Purpose, Why, cut_before, rechain_onto,
+    Damage, DamagedContent, Examination, Extent, FETCH_BYTES_MAX, Given, Listed, LocalFile, Losses,
+    Next, Piece, Purpose, RepairBlocker, cut_before, rechain_onto,
 };
 pub use members::Ignored;
 pub use peers::Peers;

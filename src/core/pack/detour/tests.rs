@@ -50,7 +50,7 @@ impl File {
     fn flip(&self, places: &[u64]) {
         let file = self.mem.open(NAME).unwrap();
         for at in places {
-            file.write_at(*at, &[as_it_is(&*file, *at, 1).unwrap()[0] ^ 0x11]).unwrap();
+            file.write_at(*at, &[read_unchecked(&*file, *at, 1).unwrap()[0] ^ 0x11]).unwrap();
         }
     }
 

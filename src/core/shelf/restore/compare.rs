@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{DIFFERING_BYTES_MAX, Patches};
-use crate::storage::mend::as_it_is;
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 
 /// Greatest number of bytes in one comparison; a multiple of the block size.
@@ -24,7 +24,7 @@ pub struct Differences {
 }
 
 pub(super) fn sums(file: &dyn DiskFile, range: &Range<u64>) -> Result<Bytes, DiskError> {
-    let bytes = as_it_is(file, range.start, (range.end - range.start) as usize)?;
+    let bytes = read_unchecked(file, range.start, (range.end - range.start) as usize)?;
     let sums = bytes.chunks(CHECK_BLOCK as usize).map(crc32c::crc32c);
     Ok(sums.flat_map(u32::to_be_bytes).collect())
 }
@@ -41,7 +41,7 @@ pub(super) fn differences(
         if at >= end || found.blocks.len() == BLOCKS_MAX {
             break;
         }
-        let block = as_it_is(copy, at, CHECK_BLOCK.min(end - at) as usize)?;
+        let block = read_unchecked(copy, at, CHECK_BLOCK.min(end - at) as usize)?;
         if crc32c::crc32c(&block) != u32::from_be_bytes(*sum) {
             found.blocks.insert(at, block.into());
         }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::{Damaged, Patches};
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::Piece;
-use crate::storage::mend::as_it_is;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
@@ -54,7 +54,7 @@ pub(super) fn patched(
 
 /// The block at `offset`; the last one of a file is shorter.
 pub(super) fn block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskError> {
-    as_it_is(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
+    read_unchecked(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
 }
 
 /// Applies the patches to `bytes`, which are at `offset` of their file.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::mixtures::{self, Source};
 use super::{Damaged, Merged, Patches, Restored, image};
 use crate::shelf::{End, Found, Kind, Progress, Reached, Scan, ShelfError};
-use crate::storage::mend::as_it_is;
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -226,7 +226,7 @@ impl Merge {
     /// Whether the damaged file has the chain of this unit at its end.
     fn is_own(&self, unit: Option<&Reached>) -> Result<bool, DiskError> {
         let Some(tip) = unit.and_then(tip_of) else { return Ok(false) };
-        let stored = as_it_is(&*self.ours, tip.offset - Chain::LEN as u64, Chain::LEN)?;
+        let stored = read_unchecked(&*self.ours, tip.offset - Chain::LEN as u64, Chain::LEN)?;
         let same = stored.iter().zip(tip.chain.0).filter(|(stored, made)| *stored == made);
         Ok(same.count() >= SAME_BYTES_MIN)
     }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{Patches, image};
-use crate::shelf::{CHAIN_RECORD_LEN, parse_chain_record, turned_bit, u64_at, verify};
-use crate::storage::mend::as_it_is;
+use crate::shelf::{CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, u64_at, verify};
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;
 
@@ -149,19 +149,19 @@ pub(crate) fn flipped_bit(
     before: &Chain,
 ) -> Result<Option<(u64, u8)>, DiskError> {
     let room = file.len()?.saturating_sub(at).min(TRANSACTION_BYTES_MAX);
-    let len = u64_at(&as_it_is(file, at, 8)?, 0).unwrap_or_default();
+    let len = u64_at(&read_unchecked(file, at, 8)?, 0).unwrap_or_default();
     let record = CHAIN_RECORD_LEN as u64;
     let fits = |len: u64| len >= record && len.saturating_add(8) <= room;
     // The chain does not cover the length, which only says where the chain is.
     for bit in 0..u64::BITS {
         let other = len ^ (1 << bit);
         if !fits(other)
-            || parse_chain_record(&as_it_is(file, at + 8 + other - record, CHAIN_RECORD_LEN)?)
+            || parse_chain_record(&read_unchecked(file, at + 8 + other - record, CHAIN_RECORD_LEN)?)
                 .is_err()
         {
             continue;
         }
-        let mut bytes = as_it_is(file, at, 8 + other as usize)?;
+        let mut bytes = read_unchecked(file, at, 8 + other as usize)?;
         bytes[..8].copy_from_slice(&other.to_be_bytes());
         if verify(before, &bytes).is_ok() {
             let place = 7 - bit as usize / 8;
@@ -171,6 +171,6 @@ pub(crate) fn flipped_bit(
     if !fits(len) {
         return Ok(None);
     }
-    let bytes = as_it_is(file, at, 8 + len as usize)?;
-    Ok(turned_bit(before, &bytes).map(|(place, bit)| (at + place as u64, bytes[place] ^ bit)))
+    let bytes = read_unchecked(file, at, 8 + len as usize)?;
+    Ok(find_flipped_bit(before, &bytes).map(|(place, bit)| (at + place as u64, bytes[place] ^ bit)))
 }

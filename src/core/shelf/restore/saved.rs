@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Damaged, Patches, image};
+use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::Kept;
-use crate::storage::mend::as_it_is;
 use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
 use crate::types::{Chain, Epoch, Seq, Tip};
 
@@ -36,7 +36,7 @@ impl Restored {
             return Ok(None);
         }
         let file = disk.open(RESTORED)?;
-        Ok(decode(&as_it_is(&*file, 0, file.len()? as usize)?, &kept.pieces[0].name))
+        Ok(decode(&read_unchecked(&*file, 0, file.len()? as usize)?, &kept.pieces[0].name))
     }
 
     pub(super) fn save(&self, disk: &dyn Disk, kept: &Kept) -> Result<(), DiskError> {
@@ -55,7 +55,7 @@ impl Restored {
     /// Whether the restored file has this position, and so everything before it.
     pub fn has(&self, disk: &dyn Disk, kept: &Kept, tip: &Tip) -> Result<bool, DiskError> {
         let at = tip.offset.saturating_sub(Chain::LEN as u64);
-        let chain = as_it_is(&*self.file(disk, kept)?, at, Chain::LEN)?;
+        let chain = read_unchecked(&*self.file(disk, kept)?, at, Chain::LEN)?;
         Ok(tip.offset <= self.tip.offset && chain == tip.chain.0)
     }
 
@@ -69,7 +69,7 @@ impl Restored {
     ) -> Result<(), DiskError> {
         let (file, end) = (self.file(disk, kept)?, self.tip.offset);
         for at in (from..end).step_by(COPY as usize) {
-            let bytes = as_it_is(&*file, at, COPY.min(end - at) as usize)?;
+            let bytes = read_unchecked(&*file, at, COPY.min(end - at) as usize)?;
             to.write_at(at, &bytes).map_err(|error| disk_space::missed(disk, error, end - at))?;
         }
         to.sync()

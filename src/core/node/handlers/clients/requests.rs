@@ -310,9 +310,11 @@ impl Clients {
     }
 
     /// Damaged blocks were repaired, or cannot be repaired. Continues the sessions that waited for that.
-    pub fn mended_sessions(&mut self, cx: &mut Context) {
+    pub fn resume_repaired_sessions(&mut self, cx: &mut Context) {
         if self.serving && self.sessions.waits_for_repair() {
-            self.with_view(cx, |sessions, now, view, actions| sessions.mended(now, view, actions));
+            self.with_view(cx, |sessions, now, view, actions| {
+                sessions.resume_after_repair(now, view, actions)
+            });
         }
     }
 

@@ -4,7 +4,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminRequest, Outcome, Verify as VerifyVerb};
 
 use super::*;
-use crate::node::state::{Change, Why, local_file};
+use crate::node::state::{Change, RepairBlocker, local_file};
 use crate::node::testing::{carry_out, elect_second, first_of, own_generation, setup_of};
 use crate::node::{Core, Input, Setup, start};
 use crate::shelf::testing::{commit, get, put};
@@ -234,7 +234,12 @@ fn lasting_damage_removes_the_index_and_restarts_only_a_node_that_is_not_verifie
         }
         let generation = core.cx.file.generation();
         local_file::doubt(generation, 0, &mut core.cx);
-        local_file::put_off(generation, &[0].into(), Why::Uncommitted(Seq(2)), &mut core.cx);
+        local_file::put_off(
+            generation,
+            &[0].into(),
+            RepairBlocker::Uncommitted(Seq(2)),
+            &mut core.cx,
+        );
         step(&mut core, at(2_000_000), Input::Tick);
         assert!(disk.exists(INDEX).unwrap());
         step(&mut core, at(3_100_000), Input::Tick);

@@ -22,28 +22,28 @@ const BAD_MAX: usize = 1 << 20;
 
 /// A doubtful block, and the state of its repair.
 #[derive(Serialize, Deserialize)]
-struct Bad {
+struct SuspectBlock {
     since: Now,
     /// The repair is not tried before this time, in microseconds of the monotonic clock.
     due_us: u64,
     pause_ms: u64,
     /// What its repair waits for.
-    why: Why,
+    why: RepairBlocker,
 }
 
-impl Bad {
+impl SuspectBlock {
     fn may_try(&self, committed: Seq) -> bool {
-        !matches!(self.why, Why::Uncommitted(until) if until > committed)
+        !matches!(self.why, RepairBlocker::Uncommitted(until) if until > committed)
     }
 
     fn is_beyond_repair(&self) -> bool {
-        matches!(self.why, Why::Nobody(_) | Why::Alone)
+        matches!(self.why, RepairBlocker::Nobody(_) | RepairBlocker::Alone)
     }
 }
 
 /// What the repair of a block waits for.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Why {
+pub enum RepairBlocker {
     /// Not checked yet.
     New,
     /// The block is damaged, and not known to be committed before this seq is.
@@ -61,7 +61,7 @@ pub enum Why {
 /// The blocks that are damaged or doubtful.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Damage {
-    bad: BTreeMap<(Generation, u64), Bad>,
+    bad: BTreeMap<(Generation, u64), SuspectBlock>,
     /// Blocks that were recently found right, or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
     /// Of the current file. It may be outdated: see `garbage::examination`.
@@ -94,7 +94,7 @@ impl Damage {
     /// Whether one of these blocks can never be repaired, since this node is alone.
     fn hopeless(&self, generation: Generation, blocks: &[u64]) -> bool {
         let is = |block: &u64| {
-            self.bad.get(&(generation, *block)).is_some_and(|bad| bad.why == Why::Alone)
+            self.bad.get(&(generation, *block)).is_some_and(|bad| bad.why == RepairBlocker::Alone)
         };
         blocks.iter().any(is)
     }
@@ -154,7 +154,10 @@ impl Damage {
         let times = again.map_or(0, |(_, times)| *times);
         let pause_ms = (REPAIR_AGAIN_MS << times.min(7)).min(REPAIR_AGAIN_MS_MAX);
         let due_us = now.mono_us + if times == 0 { 0 } else { 1000 * pause_ms };
-        self.bad.insert(key, Bad { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why: Why::New });
+        self.bad.insert(
+            key,
+            SuspectBlock { since: now, due_us, pause_ms: REPAIR_AGAIN_MS, why: RepairBlocker::New },
+        );
     }
 
     /// These blocks are right now.
@@ -273,12 +276,17 @@ pub fn forget_gone(cx: &mut Context) {
 }
 
 /// The repair of these blocks must wait.
-pub fn put_off(generation: Generation, blocks: &BTreeSet<u64>, why: Why, cx: &mut Context) {
+pub fn put_off(
+    generation: Generation,
+    blocks: &BTreeSet<u64>,
+    why: RepairBlocker,
+    cx: &mut Context,
+) {
     let now = cx.now;
     let mut has_changed = false;
     for block in blocks {
         let Some(bad) = cx.damage.bad.get_mut(&(generation, *block)) else { continue };
-        let soon = matches!(why, Why::Uncommitted(_) | Why::Soon(_));
+        let soon = matches!(why, RepairBlocker::Uncommitted(_) | RepairBlocker::Soon(_));
         let ms = if soon { REPAIR_SOON_MS } else { bad.pause_ms };
         if !soon {
             bad.pause_ms = (2 * bad.pause_ms).min(REPAIR_AGAIN_MS_MAX);
@@ -300,8 +308,8 @@ pub fn put_off(generation: Generation, blocks: &BTreeSet<u64>, why: Why, cx: &mu
 pub fn uncommitted_damage(from: u64, waited_ms: u64, cx: &Context) -> Option<u64> {
     let generation = cx.file.shelf.generation();
     let mut bad = cx.damage.bad.range((generation, from)..=(generation, u64::MAX));
-    let stands = |bad: &Bad| {
-        matches!(bad.why, Why::Uncommitted(_)) && cx.now.since_ms(bad.since) >= waited_ms
+    let stands = |bad: &SuspectBlock| {
+        matches!(bad.why, RepairBlocker::Uncommitted(_)) && cx.now.since_ms(bad.since) >= waited_ms
     };
     bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
 }
@@ -315,7 +323,9 @@ pub fn bad_from(cx: &Context) -> Option<u64> {
 pub fn is_just_damaged(cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();
     let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
-    all.any(|(_, bad)| bad.why == Why::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS)
+    all.any(|(_, bad)| {
+        bad.why == RepairBlocker::New && cx.now.since_ms(bad.since) < REPAIR_BEFORE_REPORT_MS
+    })
 }
 
 /// Whether a block of the current file is known to be damaged for `ms` milliseconds, and its repair has failed or
@@ -324,7 +334,8 @@ pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();
     let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
     all.any(|(_, bad)| {
-        !matches!(bad.why, Why::New | Why::Soon(_)) && cx.now.since_ms(bad.since) >= ms
+        !matches!(bad.why, RepairBlocker::New | RepairBlocker::Soon(_))
+            && cx.now.since_ms(bad.since) >= ms
     })
 }
 
@@ -342,19 +353,19 @@ pub fn is_beyond_repair(cx: &Context) -> bool {
     bad_from(cx).is_some() && all.all(|(_, bad)| bad.is_beyond_repair())
 }
 
-fn why_text(why: &Why, cx: &Context) -> String {
+fn why_text(why: &RepairBlocker, cx: &Context) -> String {
     match why {
-        Why::New => "being repaired".into(),
-        Why::Uncommitted(_) => {
+        RepairBlocker::New => "being repaired".into(),
+        RepairBlocker::Uncommitted(_) => {
             "its data is not known to be committed: it waits for that, or for an election".into()
         }
-        Why::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
-        Why::Nobody(said) => {
+        RepairBlocker::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
+        RepairBlocker::Nobody(said) => {
             let each = said.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
             each.collect::<Vec<_>>().join("; ")
         }
-        Why::Alone => "this node is alone, and only a backup has the same bytes".into(),
-        Why::Soon(what) | Why::Here(what) => what.clone(),
+        RepairBlocker::Alone => "this node is alone, and only a backup has the same bytes".into(),
+        RepairBlocker::Soon(what) | RepairBlocker::Here(what) => what.clone(),
     }
 }
 
@@ -377,7 +388,7 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
         let me = cx.setup.id;
         let others = cx.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
         let waits_for = match &it.why {
-            Why::New | Why::Nobody(_) => others.collect(),
+            RepairBlocker::New | RepairBlocker::Nobody(_) => others.collect(),
             _ => Vec::new(),
         };
         let is_current = *generation == cx.file.shelf.generation();

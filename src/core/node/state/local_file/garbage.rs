@@ -14,12 +14,12 @@ use crate::types::Seq;
 #[derive(Serialize, Deserialize)]
 pub struct Examination {
     pub detour: Arc<Detour>,
-    pub finding: Finding,
+    pub finding: DamagedContent,
 }
 
 /// What the damaged blocks hold.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub enum Finding {
+pub enum DamagedContent {
     /// It is not known yet.
     Pending,
     /// A pack needs none of their bytes.
@@ -43,11 +43,11 @@ pub fn detour_at(seq: Seq, cx: &Context) -> Option<Arc<Detour>> {
 /// Whether a pack has to wait, because damage is still being repaired or examined.
 pub fn is_damage_open(cx: &Context) -> bool {
     local_file::bad_from(cx).is_some()
-        && examination(cx).is_none_or(|found| found.finding == Finding::Pending)
+        && examination(cx).is_none_or(|found| found.finding == DamagedContent::Pending)
 }
 
 pub fn holds_only_garbage(cx: &Context) -> bool {
-    examination(cx).is_some_and(|found| found.finding == Finding::Garbage)
+    examination(cx).is_some_and(|found| found.finding == DamagedContent::Garbage)
 }
 
 /// The first damaged block that an election must take into account. Damage that a pack removes does not count: a
@@ -57,22 +57,22 @@ pub fn bad_for_election(cx: &Context) -> Option<u64> {
     local_file::bad_from(cx).filter(|_| !holds_only_garbage(cx) && !is_packed)
 }
 
-pub fn note_finding(finding: Finding, cx: &mut Context) {
+pub fn note_finding(finding: DamagedContent, cx: &mut Context) {
     let Some(examination) = &mut cx.damage.examination else { return };
     if examination.finding == finding {
         return;
     }
     match &finding {
-        Finding::Needed(why) => {
+        DamagedContent::Needed(why) => {
             slog::error!(cx.log, "no node can repair the damage, and a pack cannot remove it"; "why" => why);
         }
-        Finding::Garbage => {
+        DamagedContent::Garbage => {
             slog::warn!(
                 cx.log,
                 "no node can repair the damage, but it holds only garbage: a pack removes it"
             );
         }
-        Finding::Pending => {}
+        DamagedContent::Pending => {}
     }
     examination.finding = finding;
     cx.beat_soon();
@@ -82,10 +82,10 @@ pub fn note_finding(finding: Finding, cx: &mut Context) {
 pub(super) fn damage_content(cx: &Context) -> (DamageContent, String) {
     match examination(cx).map(|found| &found.finding) {
         None => (DamageContent::Repairing, String::new()),
-        Some(Finding::Pending) => {
+        Some(DamagedContent::Pending) => {
             (DamageContent::Examining, "; the node examines whether it is garbage".into())
         }
-        Some(Finding::Garbage) => (DamageContent::Garbage, "; it holds only garbage".into()),
-        Some(Finding::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
+        Some(DamagedContent::Garbage) => (DamageContent::Garbage, "; it holds only garbage".into()),
+        Some(DamagedContent::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
 
 /// Verified bytes for damaged blocks.
-pub struct Mend {
+pub struct BlockPatch {
     /// The damaged file.
     pub file: Arc<dyn DiskFile>,
     /// Bytes by offset. Each entry begins at the start of a block and is at most a block long. If it is shorter, the
@@ -27,7 +27,7 @@ pub struct Mend {
 
 /// The result of a repair.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Mended {
+pub enum RepairOutcome {
     /// The blocks were written, and read back correctly.
     Done,
     /// The file has grown in one of the blocks, so its last bytes are not verified. Nothing was written.
@@ -40,15 +40,15 @@ pub enum Mended {
 }
 
 /// The repair is durable when this returns `Done`.
-pub(super) fn perform(disk: &dyn Disk, mend: &Mend) -> Result<Mended, DiskError> {
-    let Mend { file, blocks, keep_as, header } = mend;
+pub(super) fn perform(disk: &dyn Disk, mend: &BlockPatch) -> Result<RepairOutcome, DiskError> {
+    let BlockPatch { file, blocks, keep_as, header } = mend;
     let len = file.len()?;
     let has_grown = |(offset, bytes): &(u64, Bytes)| {
         let end = offset + bytes.len() as u64;
         (bytes.len() as u64) < CHECK_BLOCK && len > end
     };
     if blocks.iter().any(has_grown) {
-        return Ok(Mended::Grown);
+        return Ok(RepairOutcome::Grown);
     }
     whole::while_removed(|| keep(disk, &**file, blocks, keep_as, header))?;
     for (offset, bytes) in blocks {
@@ -58,10 +58,10 @@ pub(super) fn perform(disk: &dyn Disk, mend: &Mend) -> Result<Mended, DiskError>
     for (offset, bytes) in blocks {
         let mut back = vec![0; bytes.len()];
         if file.read_at(*offset, &mut back).is_err() || back != bytes[..] {
-            return Ok(Mended::NotKept { offset: *offset });
+            return Ok(RepairOutcome::NotKept { offset: *offset });
         }
     }
-    Ok(Mended::Done)
+    Ok(RepairOutcome::Done)
 }
 
 fn keep(
@@ -75,7 +75,7 @@ fn keep(
     kept.write_at(0, header.as_bytes())?;
     let mut at = header.len() as u64;
     for (offset, bytes) in blocks {
-        let there = as_it_is(file, *offset, bytes.len())?;
+        let there = read_unchecked(file, *offset, bytes.len())?;
         kept.write_at(at, &there)?;
         at += there.len() as u64;
     }
@@ -84,7 +84,7 @@ fn keep(
 }
 
 /// The present bytes of the file without checking them; zeros after its end.
-pub fn as_it_is(file: &dyn DiskFile, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
+pub fn read_unchecked(file: &dyn DiskFile, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
     let mut bytes = vec![0; len];
     let there = file.len()?.saturating_sub(offset).min(len as u64) as usize;
     if there > 0 {
@@ -92,6 +92,10 @@ pub fn as_it_is(file: &dyn DiskFile, offset: u64, len: usize) -> Result<Vec<u8>,
     }
     Ok(bytes)
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{BlockPatch as Mend, RepairOutcome as Mended, read_unchecked as as_it_is};
 
 #[cfg(test)]
 mod tests {
@@ -106,8 +110,8 @@ mod tests {
         file
     }
 
-    fn mend(disk: &MemDisk, file: &Arc<dyn DiskFile>, bytes: usize) -> Mended {
-        let work = Mend {
+    fn mend(disk: &MemDisk, file: &Arc<dyn DiskFile>, bytes: usize) -> RepairOutcome {
+        let work = BlockPatch {
             file: file.clone(),
             blocks: vec![(4096, vec![2; bytes].into())],
             keep_as: "orphans/rot".into(),
@@ -123,11 +127,14 @@ mod tests {
     fn the_old_bytes_are_saved_and_the_verified_ones_written() {
         let disk = MemDisk::new();
         let file = damaged(&disk);
-        assert_eq!(mend(&disk, &file, 1000), Mended::Done);
+        assert_eq!(mend(&disk, &file, 1000), RepairOutcome::Done);
         let kept = disk.open("orphans/rot").unwrap();
-        assert_eq!(as_it_is(&*kept, 0, 1004).unwrap(), [b"why\n".to_vec(), vec![9; 1000]].concat());
         assert_eq!(
-            as_it_is(&*file, 4095, 1002).unwrap(),
+            read_unchecked(&*kept, 0, 1004).unwrap(),
+            [b"why\n".to_vec(), vec![9; 1000]].concat()
+        );
+        assert_eq!(
+            read_unchecked(&*file, 4095, 1002).unwrap(),
             [vec![1], vec![2; 1000], vec![0]].concat()
         );
     }
@@ -138,9 +145,9 @@ mod tests {
         let disk = MemDisk::new();
         let file = damaged(&disk);
         file.write_at(5096, b"more").unwrap();
-        assert_eq!(mend(&disk, &file, 1000), Mended::Grown);
+        assert_eq!(mend(&disk, &file, 1000), RepairOutcome::Grown);
         assert!(!disk.exists("orphans/rot").unwrap());
-        assert_eq!(as_it_is(&*file, 4096, 1).unwrap(), [9]);
+        assert_eq!(read_unchecked(&*file, 4096, 1).unwrap(), [9]);
     }
 
     #[test]
@@ -148,7 +155,7 @@ mod tests {
         let disk = MemDisk::new();
         let file = damaged(&disk);
         file.truncate(4100).unwrap();
-        assert_eq!(mend(&disk, &file, 1000), Mended::Done);
+        assert_eq!(mend(&disk, &file, 1000), RepairOutcome::Done);
         assert_eq!(file.len().unwrap(), 5096);
     }
 }

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use super::{Asked, BUSY_MAX, RepairStage};
+use super::{BUSY_MAX, BlockRequest, RepairStage};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
-use crate::node::handlers::mend::Mending;
-use crate::node::handlers::mend::case::plan::{agreed_list, agreed_root, new_case};
-use crate::node::state::{Context, Why, local_file};
+use crate::node::handlers::repair::BlockRepair;
+use crate::node::handlers::repair::task::plan::{agreed_list, agreed_root, new_case};
+use crate::node::state::{Context, RepairBlocker, local_file};
 use crate::pack::blocks::Parts;
 use crate::replication::wire;
 use crate::types::NodeId;
 
-impl Mending {
+impl BlockRepair {
     /// Whether a root was agreed, but the list with this root is not here.
     pub(super) fn wants_list(&self, cx: &Context) -> bool {
         let Some(case) = &self.case else { return false };
@@ -57,7 +57,7 @@ impl Mending {
             case.without_list = true;
             return self.judge_ours(cx);
         };
-        *asked = Some(Asked { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
+        *asked = Some(BlockRequest { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
         let request = pb::BlockListRequest {
             id: case.id,
             generation: case.generation.0,
@@ -113,7 +113,7 @@ impl Mending {
                             local_file::put_off(
                                 generation,
                                 &blocks,
-                                Why::Soon(why.to_string()),
+                                RepairBlocker::Soon(why.to_string()),
                                 cx,
                             );
                         }

@@ -11,7 +11,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::node::handlers::mend::Mending;
+use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{Context, Handled, JobPurpose, bad, jobs, local_file};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -71,7 +71,7 @@ fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, Not
     }
 }
 
-impl Mending {
+impl BlockRepair {
     /// A peer asks for bytes to repair its own file.
     pub fn on_repair_request(
         &mut self,

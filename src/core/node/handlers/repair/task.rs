@@ -8,19 +8,19 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::Why;
+use super::RepairBlocker;
 use super::lend::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::mend::{Mending, after_repair};
+use crate::node::handlers::repair::{BlockRepair, after_repair};
 use crate::node::state::{Context, Handled, JobPurpose, Purpose, bad, jobs, local_file};
 use crate::pack::blocks::Parts;
 use crate::pack::{Job, JobError, JobOutcome, Judge, Judged, Proof};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_of;
-use crate::storage::mend::{Mend, Mended};
+use crate::storage::block_repair::{BlockPatch, RepairOutcome};
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::storage::{CHECK_BLOCK, DiskFile};
 use crate::types::{Chain, Generation, NodeId, Now, Tip};
@@ -38,9 +38,9 @@ const CASE_BYTES_MAX: u64 = 64 << 20;
 /// Greatest number of characters of a peer's text that are shown.
 const SAID_MAX: usize = 200;
 
-/// One repair, see the module `mend`.
+/// One repair, see the module `repair`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Case {
+pub(super) struct RepairTask {
     /// Identifies its questions to peers.
     id: u64,
     generation: Generation,
@@ -67,7 +67,7 @@ pub(super) struct Case {
 enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
-        asked: Option<Asked>,
+        asked: Option<BlockRequest>,
         parts: Option<Parts>,
         not: BTreeSet<NodeId>,
     },
@@ -76,7 +76,7 @@ enum RepairStage {
     },
     Asking {
         from: Option<NodeId>,
-        asked: Option<Asked>,
+        asked: Option<BlockRequest>,
     },
     Theirs {
         job: u64,
@@ -89,7 +89,7 @@ enum RepairStage {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Asked {
+struct BlockRequest {
     of: NodeId,
     at: Now,
     offset: u64,
@@ -99,7 +99,7 @@ struct Asked {
     rests: bool,
 }
 
-impl Case {
+impl RepairTask {
     fn starts(&self) -> BTreeSet<u64> {
         self.blocks.keys().copied().collect()
     }
@@ -143,7 +143,7 @@ fn is_alive(peer: NodeId, cx: &Context) -> bool {
     cx.peers.health().peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
 }
 
-impl Mending {
+impl BlockRepair {
     fn set_case_stage(&mut self, stage: RepairStage) {
         if let Some(case) = &mut self.case {
             case.stage = stage;
@@ -179,7 +179,7 @@ impl Mending {
             return self.judge_theirs(peer, patches, cx);
         };
         let busy = asked.as_ref().map_or(0, |asked| asked.busy);
-        *asked = Some(Asked { of: peer, at: now, offset, len, busy, rests: false });
+        *asked = Some(BlockRequest { of: peer, at: now, offset, len, busy, rests: false });
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
@@ -211,7 +211,7 @@ impl Mending {
             let why = format!(
                 "the damaged bytes can't be kept aside: only {free} bytes are free on the disk"
             );
-            return self.end_case(Why::Here(why), cx);
+            return self.end_case(RepairBlocker::Here(why), cx);
         }
         let Some(case) = &self.case else { return };
         let (generation, now) = (case.generation, cx.now.wall_us);
@@ -224,19 +224,19 @@ impl Mending {
             case.name,
             places.collect::<String>(),
         );
-        let work = DiskTask::Mend(Mend { file: case.file.clone(), blocks, keep_as, header });
+        let work = DiskTask::Mend(BlockPatch { file: case.file.clone(), blocks, keep_as, header });
         let task = cx.disk(Purpose::Mend, work);
         self.set_case_stage(RepairStage::Writing { task, from });
     }
 
-    fn end_case(&mut self, why: Why, cx: &mut Context) {
+    fn end_case(&mut self, why: RepairBlocker, cx: &mut Context) {
         if let Some(case) = self.case.take() {
             local_file::put_off(case.generation, &case.starts(), why, cx);
         }
     }
 }
 
-impl Mending {
+impl BlockRepair {
     /// The own bytes are right, so the table of checksums was wrong. Where it cannot be corrected, the same bytes are
     /// written again.
     fn on_ours_right(&mut self, judged: Judged, cx: &mut Context) {
@@ -258,7 +258,7 @@ impl Mending {
     }
 
     /// The disk has written the blocks of the case, or could not.
-    pub fn on_mended(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
+    pub fn on_blocks_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
         let Some(case) = &self.case else { return };
         let (RepairStage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
         else {
@@ -269,15 +269,17 @@ impl Mending {
         }
         let from = *from;
         match mended {
-            Mended::Done => {
+            RepairOutcome::Done => {
                 cx.damage.count_repaired(case.blocks.len() as u64);
                 self.end_right("written again; the damaged bytes are kept in orphans/", from, cx);
             }
-            Mended::Grown => self.end_case(Why::Soon("the block has grown".into()), cx),
-            Mended::NotKept { offset } => {
+            RepairOutcome::Grown => {
+                self.end_case(RepairBlocker::Soon("the block has grown".into()), cx)
+            }
+            RepairOutcome::NotKept { offset } => {
                 let why = format!("the disk does not keep what is written at {offset}: replace it");
                 let why = BTreeMap::from([(cx.setup.id, why)]);
-                self.end_case(Why::Nobody(why), cx);
+                self.end_case(RepairBlocker::Nobody(why), cx);
             }
         }
     }
@@ -296,7 +298,7 @@ impl Mending {
     }
 }
 
-impl Mending {
+impl BlockRepair {
     /// Begins the case again with additional blocks, since more damage was found.
     fn replan(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
         let Some(old) = self.case.take() else { return false };
@@ -309,20 +311,30 @@ impl Mending {
                     let why = format!(
                         "{bytes} bytes in one piece are damaged, more than can be repaired"
                     );
-                    local_file::put_off(old.generation, &new.starts(), Why::Here(why), cx);
+                    local_file::put_off(
+                        old.generation,
+                        &new.starts(),
+                        RepairBlocker::Here(why),
+                        cx,
+                    );
                     return false;
                 }
-                let Case { got, tried, widened, without_list, stage, .. } = old;
+                let RepairTask { got, tried, widened, without_list, stage, .. } = old;
                 // The received bytes of a block stay valid if its length is still the same.
                 let fits =
                     |at: &u64, bytes: &Bytes| new.blocks.get(at) == Some(&(bytes.len() as u64));
                 let got = got.into_iter().filter(|(at, bytes)| fits(at, bytes)).collect();
-                let case = Case { got, tried, widened, without_list, stage, ..new };
+                let case = RepairTask { got, tried, widened, without_list, stage, ..new };
                 self.case = Some(case);
                 true
             }
             Err(why) => {
-                local_file::put_off(old.generation, &old.starts(), Why::Soon(why.to_string()), cx);
+                local_file::put_off(
+                    old.generation,
+                    &old.starts(),
+                    RepairBlocker::Soon(why.to_string()),
+                    cx,
+                );
                 false
             }
         }
@@ -341,7 +353,7 @@ impl Mending {
         case.stage = RepairStage::Ours { job };
     }
 
-    pub fn on_mend_job(
+    pub fn on_repair_job(
         &mut self,
         job: u64,
         result: Result<JobOutcome, JobError>,
@@ -353,9 +365,10 @@ impl Mending {
         let judged = match result {
             Ok(JobOutcome::Judged(judged)) => judged,
             Ok(_) => {
-                return self.end_case(Why::Here("the check had another result".into()), cx);
+                return self
+                    .end_case(RepairBlocker::Here("the check had another result".into()), cx);
             }
-            Err(error) => return self.end_case(Why::Here(error.to_string()), cx),
+            Err(error) => return self.end_case(RepairBlocker::Here(error.to_string()), cx),
         };
         let Some(case) = &self.case else { return };
         let generation = case.generation;
@@ -385,10 +398,10 @@ impl Mending {
         let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed());
         if !committed {
             let until = case.anchor.map_or_else(Default::default, |tip| tip.seq);
-            return self.end_case(Why::Uncommitted(until), cx);
+            return self.end_case(RepairBlocker::Uncommitted(until), cx);
         }
         if cx.control.data_members().count() <= 1 {
-            self.end_case(Why::Alone, cx);
+            self.end_case(RepairBlocker::Alone, cx);
             return after_repair(cx);
         }
         case.got.clear();
@@ -434,7 +447,7 @@ impl Mending {
                 }
                 None => {
                     let said = self.case.as_mut().map(|case| std::mem::take(&mut case.tried));
-                    self.end_case(Why::Nobody(said.unwrap_or_default()), cx);
+                    self.end_case(RepairBlocker::Nobody(said.unwrap_or_default()), cx);
                 }
             },
         }

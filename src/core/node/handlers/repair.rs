@@ -6,7 +6,7 @@
 //! is refused and asks elsewhere.
 //!
 //! One block is repaired after the other. Together with all other doubtful blocks that the same hashes cover, it forms
-//! a *case* (`case`):
+//! a *case* (`task`):
 //!
 //! 1. A job checks this node's own bytes. If they are right, the table of checksums was wrong, and is corrected.
 //! 2. Otherwise a peer that has the same transactions is asked for the bytes at this place. This is only done up to a
@@ -25,33 +25,33 @@
 //!
 //! Nothing here trusts a checksum to say which bytes are right, and no byte is written that a hash has not verified.
 
-mod case;
 mod examine;
 mod lend;
+mod task;
 
 use std::collections::BTreeSet;
 
-use case::{Case, new_case};
-use examine::Examining;
+use examine::ExaminationProgress;
 use lend::Lending;
 #[cfg(test)]
 use lend::REPAIR_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+use task::{RepairTask, new_case};
 
-use crate::node::state::{Context, Event, Why, local_file};
+use crate::node::state::{Context, Event, RepairBlocker, local_file};
 use crate::types::NodeId;
 
 /// The present repair, and the reads for other nodes.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Mending {
-    case: Option<Case>,
-    examining: Examining,
+pub(in crate::node) struct BlockRepair {
+    case: Option<RepairTask>,
+    examining: ExaminationProgress,
     lending: Lending,
 }
 
-impl Mending {
+impl BlockRepair {
     /// When the next action is due, in microseconds of the monotonic clock.
-    pub(in crate::node) fn mend_due_us(&self, cx: &Context) -> Option<u64> {
+    pub(in crate::node) fn repair_due_us(&self, cx: &Context) -> Option<u64> {
         match &self.case {
             Some(case) => case.due_us(),
             None => cx.damage.first_due(cx.file.committed()).map(|(_, due_us)| due_us),
@@ -59,7 +59,7 @@ impl Mending {
     }
 
     /// A connection to a peer was opened or lost. A new peer may have what no other one had.
-    pub(in crate::node) fn mend_connection(&mut self, peer: NodeId, up: bool, cx: &mut Context) {
+    pub(in crate::node) fn repair_connection(&mut self, peer: NodeId, up: bool, cx: &mut Context) {
         if up {
             cx.damage.retry_now(cx.now);
         } else if let Some(case) = &mut self.case {
@@ -73,7 +73,7 @@ fn after_repair(cx: &mut Context) {
     cx.tell(Event::Repaired);
 }
 
-impl Mending {
+impl BlockRepair {
     /// Begins a case with the block that is due first. Returns whether there is a case.
     fn begin_case(&mut self, cx: &mut Context) -> bool {
         let first = cx.damage.first_due(cx.file.committed());
@@ -89,7 +89,7 @@ impl Mending {
             Err(why) => local_file::put_off(
                 generation,
                 &BTreeSet::from([block]),
-                Why::Soon(why.to_string()),
+                RepairBlocker::Soon(why.to_string()),
                 cx,
             ),
         }
@@ -97,10 +97,10 @@ impl Mending {
     }
 }
 
-impl Mending {
+impl BlockRepair {
     // ---- progress ----
 
-    pub(in crate::node) fn poll_mend(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn poll_repair(&mut self, cx: &mut Context) {
         local_file::note_doubts(cx);
         local_file::forget_gone(cx);
         self.poll_examination(cx);

@@ -8,15 +8,17 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Mending, after_repair};
+use super::{BlockRepair, after_repair};
 use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, Retry};
-use crate::node::state::{Context, Examination, Finding, JobDone, JobPurpose, jobs, local_file};
+use crate::node::state::{
+    Context, DamagedContent, Examination, JobDone, JobPurpose, jobs, local_file,
+};
 use crate::pack::{Job, JobError, JobOutcome, Mark};
 use crate::types::Seq;
 
 /// The progress of the examination. Its result is in `Damage`.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Examining {
+pub(super) struct ExaminationProgress {
     /// The job, and the transaction as of which it marks.
     running: Option<(u64, Seq)>,
     /// When the last attempt was made, and how many in a row have failed.
@@ -26,7 +28,7 @@ pub(super) struct Examining {
     lost_at: Option<Seq>,
 }
 
-impl Mending {
+impl BlockRepair {
     pub(super) fn poll_examination(&mut self, cx: &mut Context) {
         if local_file::examination(cx).is_none()
             && let Some(outdated) = cx.damage.replace_examination(None)
@@ -48,7 +50,7 @@ impl Mending {
             }
             let blocks = cx.damage.of(cx.file.generation());
             let Some(detour) = cx.file.shelf().detour(blocks, settled) else { return };
-            let (detour, finding) = (Arc::new(detour), Finding::Pending);
+            let (detour, finding) = (Arc::new(detour), DamagedContent::Pending);
             cx.damage.replace_examination(Some(Examination { detour, finding }));
             examining.begin(settled, cx);
             cx.beat_soon();
@@ -68,14 +70,14 @@ impl Mending {
                     cx.free(marked);
                 }
                 examining.failures = 0;
-                local_file::note_finding(Finding::Garbage, cx);
+                local_file::note_finding(DamagedContent::Garbage, cx);
             }
             Err(error) => {
                 examining.failures += 1;
                 examining.lost_at = matches!(error, JobError::Lost { .. }).then_some(seq);
                 // Further damage may still be repaired.
                 if !done.damaged {
-                    local_file::note_finding(Finding::Needed(error.to_string()), cx);
+                    local_file::note_finding(DamagedContent::Needed(error.to_string()), cx);
                 }
             }
         }
@@ -83,7 +85,7 @@ impl Mending {
     }
 }
 
-impl Examining {
+impl ExaminationProgress {
     fn is_due_again(&self, settled: Seq, cx: &Context) -> bool {
         let pause_ms = (EXAMINE_AGAIN_MS << self.failures.min(16)).min(EXAMINE_AGAIN_MS_MAX);
         self.running.is_none()

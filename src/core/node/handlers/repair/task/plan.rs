@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Case, RepairStage};
+use super::{RepairStage, RepairTask};
 use crate::node::state::Context;
 use crate::pack::{Blocks, Proof};
 use crate::shelf::Shelf;
@@ -12,7 +12,7 @@ use crate::types::{BlockRoot, Chain, Generation};
 
 /// What prevents a repair for now.
 #[derive(Debug, thiserror::Error)]
-pub enum NotNow {
+pub enum RepairDelay {
     #[error("its file is closed")]
     Closed,
     #[error("the data after it is still being written")]
@@ -29,9 +29,9 @@ pub fn new_case(
     generation: Generation,
     mut starts: BTreeSet<u64>,
     cx: &mut Context,
-) -> Result<Case, NotNow> {
+) -> Result<RepairTask, RepairDelay> {
     let id = cx.jobs.next_job();
-    let shelf = cx.file.shelf_of(generation).ok_or(NotNow::Closed)?;
+    let shelf = cx.file.shelf_of(generation).ok_or(RepairDelay::Closed)?;
     let list = agreed_list(shelf, cx);
     let bad = cx.damage.of(generation);
     let end = shelf.tip().offset;
@@ -66,11 +66,11 @@ pub fn new_case(
     let is_current = generation == cx.file.generation();
     let on_disk = if is_current { cx.file.durable().offset } else { end };
     if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting()) {
-        return Err(NotNow::BeingWritten);
+        return Err(RepairDelay::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
     let job = 0;
-    Ok(Case {
+    Ok(RepairTask {
         id,
         generation,
         base_hash: shelf.base_hash(),
