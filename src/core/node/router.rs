@@ -26,8 +26,8 @@ use super::handlers::indexer::{Findings, Indexer};
 use super::handlers::leading::Leading;
 use super::handlers::names::Names;
 use super::handlers::proxies::Proxies;
+use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
-use super::handlers::restore::Restoring;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
 use super::handlers::status::{admin, beats, copies};
@@ -62,7 +62,7 @@ pub struct Core {
     pub(super) proxies: Proxies,
     pub(super) generations: Generations,
     pub(super) repair: BlockRepair,
-    pub(super) restoring: Restoring,
+    pub(super) reconstruction: Reconstruction,
     pub(super) scrub: Scrub,
     pub(super) indexer: Indexer,
     pub(super) names: Names,
@@ -228,7 +228,7 @@ impl Core {
             |core| members::poll_removed(&mut core.cx),
             |core| members::poll_connections(&mut core.cx),
             |core| {
-                if !core.restoring.needs_old_file(&core.cx) {
+                if !core.reconstruction.needs_old_file(&core.cx) {
                     core.generations.poll_rebase(&mut core.cx);
                 }
             },
@@ -251,7 +251,7 @@ impl Core {
             },
             Core::poll_leading,
             |core| core.role.give_up_tail(&mut core.cx),
-            |core| core.restoring.poll_restore(&mut core.cx),
+            |core| core.reconstruction.poll_reconstruction(&mut core.cx),
             |core| core.repair.poll_repair(&mut core.cx),
             |core| {
                 let scrub = Findings::new(core.scrub.is_owed(), core.scrub.fatal());
@@ -378,7 +378,7 @@ impl Core {
             Purpose::Founded => voter::on_founded(cx),
             Purpose::Outdated => voter::on_outdated_marked(cx),
             Purpose::Mend => self.repair.on_blocks_written(task, done, cx),
-            Purpose::Restore => self.restoring.on_written(task, done, cx),
+            Purpose::Restore => self.reconstruction.on_written(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
                     self.names.on_checked(looked, cx);
@@ -396,7 +396,7 @@ impl Core {
             Some(JobPurpose::Repair) => self.repair.on_repair_job(job, done.result, cx),
             Some(JobPurpose::Examine) => self.repair.on_examined(done, cx),
             Some(JobPurpose::Lend) => self.repair.on_lent(job, done.result, cx),
-            Some(JobPurpose::Restore) => self.restoring.on_job(job, done.result, cx),
+            Some(JobPurpose::Restore) => self.reconstruction.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
             Some(JobPurpose::Index) => self.indexer.on_job(done, cx),
             Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),
@@ -449,8 +449,10 @@ impl Core {
             Kind::BlockList(list) => self.generations.on_block_list(from, list, cx),
             Kind::RepairRequest(request) => self.repair.on_repair_request(from, request, cx),
             Kind::RepairReply(reply) => self.repair.on_repair_reply(from, reply, cx),
-            Kind::CompareRequest(request) => self.restoring.on_compare_request(from, request, cx),
-            Kind::CompareReply(reply) => self.restoring.on_compare_reply(from, reply, cx),
+            Kind::CompareRequest(request) => {
+                self.reconstruction.on_compare_request(from, request, cx)
+            }
+            Kind::CompareReply(reply) => self.reconstruction.on_compare_reply(from, reply, cx),
             Kind::Confirm(question) => confirm::on_confirm(from, question, cx),
             Kind::ConfirmReply(reply) => self.role.on_confirm_reply(from, reply, cx),
             Kind::Register(register) => self.role.on_register(from, register, cx),

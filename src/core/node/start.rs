@@ -29,7 +29,7 @@
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
 //! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
-//! A master sends that again. Without one, the nodes restore their files from each other (`restore`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
+//! A master sends that again. Without one, the nodes restore their files from each other (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
 //! looks complete or as if a crash has interrupted an append.
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
@@ -53,7 +53,7 @@ use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leading::Leading;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::status::{admin, beats, copies};
-use crate::node::handlers::{generations, indexer, names, repair, restore, scrub};
+use crate::node::handlers::{generations, indexer, names, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
     AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
@@ -307,7 +307,7 @@ pub fn start_with(
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
         repair: repair::BlockRepair::default(),
-        restoring: restore::Restoring::new(kept::read(&*disk)?),
+        reconstruction: reconstruct::Reconstruction::new(kept::read(&*disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),
         names: names::Names::begin_at(now),

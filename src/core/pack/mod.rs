@@ -38,7 +38,8 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::shelf::{
-    Doubtful, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of, restore,
+    Doubtful, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of,
+    reconstruct,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -75,7 +76,7 @@ pub enum Job {
     /// Checks bytes against agreed hashes.
     Judge(Box<Judge>),
     /// A part of the restoration of a damaged file from other damaged ones.
-    Restore(Box<restore::Work>),
+    Restore(Box<reconstruct::ReconstructJob>),
     /// Saves the index of a file that is in use.
     Index(Box<Indexing>),
 }
@@ -120,7 +121,7 @@ pub enum JobOutcome {
     /// Of [`Job::Judge`].
     Judged(Judged),
     /// Of [`Job::Restore`].
-    Restore(restore::Done),
+    Restore(reconstruct::ReconstructOutcome),
     /// Of [`Job::Index`].
     Indexed(Box<Written>),
 }
@@ -234,7 +235,7 @@ pub enum JobError {
 }
 
 impl Job {
-    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `Done` or an error.
+    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `ReconstructOutcome` or an error.
     pub fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         match self {
             Job::Mark(mark) => mark.step(disk),

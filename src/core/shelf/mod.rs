@@ -14,7 +14,7 @@
 //! * `detour`: what a pack must know to do without damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses
-//! * `restore`: puts a damaged file together again from copies that may be damaged too
+//! * `reconstruct`: puts a damaged file together again from copies that may be damaged too
 //! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
 //!   garbage
 //! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again;
@@ -39,9 +39,9 @@ mod oid_map;
 mod open;
 mod prefetch;
 mod reader;
+pub mod reconstruct;
 mod record_cache;
 mod repair;
-pub mod restore;
 mod saved_places;
 mod scan;
 mod step_reads;
@@ -185,6 +185,6 @@ mod format_tests;
 mod rot_tests;
 pub mod testing;
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::find_flipped_bit as turned_bit;
+pub use self::{find_flipped_bit as turned_bit, reconstruct as restore};

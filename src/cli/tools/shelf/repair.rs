@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::shelf;
-use packmaster_core::shelf::restore::Merged;
-use packmaster_core::shelf::{Repaired, ShelfError, restore};
+use packmaster_core::shelf::reconstruct::MergeOutcome;
+use packmaster_core::shelf::{Repaired, ShelfError, reconstruct};
 use packmaster_core::storage::kept::Kept;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskFile, kept};
@@ -81,18 +81,18 @@ pub fn repair(args: &Args) -> Result<()> {
 fn restore_kept(disk: &dyn Disk, kept: &Kept, copy: &Arc<dyn DiskFile>, shown: &str) -> Result<()> {
     let piece = &kept.pieces[0].name;
     let merged =
-        restore::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
+        reconstruct::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
             format!("restore {shown} with {piece}, where the node has kept its damaged part")
         })?;
     match merged {
-        Merged::Whole(restored) => {
+        MergeOutcome::Whole(restored) => {
             outln!(
                 "{shown}: restored up to seq {} with {piece}; the node takes the result when it starts",
                 restored.tip.seq
             );
             Ok(())
         }
-        Merged::Lacks(offset) => bail!(
+        MergeOutcome::Lacks(offset) => bail!(
             "{shown} is damaged after offset {offset}, and {} has no bytes that match the hashes there: try another \
              copy. Nothing was changed",
             copy.name()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{StartError, at, links};
 use crate::mutants::{self, Mutant};
-use crate::shelf::restore::flipped_bit;
+use crate::shelf::reconstruct::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::{self, Kept, Piece};

@@ -5,7 +5,7 @@
 
 use super::{StartError, at};
 use crate::shelf::Shelf;
-use crate::shelf::restore::{RESTORED, Restored};
+use crate::shelf::reconstruct::{FilePatches, RESTORED};
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, kept, synced};
 use crate::types::Tip;
@@ -19,7 +19,7 @@ pub(super) fn put_back(
     open: impl FnOnce() -> Result<Shelf, StartError>,
 ) -> Result<(Shelf, Option<Tip>), StartError> {
     let Some(kept) = kept::read(disk)?.filter(|kept| kept.is_all) else { return Ok((shelf, None)) };
-    let Some(restored) = Restored::read(disk, &kept)? else { return Ok((shelf, None)) };
+    let Some(restored) = FilePatches::read(disk, &kept)? else { return Ok((shelf, None)) };
     let tip = restored.tip;
     if at(shelf.name(), shelf.find(&tip))? {
         return Ok((shelf, Some(tip)));

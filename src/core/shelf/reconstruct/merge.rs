@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::mixtures::{self, Source};
-use super::{Damaged, Merged, Patches, Restored, image};
+use super::{DamagedFile, FilePatches, MergeOutcome, Patches, image};
 use crate::shelf::{End, Found, Kind, Progress, Reached, Scan, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
@@ -32,7 +32,7 @@ const TRIED_BYTES_MAX: u64 = 4 << 30;
 
 /// A merge in progress.
 pub struct Merge {
-    damaged: Damaged,
+    damaged: DamagedFile,
     /// The file as it is.
     ours: Arc<dyn DiskFile>,
     /// The blocks in which each copy differs from it.
@@ -64,7 +64,7 @@ struct Search {
 impl Merge {
     pub(super) fn new(
         disk: &dyn Disk,
-        damaged: &Damaged,
+        damaged: &DamagedFile,
         copies: Vec<Patches>,
     ) -> Result<Merge, DiskError> {
         let ours = image::of(disk, damaged)?;
@@ -82,7 +82,7 @@ impl Merge {
         })
     }
 
-    pub(super) fn step(&mut self) -> Result<Option<Merged>, ShelfError> {
+    pub(super) fn step(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         let Some(scan) = &mut self.scan else { return self.search_on() };
         let verified = &mut self.verified;
         let progress = scan.step(STEP_BYTES, &mut |found| {
@@ -99,8 +99,8 @@ impl Merge {
             self.unproved = None;
         }
         let (may_be_torn, flips) = match &self.damaged {
-            Damaged::Kept(kept) => (self.verified.is_some() && self.at() >= kept.synced, true),
-            Damaged::InUse { .. } => (false, false),
+            DamagedFile::Kept(kept) => (self.verified.is_some() && self.at() >= kept.synced, true),
+            DamagedFile::InUse { .. } => (false, false),
         };
         let sources = mixtures::sources(self.copies.len(), flips);
         self.search = Search { sources, is_torn: is_torn && may_be_torn, ..Search::default() };
@@ -124,7 +124,7 @@ impl Merge {
         }
     }
 
-    fn search_on(&mut self) -> Result<Option<Merged>, ShelfError> {
+    fn search_on(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         // The first step of a trial reads a single transaction.
         let (mixture, mut scan, budget) = match self.search.trial.take() {
             Some((mixture, scan)) => (mixture, scan, STEP_BYTES),
@@ -186,14 +186,14 @@ impl Merge {
     }
 
     /// No mixture gives a unit that is known to be the file's own.
-    fn end_search(&mut self) -> Result<Option<Merged>, ShelfError> {
+    fn end_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         if self.search.is_torn {
             return self.finish().map(Some);
         }
         let at = self.at();
         let from = *self.unproved.get_or_insert(at);
         let Some((mixture, unit)) = self.search.other.take() else {
-            return Ok(Some(Merged::Lacks(from)));
+            return Ok(Some(MergeOutcome::Lacks(from)));
         };
         self.accept(&mixture, unit)?;
         Ok(None)
@@ -232,21 +232,21 @@ impl Merge {
     }
 
     /// All complete units are verified.
-    fn finish(&mut self) -> Result<Merged, ShelfError> {
+    fn finish(&mut self) -> Result<MergeOutcome, ShelfError> {
         let Some(tip) = self.verified.as_ref().and_then(tip_of) else {
-            return Ok(Merged::Lacks(0));
+            return Ok(MergeOutcome::Lacks(0));
         };
         let is_restored = match &self.damaged {
-            Damaged::InUse { tip: wanted, .. } => tip == *wanted,
-            Damaged::Kept(kept) => {
+            DamagedFile::InUse { tip: wanted, .. } => tip == *wanted,
+            DamagedFile::Kept(kept) => {
                 self.is_own(self.verified.as_ref())?
                     || (tip.offset, tip.epoch) == (kept.end, kept.epoch)
             }
         };
         if !is_restored {
-            return Ok(Merged::Lacks(self.unproved.unwrap_or(tip.offset)));
+            return Ok(MergeOutcome::Lacks(self.unproved.unwrap_or(tip.offset)));
         }
-        Ok(Merged::Whole(Restored { tip, blocks: Patches::clone(&self.patches) }))
+        Ok(MergeOutcome::Whole(FilePatches { tip, blocks: Patches::clone(&self.patches) }))
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Damaged, Patches, image};
+use super::{DamagedFile, Patches, image};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::Kept;
 use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
@@ -22,16 +22,16 @@ const COPY: u64 = 1 << 20;
 
 /// What makes a damaged file as it was before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Restored {
+pub struct FilePatches {
     /// The end of its last complete transaction.
     pub tip: Tip,
     /// The right bytes of the blocks that were damaged.
     pub blocks: Patches,
 }
 
-impl Restored {
+impl FilePatches {
     /// The saved result for this file, if there is a readable one.
-    pub fn read(disk: &dyn Disk, kept: &Kept) -> Result<Option<Restored>, DiskError> {
+    pub fn read(disk: &dyn Disk, kept: &Kept) -> Result<Option<FilePatches>, DiskError> {
         if !disk.exists(RESTORED)? {
             return Ok(None);
         }
@@ -76,12 +76,12 @@ impl Restored {
     }
 
     fn file(&self, disk: &dyn Disk, kept: &Kept) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let damaged = image::of(disk, &Damaged::Kept(kept.clone()))?;
+        let damaged = image::of(disk, &DamagedFile::Kept(kept.clone()))?;
         Ok(image::patched(damaged, Arc::new(self.blocks.clone()), 0))
     }
 }
 
-fn decode(bytes: &[u8], piece: &str) -> Option<Restored> {
+fn decode(bytes: &[u8], piece: &str) -> Option<FilePatches> {
     fn number(rest: &mut &[u8]) -> Option<u64> {
         Some(u64::from_be_bytes(rest.split_off(..8)?.try_into().ok()?))
     }
@@ -100,5 +100,5 @@ fn decode(bytes: &[u8], piece: &str) -> Option<Restored> {
     while !rest.is_empty() {
         blocks.insert(number(rest)?, Bytes::copy_from_slice(counted(rest)?));
     }
-    Some(Restored { tip, blocks })
+    Some(FilePatches { tip, blocks })
 }

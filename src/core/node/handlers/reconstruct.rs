@@ -6,7 +6,7 @@
 //!
 //! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
 //!    own blocks that differ, whatever state they are in (`lend`).
-//! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage (`shelf::restore`).
+//! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage (`shelf::reconstruct`).
 //! 3. If the file is in use, the right blocks are written over the damaged ones. If a start has put it aside
 //!    (`storage::kept`), they are saved, and the node starts again with its whole file.
 //!
@@ -30,8 +30,9 @@ use crate::node::state::{
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
-use crate::shelf::restore::{
-    COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, Damaged, Done, Merged, Patches, Restored, Work,
+use crate::shelf::reconstruct::{
+    COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, DamagedFile, FilePatches, MergeOutcome, Patches,
+    ReconstructJob, ReconstructOutcome,
 };
 use crate::storage::CHECK_BLOCK;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
@@ -46,7 +47,7 @@ const REPEATS_MAX: u32 = 3;
 
 /// The present attempt, and the comparisons for other nodes.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Restoring {
+pub(in crate::node) struct Reconstruction {
     /// The file that a start has put aside, while this node recovers.
     kept: Option<Kept>,
     /// None while nothing is to be restored.
@@ -70,7 +71,7 @@ struct Pause {
 
 #[derive(Serialize, Deserialize)]
 struct Attempt {
-    damaged: Damaged,
+    damaged: DamagedFile,
     /// The nodes that are still to be compared. The last one is compared now, and has got as far as `offset`.
     peers: Vec<NodeId>,
     offset: u64,
@@ -118,7 +119,7 @@ impl Attempt {
     }
 }
 
-fn start(work: Work, cx: &mut Context) -> u64 {
+fn start(work: ReconstructJob, cx: &mut Context) -> u64 {
     jobs::start_job(JobPurpose::Restore, Job::Restore(Box::new(work)), cx)
 }
 
@@ -136,12 +137,12 @@ fn has_sound_master(cx: &Context) -> bool {
     beat.is_some_and(|beat| beat.open && eligible::damage(beat).is_none())
 }
 
-impl Restoring {
-    pub(in crate::node) fn new(kept: Option<Kept>) -> Restoring {
-        Restoring { kept, ..Restoring::default() }
+impl Reconstruction {
+    pub(in crate::node) fn new(kept: Option<Kept>) -> Reconstruction {
+        Reconstruction { kept, ..Reconstruction::default() }
     }
 
-    pub(in crate::node) fn poll_restore(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn poll_reconstruction(&mut self, cx: &mut Context) {
         self.kept.take_if(|_| cx.voter.recovering().is_none());
         let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
         let pause = self.pause.get_or_insert_with(|| Pause {
@@ -179,11 +180,11 @@ impl Restoring {
         self.kept.is_some()
             && !cx.file.shelf().is_placeholder()
             && self.pause.as_ref().is_none_or(|pause| pause.failures == 0)
-            && matches!(self.damaged(cx), Some(Damaged::Kept(_)))
+            && matches!(self.damaged(cx), Some(DamagedFile::Kept(_)))
     }
 
     /// The file to restore, if the usual ways do not work at present.
-    fn damaged(&self, cx: &Context) -> Option<Damaged> {
+    fn damaged(&self, cx: &Context) -> Option<DamagedFile> {
         if cx.voter.quarantined().is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
             return None;
         }
@@ -194,12 +195,12 @@ impl Restoring {
             && (kept.generation == generation || shelf.is_placeholder())
             && !has_sound_master(cx)
         {
-            return Some(Damaged::Kept(kept.clone()));
+            return Some(DamagedFile::Kept(kept.clone()));
         }
         let waits =
             local_file::nobody_repairs(cx) || local_file::uncommitted_damage(0, 0, cx).is_some();
         (waits && !cx.file.cutting() && cx.control.data_members().count() > 1)
-            .then(|| Damaged::InUse { name: shelf.name().to_owned(), generation, tip })
+            .then(|| DamagedFile::InUse { name: shelf.name().to_owned(), generation, tip })
     }
 
     fn rest(&mut self, cx: &mut Context) {
@@ -232,7 +233,7 @@ impl Restoring {
         let Some(attempt) = &mut self.attempt else { return };
         let damaged = attempt.damaged.clone();
         if !attempt.peers.is_empty() {
-            let job = start(Work::Sums(damaged, attempt.offset..attempt.until()), cx);
+            let job = start(ReconstructJob::Sums(damaged, attempt.offset..attempt.until()), cx);
             attempt.stage = Stage::Summing { job };
             return;
         }
@@ -240,15 +241,16 @@ impl Restoring {
         let blocks = || copies.iter().flat_map(Patches::values);
         let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
         let is_useless = match damaged {
-            Damaged::Kept(_) => {
+            DamagedFile::Kept(_) => {
                 self.pause.as_ref().is_some_and(|pause| pause.useless == Some(checksum))
             }
-            Damaged::InUse { .. } => blocks().next().is_none(),
+            DamagedFile::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
             return self.fail(cx);
         }
-        attempt.stage = Stage::Merging { job: start(Work::Merge(damaged, copies), cx), checksum };
+        attempt.stage =
+            Stage::Merging { job: start(ReconstructJob::Merge(damaged, copies), cx), checksum };
     }
 
     /// A node has sent its blocks that differ.
@@ -304,14 +306,14 @@ impl Restoring {
             return self.on_compared(job, result, cx);
         };
         match result {
-            Ok(JobOutcome::Restore(Done::Sums(sums))) => attempt.ask(sums, 0, cx),
-            Ok(JobOutcome::Restore(Done::Merged(Merged::Whole(restored)))) => {
+            Ok(JobOutcome::Restore(ReconstructOutcome::Sums(sums))) => attempt.ask(sums, 0, cx),
+            Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Whole(restored)))) => {
                 self.on_whole(restored, cx)
             }
-            Ok(JobOutcome::Restore(Done::Merged(Merged::Lacks(offset)))) => {
+            Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Lacks(offset)))) => {
                 self.on_lacks(offset, cx)
             }
-            Ok(JobOutcome::Restore(Done::Saved(true))) => {
+            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => {
                 cx.start_again("its damaged file is restored, and the next start takes it")
             }
             Ok(_) => self.fail(cx),
@@ -325,7 +327,7 @@ impl Restoring {
     // ---- the result ----
 
     fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
-        if let Some(Attempt { damaged: Damaged::Kept(kept), stage, .. }) = &self.attempt
+        if let Some(Attempt { damaged: DamagedFile::Kept(kept), stage, .. }) = &self.attempt
             && let (Stage::Merging { checksum, .. }, Some(pause)) = (stage, &mut self.pause)
         {
             pause.useless = Some(*checksum);
@@ -339,24 +341,26 @@ impl Restoring {
         self.fail(cx);
     }
 
-    fn on_whole(&mut self, restored: Restored, cx: &mut Context) {
+    fn on_whole(&mut self, restored: FilePatches, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
         let (shelf, tip) = (cx.file.shelf(), restored.tip);
         let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
             // If others have heard of more, the file was too short before it was damaged.
-            Damaged::Kept(kept) => {
+            DamagedFile::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
                     epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
                 let continues = (!has_it && !shelf.is_placeholder()).then(|| shelf.tip());
-                let save = Work::Save { kept: kept.clone(), restored, continues };
+                let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
                 (!is_short).then(|| Stage::Saving { job: start(save, cx) })
             }
-            Damaged::InUse { name, .. } if has_it && name == shelf.name() && !cx.file.cutting() => {
+            DamagedFile::InUse { name, .. }
+                if has_it && name == shelf.name() && !cx.file.cutting() =>
+            {
                 write(restored.blocks, cx)
             }
-            Damaged::InUse { .. } => None,
+            DamagedFile::InUse { .. } => None,
         };
         match stage {
             Some(stage) => attempt.stage = stage,

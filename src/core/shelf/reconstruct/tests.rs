@@ -59,8 +59,8 @@ fn restore_as(kept: &Kept, ours: &[u8], copies: &[&[u8]]) -> Result<Vec<u8>, u64
     let copies: Vec<_> = copies.iter().enumerate().map(open).collect();
     let merged = from_copies(&disk, kept, &copies).unwrap();
     assert!(get(&disk, PIECE) == ours, "the damaged file is never changed");
-    let saved = Restored::read(&disk, kept).unwrap();
-    if let Merged::Lacks(offset) = merged {
+    let saved = FilePatches::read(&disk, kept).unwrap();
+    if let MergeOutcome::Lacks(offset) = merged {
         assert_eq!(saved, None);
         return Err(offset);
     }
@@ -159,8 +159,8 @@ fn an_incomplete_last_transaction_is_left_out_only_if_it_was_never_synced() {
 fn a_result_is_not_taken_for_that_of_another_loss() {
     let (disk, (right, tips)) = (MemDisk::new(), file(&[3]));
     let mut kept = kept(&right);
-    Restored { tip: tips[1], blocks: Patches::new() }.save(&disk, &kept).unwrap();
-    assert!(Restored::read(&disk, &kept).unwrap().is_some());
+    FilePatches { tip: tips[1], blocks: Patches::new() }.save(&disk, &kept).unwrap();
+    assert!(FilePatches::read(&disk, &kept).unwrap().is_some());
     kept.pieces[0].name += "-later";
-    assert_eq!(Restored::read(&disk, &kept).unwrap(), None);
+    assert_eq!(FilePatches::read(&disk, &kept).unwrap(), None);
 }

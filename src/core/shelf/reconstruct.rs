@@ -22,7 +22,7 @@ use bytes::Bytes;
 pub use compare::{COMPARED_BYTES_MAX, Differences};
 pub use merge::Merge;
 pub(crate) use mixtures::flipped_bit;
-pub use saved::{RESTORED, Restored};
+pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
@@ -38,7 +38,7 @@ pub type Patches = BTreeMap<u64, Bytes>;
 
 /// The file to restore.
 #[derive(Clone, Serialize, Deserialize)]
-pub enum Damaged {
+pub enum DamagedFile {
     /// A start has put it aside, or its end.
     Kept(Kept),
     /// A node has it open.
@@ -52,48 +52,48 @@ pub enum Damaged {
     },
 }
 
-impl Damaged {
+impl DamagedFile {
     /// The generation whose files can help.
     pub fn generation(&self) -> Generation {
         match self {
-            Damaged::Kept(kept) => kept.generation,
-            Damaged::InUse { generation, .. } => *generation,
+            DamagedFile::Kept(kept) => kept.generation,
+            DamagedFile::InUse { generation, .. } => *generation,
         }
     }
 
     /// Its length in bytes.
     pub fn end(&self) -> u64 {
         match self {
-            Damaged::Kept(kept) => kept.end,
-            Damaged::InUse { tip, .. } => tip.offset,
+            DamagedFile::Kept(kept) => kept.end,
+            DamagedFile::InUse { tip, .. } => tip.offset,
         }
     }
 }
 
 /// The result of a merge.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Merged {
+pub enum MergeOutcome {
     /// The file is as before the damage.
-    Whole(Restored),
+    Whole(FilePatches),
     /// No copy helps with the base or the transaction that begins at this offset.
     Lacks(u64),
 }
 
 /// The parts of a restoration that read or write files.
-pub enum Work {
+pub enum ReconstructJob {
     /// Computes the checksums of the blocks in this range of the damaged file.
-    Sums(Damaged, std::ops::Range<u64>),
+    Sums(DamagedFile, std::ops::Range<u64>),
     /// Finds the blocks of a copy that have other checksums.
     Compare {
         /// The files that make up the copy.
         layers: Vec<Piece>,
         /// The compared bytes. They begin with a block.
         range: std::ops::Range<u64>,
-        /// From [`Work::Sums`].
+        /// From [`ReconstructJob::Sums`].
         sums: Bytes,
     },
     /// Looks for the right bytes among the differing blocks of each copy.
-    Merge(Damaged, Vec<Patches>),
+    Merge(DamagedFile, Vec<Patches>),
     /// `Merge` after its first step.
     Merging(Box<Merge>),
     /// Saves the result for the next start.
@@ -101,43 +101,43 @@ pub enum Work {
         /// The file that was restored.
         kept: Kept,
         /// The result of its merge.
-        restored: Restored,
+        restored: FilePatches,
         /// Nothing is saved unless the restored file has this position.
         continues: Option<Tip>,
     },
 }
 
-/// The result of [`Work`].
+/// The result of [`ReconstructJob`].
 #[derive(Serialize, Deserialize)]
-pub enum Done {
+pub enum ReconstructOutcome {
     /// The CRC32C of each block, in 4 big-endian bytes.
     Sums(Bytes),
-    /// Of [`Work::Compare`].
+    /// Of [`ReconstructJob::Compare`].
     Compared(Differences),
-    /// Of [`Work::Merge`].
-    Merged(Merged),
+    /// Of [`ReconstructJob::Merge`].
+    Merged(MergeOutcome),
     /// Whether it was saved.
     Saved(bool),
 }
 
-impl Work {
+impl ReconstructJob {
     /// Does a part of the work. Must not be called again after `Some` or an error.
-    pub fn step(&mut self, disk: &dyn Disk) -> Result<Option<Done>, ShelfError> {
+    pub fn step(&mut self, disk: &dyn Disk) -> Result<Option<ReconstructOutcome>, ShelfError> {
         Ok(match self {
-            Work::Sums(damaged, range) => {
-                Some(Done::Sums(compare::sums(&*image::of(disk, damaged)?, range)?))
+            ReconstructJob::Sums(damaged, range) => {
+                Some(ReconstructOutcome::Sums(compare::sums(&*image::of(disk, damaged)?, range)?))
             }
-            Work::Compare { layers, range, sums } => {
+            ReconstructJob::Compare { layers, range, sums } => {
                 let copy = image::join(disk, layers, None)?;
-                Some(Done::Compared(compare::differences(&*copy, range, sums)?))
+                Some(ReconstructOutcome::Compared(compare::differences(&*copy, range, sums)?))
             }
-            Work::Merge(damaged, copies) => {
+            ReconstructJob::Merge(damaged, copies) => {
                 let merge = Merge::new(disk, damaged, std::mem::take(copies))?;
-                *self = Work::Merging(Box::new(merge));
+                *self = ReconstructJob::Merging(Box::new(merge));
                 None
             }
-            Work::Merging(merge) => merge.step()?.map(Done::Merged),
-            Work::Save { kept, restored, continues } => {
+            ReconstructJob::Merging(merge) => merge.step()?.map(ReconstructOutcome::Merged),
+            ReconstructJob::Save { kept, restored, continues } => {
                 let fits = match continues {
                     Some(tip) => restored.has(disk, kept, tip)?,
                     None => true,
@@ -145,7 +145,7 @@ impl Work {
                 if fits {
                     restored.save(disk, kept)?;
                 }
-                Some(Done::Saved(fits))
+                Some(ReconstructOutcome::Saved(fits))
             }
         })
     }
@@ -156,19 +156,26 @@ pub fn from_copies(
     disk: &dyn Disk,
     kept: &Kept,
     copies: &[Arc<dyn DiskFile>],
-) -> Result<Merged, ShelfError> {
-    let damaged = Damaged::Kept(kept.clone());
+) -> Result<MergeOutcome, ShelfError> {
+    let damaged = DamagedFile::Kept(kept.clone());
     let ours = image::of(disk, &damaged)?;
     let copies = copies.iter().map(|copy| compare::all_differences(&*ours, &**copy));
     let mut merge = Merge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
     loop {
         let Some(merged) = merge.step()? else { continue };
-        if let Merged::Whole(restored) = &merged {
+        if let MergeOutcome::Whole(restored) = &merged {
             restored.save(disk, kept)?;
         }
         return Ok(merged);
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    DamagedFile as Damaged, FilePatches as Restored, MergeOutcome as Merged,
+    ReconstructJob as Work, ReconstructOutcome as Done,
+};
 
 #[cfg(test)]
 mod tests;

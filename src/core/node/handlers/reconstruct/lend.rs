@@ -9,10 +9,10 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::{Restoring, start};
+use super::{Reconstruction, start};
 use crate::node::state::{Context, Handled, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
-use crate::shelf::restore::{COMPARED_BYTES_MAX, Done, Work};
+use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::kept::Piece;
 use crate::storage::task::generation_of;
@@ -31,7 +31,7 @@ struct Comparison {
     id: u64,
 }
 
-impl Restoring {
+impl Reconstruction {
     /// Another node asks which of this node's blocks have other checksums than its own.
     pub fn on_compare_request(
         &mut self,
@@ -50,7 +50,7 @@ impl Restoring {
             ));
         };
         let layers = self.layers(Generation(generation), cx);
-        let job = start(Work::Compare { layers, range: offset..end, sums }, cx);
+        let job = start(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
         if let Some(earlier) = self.lending.jobs.insert(from, Comparison { job, id }) {
             jobs::cancel_job(earlier.job, cx);
         }
@@ -82,7 +82,7 @@ impl Restoring {
         let Some((to, id)) = asker.map(|(to, comparison)| (*to, comparison.id)) else { return };
         self.lending.jobs.remove(&to);
         let mut reply = pb::CompareReply { id, ..Default::default() };
-        if let Ok(JobOutcome::Restore(Done::Compared(found))) = result {
+        if let Ok(JobOutcome::Restore(ReconstructOutcome::Compared(found))) = result {
             let block = |(offset, data)| pb::DifferingBlock { offset, data };
             (reply.upto, reply.blocks) =
                 (found.upto, found.blocks.into_iter().map(block).collect());

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use super::{Damaged, Patches};
+use super::{DamagedFile, Patches};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::kept::Piece;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
 /// The damaged file as it is.
-pub(super) fn of(disk: &dyn Disk, damaged: &Damaged) -> Result<Arc<dyn DiskFile>, DiskError> {
+pub(super) fn of(disk: &dyn Disk, damaged: &DamagedFile) -> Result<Arc<dyn DiskFile>, DiskError> {
     let layers = match damaged {
-        Damaged::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
-        Damaged::Kept(kept) => {
+        DamagedFile::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
+        DamagedFile::Kept(kept) => {
             // Only the first piece shows how the file ended, so no other layer may stand in for it.
             let Piece { offset, name } = kept.pieces[0].clone();
             let wanted = kept.end.saturating_sub(offset);
@@ -40,7 +40,7 @@ pub(super) fn join(
         opened.push(Layer { from: *offset, to: offset.saturating_add(file.len()?), file });
     }
     let end = end.or(opened.iter().map(|layer| layer.to).max()).unwrap_or(0);
-    Ok(Arc::new(ReadOnly(Joined { layers: opened, end })))
+    Ok(Arc::new(ReadOnly(LayeredFile { layers: opened, end })))
 }
 
 /// `file` with those bytes of `patches` that are at or after `from`.
@@ -49,7 +49,7 @@ pub(super) fn patched(
     patches: Arc<Patches>,
     from: u64,
 ) -> Arc<dyn DiskFile> {
-    Arc::new(ReadOnly(Patched { file, patches, from }))
+    Arc::new(ReadOnly(PatchedFile { file, patches, from }))
 }
 
 /// The block at `offset`; the last one of a file is shorter.
@@ -75,12 +75,12 @@ struct Layer {
     file: Arc<dyn DiskFile>,
 }
 
-struct Joined {
+struct LayeredFile {
     layers: Vec<Layer>,
     end: u64,
 }
 
-impl View for Joined {
+impl View for LayeredFile {
     fn name(&self) -> &str {
         "the damaged file"
     }
@@ -106,13 +106,13 @@ impl View for Joined {
     }
 }
 
-struct Patched {
+struct PatchedFile {
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,
     from: u64,
 }
 
-impl View for Patched {
+impl View for PatchedFile {
     fn name(&self) -> &str {
         self.file.name()
     }
