@@ -395,7 +395,7 @@ impl Core {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
             Some(JobPurpose::Repair) => self.repair.on_repair_job(job, done.result, cx),
             Some(JobPurpose::Examine) => self.repair.on_examined(done, cx),
-            Some(JobPurpose::Lend) => self.repair.on_lent(job, done.result, cx),
+            Some(JobPurpose::Lend) => self.repair.on_blocks_read(job, done.result, cx),
             Some(JobPurpose::Restore) => self.reconstruction.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
             Some(JobPurpose::Index) => self.indexer.on_job(done, cx),

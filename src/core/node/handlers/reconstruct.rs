@@ -5,7 +5,7 @@
 //! machine makes an *attempt*, which needs no master, no Raft leader and no commit position:
 //!
 //! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
-//!    own blocks that differ, whatever state they are in (`lend`).
+//!    own blocks that differ, whatever state they are in (`compare_server`).
 //! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage (`shelf::reconstruct`).
 //! 3. If the file is in use, the right blocks are written over the damaged ones. If a start has put it aside
 //!    (`storage::kept`), they are saved, and the node starts again with its whole file.
@@ -13,7 +13,7 @@
 //! The node is then like one whose file was never damaged, so elections need no rule for it. An attempt that fails
 //! changes nothing, and the status names the place. It is repeated after a pause, and at once when another node appears.
 
-mod lend;
+mod compare_server;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ pub(in crate::node) struct Reconstruction {
     /// None while nothing is to be restored.
     pause: Option<Pause>,
     attempt: Option<Attempt>,
-    lending: lend::Lending,
+    lending: compare_server::CompareServer,
 }
 
 /// The time before the next attempt.

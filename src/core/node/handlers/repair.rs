@@ -25,16 +25,16 @@
 //!
 //! Nothing here trusts a checksum to say which bytes are right, and no byte is written that a hash has not verified.
 
+mod block_server;
 mod examine;
-mod lend;
 mod task;
 
 use std::collections::BTreeSet;
 
-use examine::ExaminationProgress;
-use lend::Lending;
+use block_server::BlockServer;
 #[cfg(test)]
-use lend::REPAIR_BYTES_MAX;
+use block_server::REPAIR_BYTES_MAX;
+use examine::ExaminationProgress;
 use serde::{Deserialize, Serialize};
 use task::{RepairTask, new_case};
 
@@ -46,7 +46,7 @@ use crate::types::NodeId;
 pub(in crate::node) struct BlockRepair {
     case: Option<RepairTask>,
     examining: ExaminationProgress,
-    lending: Lending,
+    lending: BlockServer,
 }
 
 impl BlockRepair {

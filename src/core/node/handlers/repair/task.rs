@@ -9,7 +9,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::RepairBlocker;
-use super::lend::REPAIR_BYTES_MAX;
+use super::block_server::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
@@ -431,13 +431,13 @@ impl BlockRepair {
                     self.ask(cx);
                 } else if !asked.rests && waited_ms >= LENDER_PATIENCE_MS {
                     let (of, why) = (asked.of, format!("no answer for {waited_ms} ms"));
-                    self.next_lender(of, why, cx);
+                    self.next_block_source(of, why, cx);
                 }
             }
             // Each failed attempt to connect resets the question, so the time for an answer would never run out.
             RepairStage::Asking { from: Some(peer), asked: None } if !is_alive(*peer, cx) => {
                 let peer = *peer;
-                self.next_lender(peer, "it cannot be reached".into(), cx);
+                self.next_block_source(peer, "it cannot be reached".into(), cx);
             }
             RepairStage::Asking { from: Some(_), asked: None } => self.ask(cx),
             RepairStage::Asking { from: None, asked: None } => match self.next_peer(cx) {
@@ -475,13 +475,13 @@ impl BlockRepair {
             let why =
                 if reply.refused.is_empty() { "it sent nothing".into() } else { reply.refused };
             let why = why.chars().filter(|it| !it.is_control()).take(SAID_MAX).collect();
-            self.next_lender(from, why, cx);
+            self.next_block_source(from, why, cx);
             return Ok(());
         }
         let (offset, len) = (asked.offset, asked.len);
         if reply.data.len() as u64 != len {
             let why = format!("it sent {} bytes instead of {len}", reply.data.len());
-            self.next_lender(from, why.clone(), cx);
+            self.next_block_source(from, why.clone(), cx);
             return bad(format!("repair: {why}"));
         }
         for at in blocks_of(offset, offset + len) {
@@ -496,7 +496,7 @@ impl BlockRepair {
     }
 
     /// This peer cannot help.
-    fn next_lender(&mut self, peer: NodeId, why: String, cx: &mut Context) {
+    fn next_block_source(&mut self, peer: NodeId, why: String, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
         case.tried.insert(peer, why);
         case.got.clear();
@@ -530,6 +530,6 @@ impl BlockRepair {
             return;
         }
         slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: is its disk sound?"; "peer" => from.0);
-        self.next_lender(from, "its bytes do not match the hashes".into(), cx);
+        self.next_block_source(from, "its bytes do not match the hashes".into(), cx);
     }
 }

@@ -26,13 +26,13 @@ const READS_MAX: usize = 2;
 
 /// By job: the node that asked, and the answer without its data.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Lending {
+pub(super) struct BlockServer {
     reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
 }
 
 /// Why this node cannot send the bytes. The texts go to the other node, whose status shows them after this node's name.
 #[derive(Debug, thiserror::Error)]
-enum NotLent {
+enum ServeRefusal {
     #[error("the offset is too large")]
     Offset,
     #[error("it lacks the file of generation {0}")]
@@ -50,24 +50,24 @@ enum NotLent {
 }
 
 /// The name of the file to read from.
-fn may_lend(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, NotLent> {
-    let end = request.offset.checked_add(request.len.into()).ok_or(NotLent::Offset)?;
+fn may_serve_blocks(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, ServeRefusal> {
+    let end = request.offset.checked_add(request.len.into()).ok_or(ServeRefusal::Offset)?;
     let shelf = local_file::file_of(request.generation, &request.base_hash, cx)
-        .ok_or(NotLent::NoFile(request.generation))?;
+        .ok_or(ServeRefusal::NoFile(request.generation))?;
     let name = shelf.name().to_string();
     let Some(anchor) = &request.anchor else {
         return match end <= shelf.base_end() {
             true => Ok(name),
-            false => Err(NotLent::AfterBase),
+            false => Err(ServeRefusal::AfterBase),
         };
     };
     let anchor = wire::tip("anchor", Some(anchor))?;
     if anchor.offset < end || anchor.seq > cx.file.committed() {
-        return Err(NotLent::Uncommitted(anchor.seq));
+        return Err(ServeRefusal::Uncommitted(anchor.seq));
     }
     match shelf.find(&anchor)? {
         true => Ok(name),
-        false => Err(NotLent::OtherHistory(anchor)),
+        false => Err(ServeRefusal::OtherHistory(anchor)),
     }
 }
 
@@ -85,7 +85,7 @@ impl BlockRepair {
         if len == 0 || len > REPAIR_BYTES_MAX {
             return bad(format!("repair: {len} bytes in one request"));
         }
-        match may_lend(&request, cx) {
+        match may_serve_blocks(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
                 let job =
                     jobs::start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }), cx);
@@ -99,7 +99,12 @@ impl BlockRepair {
         Ok(())
     }
 
-    pub fn on_lent(&mut self, job: u64, result: Result<JobOutcome, JobError>, cx: &mut Context) {
+    pub fn on_blocks_read(
+        &mut self,
+        job: u64,
+        result: Result<JobOutcome, JobError>,
+        cx: &mut Context,
+    ) {
         let Some((to, mut reply)) = self.lending.reads.remove(&job) else { return };
         match result {
             Ok(JobOutcome::Read(bytes)) => reply.data = bytes,

@@ -20,7 +20,7 @@ use crate::types::{Generation, NodeId};
 
 /// The comparisons in progress, at most one for each node.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Lending {
+pub(super) struct CompareServer {
     jobs: BTreeMap<NodeId, Comparison>,
 }
 
