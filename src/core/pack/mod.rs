@@ -38,7 +38,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::shelf::{
-    Doubtful, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of,
+    DamageInfo, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of,
     reconstruct,
 };
 use crate::storage::{Disk, DiskError};
@@ -143,7 +143,7 @@ pub struct Built {
     pub removed: RoaringTreemap,
 }
 
-impl Doubtful for JobError {
+impl DamageInfo for JobError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             JobError::Changed { offset, .. } => blocks_of(*offset, offset + 1).collect(),

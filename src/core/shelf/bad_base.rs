@@ -10,11 +10,11 @@
 //! says which objects exist.
 
 use super::ShelfError;
-use super::doubts::Doubtful;
 use super::offset_map::OffsetMap;
 use super::open::Opening;
 use super::scan::BASE_START;
 use super::store::{Opened, Shelf};
+use super::suspect_blocks::DamageInfo;
 use super::transaction::u64_at;
 use crate::mutants::{self, Mutant};
 use crate::storage::Disk;

@@ -9,7 +9,7 @@
 //! * `open`, `store`: an open file with its index (`Shelf`)
 //! * `step_reads`: reads that the loads of one step share; `prefetch`: reads by another thread
 //! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
-//! * `doubts`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
+//! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
 //!   `end_tip`: where a damaged file ended
 //! * `detour`: what a pack must know to do without damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
@@ -28,7 +28,6 @@ mod adopt;
 mod bad_base;
 mod before;
 mod detour;
-mod doubts;
 mod end_tip;
 mod index;
 mod index_file;
@@ -46,6 +45,7 @@ mod saved_places;
 mod scan;
 mod step_reads;
 mod store;
+mod suspect_blocks;
 mod transaction;
 mod undo;
 mod verify;
@@ -55,8 +55,6 @@ use std::path::Path;
 pub(crate) use adopt::Taken;
 pub use adopt::{Adopted, adopt};
 pub(crate) use detour::{Detour, Gap};
-pub(crate) use doubts::blocks_of;
-pub use doubts::{Doubtful, Span};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;
 pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex, Written};
@@ -74,6 +72,8 @@ pub(crate) use saved_places::is_lost_page;
 pub use scan::{End, Found, Hashing, PREFIX, Progress, Reached, Scan, Torn, trailing_zeros};
 use serde::{Deserialize, Serialize};
 pub use store::{Opened, Shelf};
+pub(crate) use suspect_blocks::blocks_of;
+pub use suspect_blocks::{DamageInfo, Span};
 pub use transaction::{
     Building, BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt,
     SEAL_RECORD_LEN, SealInfo, TxMeta, announced_len, build, check_chain, check_record, parse,
@@ -187,4 +187,4 @@ pub mod testing;
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{find_flipped_bit as turned_bit, reconstruct as restore};
+pub use self::{DamageInfo as Doubtful, find_flipped_bit as turned_bit, reconstruct as restore};

@@ -17,7 +17,6 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::before::Before;
-use super::doubts::Doubts;
 use super::index::Index;
 use super::index_file::SavedIndex;
 use super::offset_map::OffsetMap;
@@ -25,6 +24,7 @@ use super::oid_map::OidMap;
 use super::record_cache::RecordCache;
 use super::scan::Torn;
 use super::step_reads::StepReads;
+use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
 };
@@ -94,7 +94,7 @@ pub struct Shelf {
     /// Other nodes and clients mostly ask about these transactions. In memory, they are also available if their block
     /// is damaged.
     recent: Recent,
-    doubts: Doubts,
+    doubts: SuspectBlocks,
     step_reads: StepReads,
     #[serde(skip)]
     records: RefCell<RecordCache>,
@@ -181,7 +181,7 @@ impl Shelf {
             unindexed: VecDeque::new(),
             pending: VecDeque::new(),
             recent: parts.recent,
-            doubts: Doubts::default(),
+            doubts: SuspectBlocks::default(),
             step_reads: StepReads::default(),
             records: RefCell::default(),
             lineage: Arc::default(),
@@ -360,7 +360,7 @@ impl Shelf {
         &self.map
     }
 
-    pub(super) fn doubts(&self) -> &Doubts {
+    pub(super) fn doubts(&self) -> &SuspectBlocks {
         &self.doubts
     }
 

@@ -101,7 +101,7 @@ impl BlockRepair {
     // ---- progress ----
 
     pub(in crate::node) fn poll_repair(&mut self, cx: &mut Context) {
-        local_file::note_doubts(cx);
+        local_file::note_suspect_blocks(cx);
         local_file::forget_gone(cx);
         self.poll_examination(cx);
         if self.case.is_none() && !self.begin_case(cx) {

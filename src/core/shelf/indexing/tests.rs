@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::shelf::testing::{commit, get, plain_file, plain_transaction, put};
-use crate::shelf::{Doubtful, INDEX, SavedIndex, adopt};
+use crate::shelf::{DamageInfo, INDEX, SavedIndex, adopt};
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::types::{Oid, Seq};

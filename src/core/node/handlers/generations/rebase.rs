@@ -102,7 +102,7 @@ impl Generations {
 
     /// A read of this node's own file has failed.
     fn cannot_read(&mut self, why: String, cx: &mut Context) {
-        local_file::note_doubts(cx);
+        local_file::note_suspect_blocks(cx);
         match local_file::bad_from(cx) {
             Some(_) => {
                 self.rebase_stats.give_up();

@@ -372,7 +372,7 @@ impl BlockRepair {
         };
         let Some(case) = &self.case else { return };
         let generation = case.generation;
-        local_file::doubt_more(generation, &judged.rot, cx);
+        local_file::suspect_more(generation, &judged.rot, cx);
         let Some(case) = &self.case else { return };
         match &case.stage {
             RepairStage::Ours { .. } if judged.right => self.on_ours_right(judged, cx),
@@ -523,7 +523,7 @@ impl BlockRepair {
             // The checksums are right, but a hash is wrong. So everything that the hashes cover is requested.
             case.widened = true;
             let generation = case.generation;
-            all.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
+            all.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
             if self.replan(all, cx) {
                 self.ask(cx);
             }

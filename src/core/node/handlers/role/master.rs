@@ -360,7 +360,7 @@ impl Role {
             let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
             slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file there";
                 "node" => from.0, "after" => %bad_after);
-            local_file::doubt_after(&bad_after, cx);
+            local_file::suspect_after(&bad_after, cx);
         }
         let durable = wire::tip("durable", reply.durable.as_ref()).map_err(text)?;
         if reply.matched {

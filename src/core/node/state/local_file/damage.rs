@@ -13,7 +13,7 @@ use crate::delays::{
 };
 use crate::durus::Unread;
 use crate::node::state::{Context, Event, Examination, local_file};
-use crate::shelf::{Doubtful, Shelf, ShelfError, blocks_of, is_lost_page};
+use crate::shelf::{DamageInfo, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
@@ -144,7 +144,7 @@ impl Damage {
     }
 
     /// Adds a block that may be damaged. If it was repaired only recently, it is tried after a pause.
-    pub fn add_doubt(&mut self, generation: Generation, block: u64, now: Now) {
+    pub fn add_suspect_block(&mut self, generation: Generation, block: u64, now: Now) {
         let key = (generation, block);
         if self.bad.contains_key(&key) {
             return;
@@ -194,13 +194,13 @@ fn has_name(shelf: &Shelf, name: &str) -> bool {
     shelf.name() == name || shelf.file().name() == name
 }
 
-pub fn is_of_current_file(error: &impl Doubtful, cx: &Context) -> bool {
+pub fn is_of_current_file(error: &impl DamageInfo, cx: &Context) -> bool {
     error.doubted().is_some_and(|name| has_name(&cx.file.shelf, name))
 }
 
 /// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
 /// here.
-pub fn doubted(error: &impl Doubtful, cx: &mut Context) -> bool {
+pub fn doubted(error: &impl DamageInfo, cx: &mut Context) -> bool {
     let Some(name) = error.doubted() else { return false };
     let Some(shelf) = cx.file.shelves().find(|shelf| has_name(shelf, name)) else { return false };
     let (generation, tip) = (shelf.generation(), shelf.tip());
@@ -217,12 +217,12 @@ pub fn doubt(generation: Generation, block: u64, cx: &mut Context) {
     cx.damage.found += 1;
     slog::warn!(cx.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
         need it wait"; "generation" => generation.0, "offset" => block);
-    cx.damage.add_doubt(generation, block, cx.now);
+    cx.damage.add_suspect_block(generation, block, cx.now);
     cx.beat_soon();
 }
 
 /// Notes several blocks, with a single line in the log.
-pub fn doubt_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
+pub fn suspect_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Context) {
     let is_new = |block: &&u64| !cx.damage.bad.contains_key(&(generation, **block));
     let new = blocks.iter().filter(is_new).count() as u64;
     if new == 0 {
@@ -232,12 +232,12 @@ pub fn doubt_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Conte
     slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests that \
         need them wait";
         "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
-    blocks.iter().for_each(|block| cx.damage.add_doubt(generation, *block, cx.now));
+    blocks.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
     cx.beat_soon();
 }
 
 /// Collects the doubts that the core's own reads have noted since the last call.
-pub fn note_doubts(cx: &mut Context) {
+pub fn note_suspect_blocks(cx: &mut Context) {
     if !cx.file.shelves().any(Shelf::has_doubts) {
         return;
     }
@@ -246,7 +246,7 @@ pub fn note_doubts(cx: &mut Context) {
     for (generation, blocks) in found {
         match blocks.first() {
             Some(block) if blocks.len() == 1 => doubt(generation, *block, cx),
-            _ => doubt_more(generation, &blocks, cx),
+            _ => suspect_more(generation, &blocks, cx),
         }
     }
 }
@@ -407,7 +407,7 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
 }
 
 /// A slave reports that the data after this transaction has a wrong chain.
-pub fn doubt_after(tip: &Tip, cx: &mut Context) {
+pub fn suspect_after(tip: &Tip, cx: &mut Context) {
     if tip.offset < cx.file.durable.offset && cx.file.shelf.find(tip).unwrap_or(false) {
         let generation = cx.file.shelf.generation();
         let first = blocks_of(tip.offset, tip.offset + 1).next();

@@ -130,7 +130,7 @@ pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option
 
 /// The agreed list of a base has arrived, and this node's own list was another one. The blocks that differ are
 /// doubtful.
-pub fn doubt_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
+pub fn suspect_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
     let Some((of, Listed::Damaged(ours))) = cx.file.lists.get(&generation) else {
         return;
     };

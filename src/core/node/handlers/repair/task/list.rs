@@ -102,7 +102,7 @@ impl BlockRepair {
                 let (generation, base) = (case.generation, case.base_hash);
                 not.insert(from);
                 if agreed_root(generation, base, cx) == Some(blocks.root()) {
-                    local_file::doubt_by_list(generation, base, &blocks, cx);
+                    local_file::suspect_by_list(generation, base, &blocks, cx);
                     cx.file.keep_list(generation, base, blocks);
                     // With the list, other hashes cover the same blocks.
                     let starts = self.case.take().map(|case| case.starts());

@@ -25,11 +25,11 @@ const BLOCKS_OF_A_READ_MAX: u64 = 256;
 
 /// Offsets of doubtful blocks.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Doubts(Mutex<BTreeSet<u64>>);
+pub(super) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
 
-impl Doubts {
+impl SuspectBlocks {
     /// Records a doubt if the result is an error, and returns the result.
-    pub fn noted<T, E: Doubtful>(&self, result: Result<T, E>) -> Result<T, E> {
+    pub fn noted<T, E: DamageInfo>(&self, result: Result<T, E>) -> Result<T, E> {
         if let Err(error) = &result {
             self.add(error.blocks());
         }
@@ -50,7 +50,7 @@ impl Doubts {
 }
 
 /// What an error says about damage of the file.
-pub trait Doubtful {
+pub trait DamageInfo {
     /// Offsets of the blocks that returned wrong bytes or none; empty for other errors.
     fn blocks(&self) -> Vec<u64>;
     /// The name of the damaged file; None for other errors.
@@ -66,7 +66,7 @@ pub fn blocks_of(from: u64, to: u64) -> impl Iterator<Item = u64> {
     (block_of(from)..to).step_by(CHECK_BLOCK as usize)
 }
 
-impl Doubtful for DiskError {
+impl DamageInfo for DiskError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             DiskError::Rot { offset, .. } => vec![block_of(*offset)],
@@ -95,7 +95,7 @@ impl Doubtful for DiskError {
     }
 }
 
-impl Doubtful for ShelfError {
+impl DamageInfo for ShelfError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             ShelfError::Io(error) => error.blocks(),
