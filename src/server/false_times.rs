@@ -43,32 +43,32 @@ pub struct FalseTimes {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Dated {
+struct TransactionTime {
     seq: u64,
     time_us: u64,
 }
 
 /// Takes the transactions of a file in their order.
 #[derive(Default)]
-struct Judge {
+struct TimeChecker {
     wanted_us: u64,
     /// By how much the end of the file is in the future, if it is.
     ahead_us: Option<u64>,
-    previous: Dated,
+    previous: TransactionTime,
     /// The objects that were stored at the time of `previous`.
     stored: BTreeSet<Oid>,
     /// If `previous` was held back: the transaction whose time it has got.
     held_since: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `ahead_us`.
-    before_jump: Option<Dated>,
+    before_jump: Option<TransactionTime>,
     /// The transactions before and after the wanted time.
-    around: Option<(Dated, Dated)>,
+    around: Option<(TransactionTime, TransactionTime)>,
     found: Option<FalseTimes>,
     is_done: bool,
 }
 
-impl Judge {
-    fn take(&mut self, this: Dated, oids: impl Iterator<Item = Oid>) {
+impl TimeChecker {
+    fn take(&mut self, this: TransactionTime, oids: impl Iterator<Item = Oid>) {
         let previous = std::mem::replace(&mut self.previous, this);
         let pause_us = this.time_us.saturating_sub(previous.time_us);
         if pause_us > 0 {
@@ -97,7 +97,7 @@ impl Judge {
     }
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
-    fn held_before(&self, last: Dated, next_us: u64) -> Option<FalseTimes> {
+    fn held_before(&self, last: TransactionTime, next_us: u64) -> Option<FalseTimes> {
         let first =
             self.held_since.filter(|_| next_us.saturating_sub(last.time_us) > TOLERANCE_US)?;
         Some(FalseTimes { first, last: last.seq, false_us: last.time_us })
@@ -133,15 +133,15 @@ fn check_at(file: &Arc<dyn DiskFile>, len: u64, wanted_us: u64, now_us: u64) -> 
     let last = Last::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
     let ahead_us = last.map(|last| last.time_us.saturating_sub(now_us));
     let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);
-    let mut judge = Judge { wanted_us, ahead_us, ..Judge::default() };
+    let mut judge = TimeChecker { wanted_us, ahead_us, ..TimeChecker::default() };
     let mut scan = Scan::up_to(file.clone(), len).skipping_base().believing();
     while !judge.is_done {
         let step = scan.step(STEP_BYTES, &mut |found| match found {
             Found::Seal { meta, .. } => {
-                judge.previous = Dated { seq: meta.seq.0, time_us: meta.time_us }
+                judge.previous = TransactionTime { seq: meta.seq.0, time_us: meta.time_us }
             }
             Found::Chained { meta, records, .. } if !judge.is_done => {
-                let this = Dated { seq: meta.seq.0, time_us: meta.time_us };
+                let this = TransactionTime { seq: meta.seq.0, time_us: meta.time_us };
                 judge.take(this, records.iter().map(|record| record.oid));
             }
             _ => {}

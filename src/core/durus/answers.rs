@@ -158,7 +158,7 @@ impl Sessions {
                     session.got_through();
                 }
                 self.settle(conn, commit, wire::OKAY, now, out);
-                self.judge_revoked(conn, out);
+                self.close_if_revoked(conn, out);
                 Ok(())
             }
             other => unreachable!("session {conn} waited for a transaction, now for {other:?}"),
@@ -280,7 +280,7 @@ impl Sessions {
         }
         self.outcomes.at(now).conflicts += 1;
         self.settle(conn, commit, wire::INVALID, now, out);
-        self.judge_revoked(conn, out);
+        self.close_if_revoked(conn, out);
         self.resume_delayed_syncs(now, out);
         self.go_on(conn, Ok(()), now, view, out);
     }

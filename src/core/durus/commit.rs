@@ -275,7 +275,7 @@ impl CommitChecker {
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
     ) -> Result<CommitCheck, CheckError> {
-        let verdict = self.judge(request, context)?;
+        let verdict = self.decide(request, context)?;
         if let CommitCheck::Conflict { .. } = verdict
             && !mutants::broken(Mutant::ConflictForgotten)
         {
@@ -295,7 +295,7 @@ impl CommitChecker {
         }
     }
 
-    fn judge(
+    fn decide(
         &self,
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,

@@ -219,14 +219,14 @@ impl Sessions {
         for (conn, oids) in revoked {
             if let Some(session) = self.sessions.get_mut(&ConnId(*conn)) {
                 session.revoked.extend(oids);
-                self.judge_revoked(ConnId(*conn), out);
+                self.close_if_revoked(ConnId(*conn), out);
             }
         }
     }
 
     /// Closes the session if it holds a revoked oid. If its commit in progress stores the oid, that commit may be what
     /// made the oid an object. Then the outcome decides.
-    pub(super) fn judge_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
+    pub(super) fn close_if_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.revoked.retain(|oid| session.pool.holds(*oid));
         let stores =
@@ -315,7 +315,7 @@ impl Sessions {
             if session.waiting.is_none()
                 && now.since_ms(session.last_input) < self.limits.command_max_ms
             {
-                self.judge_arriving(conn, now, out);
+                self.check_arrival_rate(conn, now, out);
                 continue;
             }
             let what = match &session.waiting {
@@ -340,7 +340,7 @@ impl Sessions {
     }
 
     /// A command has been incomplete for `command_max_ms`: checks `command_bytes_per_s_min`.
-    fn judge_arriving(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
+    fn check_arrival_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
         let (since, arrived) = std::mem::replace(&mut session.arriving, (now, 0));
         let (ms, limit) = (now.since_ms(since), self.limits.command_bytes_per_s_min);

@@ -220,7 +220,7 @@ impl Controller {
             return;
         }
         let all_in = !awaits || waited_ms >= view.timing.open_timeout_ms;
-        let verdict = election::judge(view.state, fence, &reports, all_in);
+        let verdict = election::decide(view.state, fence, &reports, all_in);
         if !left_out.is_empty() && !matches!(verdict, ElectionOutcome::Elect(_)) {
             return;
         }
@@ -305,7 +305,7 @@ impl Controller {
         }
         if !view.state.paused()
             && (self.drop_absent(view, master, out)
-                || (!is_master_paused && self.judge_master(view, master, out))
+                || (!is_master_paused && self.check_master_health(view, master, out))
                 || self.end_broken_epoch(view, master, out)
                 || self.let_recovered_count(view, master, out)
                 || self.change_members(view, master, out))
@@ -401,7 +401,7 @@ impl Controller {
     }
 
     /// Replaces a master that is dead, silent or stalled, and one that reports a failure. Returns true if it made a decision.
-    fn judge_master(
+    fn check_master_health(
         &mut self,
         view: &View<'_>,
         master: NodeId,

@@ -75,7 +75,7 @@ impl Report {
     }
 }
 
-/// What `judge` concludes from the reports that are there.
+/// What `decide` concludes from the reports that are there.
 #[derive(Debug, PartialEq)]
 pub enum ElectionOutcome {
     /// There are not enough reports.
@@ -89,7 +89,7 @@ pub enum ElectionOutcome {
 }
 
 /// The proof that the reports are enough.
-struct Enough {
+struct QuorumProof {
     /// Recovering voters that count with their bounds.
     bounded: Vec<NodeId>,
     /// The process that was elected last, if its report is the proof.
@@ -97,7 +97,7 @@ struct Enough {
 }
 
 /// Decides about the election. With `all_in`, it does not wait for more reports.
-pub fn judge(
+pub fn decide(
     state: &State,
     fence: &Fencing,
     reports: &BTreeMap<NodeId, Report>,
@@ -110,7 +110,7 @@ pub fn judge(
         .map(|(id, report)| (*id, report))
         .collect();
     if state.generation().is_none() {
-        return judge_first(state, fence, &counted);
+        return decide_first(state, fence, &counted);
     }
     let next = next_voters(state, fence, &counted);
     let (next, counted, needed) = match without_the_others(state, &next, &counted, all_in) {
@@ -120,12 +120,12 @@ pub fn judge(
     let alone = !counted.is_empty() && mutants::broken(Mutant::FenceWithoutMajority);
     let clean = counted.len() >= needed || alone;
     let enough = match clean {
-        true => Some(Enough { bounded: Vec::new(), lives: None }),
+        true => Some(QuorumProof { bounded: Vec::new(), lives: None }),
         false if !all_in => return ElectionOutcome::Wait,
         false => damaged::enough(state, reports, &counted)
             .or_else(|| half_is_enough(state, reports, &counted)),
     };
-    let Some(Enough { bounded, lives }) = enough else {
+    let Some(QuorumProof { bounded, lives }) = enough else {
         return damaged::blocked(state, reports, &counted)
             .map_or(ElectionOutcome::Wait, ElectionOutcome::Blocked);
     };
@@ -201,19 +201,19 @@ pub fn judge(
 fn half_is_enough(
     state: &State,
     reports: &BTreeMap<NodeId, Report>,
-    counted: &Counted<'_>,
-) -> Option<Enough> {
+    counted: &CountedReports<'_>,
+) -> Option<QuorumProof> {
     let voters = state.voters().len();
     let recovering =
         reports.iter().filter(|(id, report)| report.recovering && !counted.contains_key(id));
     let is_enough = counted.len() >= reports_needed(voters, true)
         && counted.len() + recovering.count() >= majority(voters)
         && !mutants::broken(Mutant::HalfNeverEnough);
-    is_enough.then(|| Enough { bounded: Vec::new(), lives: None })
+    is_enough.then(|| QuorumProof { bounded: Vec::new(), lives: None })
 }
 
 /// The data voters of the new epoch: those that the fence asks for, if one of them can be master.
-fn next_voters(state: &State, fence: &Fencing, counted: &Counted<'_>) -> Vec<NodeId> {
+fn next_voters(state: &State, fence: &Fencing, counted: &CountedReports<'_>) -> Vec<NodeId> {
     let leads = |id: &NodeId| counted.get(id).is_some_and(|report| may_lead(state, *id, report));
     if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
 }
@@ -224,9 +224,9 @@ fn next_voters(state: &State, fence: &Fencing, counted: &Counted<'_>) -> Vec<Nod
 fn without_the_others<'a>(
     state: &State,
     next: &[NodeId],
-    counted: &Counted<'a>,
+    counted: &CountedReports<'a>,
     all_in: bool,
-) -> Option<(Vec<NodeId>, Counted<'a>)> {
+) -> Option<(Vec<NodeId>, CountedReports<'a>)> {
     let voters = state.voters().len();
     let mut half = counted.clone();
     half.retain(|id, report| next.contains(id) && is_sound(report, voters));
@@ -248,14 +248,17 @@ fn is_sound(report: &Report, voters: usize) -> bool {
     report.bad_from.is_none() || voters == 1
 }
 
-type Counted<'a> = BTreeMap<NodeId, &'a Report>;
+type CountedReports<'a> = BTreeMap<NodeId, &'a Report>;
 
 /// Takes care of voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what
 /// comes after the damage from them. If the others are a majority, they are left out. If not, their positions count as
 /// bounds of what they may have acknowledged, and an undamaged reporter, the second result, must have all of it.
 /// Returns None while there is no such reporter.
-fn without_rot(counted: Counted<'_>, voters: usize) -> Option<(Counted<'_>, Option<NodeId>)> {
-    let sound: Counted<'_> = counted
+fn without_rot(
+    counted: CountedReports<'_>,
+    voters: usize,
+) -> Option<(CountedReports<'_>, Option<NodeId>)> {
+    let sound: CountedReports<'_> = counted
         .iter()
         .filter(|(_, report)| is_sound(report, voters))
         .map(|(id, report)| (*id, *report))
@@ -288,7 +291,7 @@ fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {
 }
 
 /// The first election. All voters must report, because an imported file counts even if only one node has it.
-fn judge_first(
+fn decide_first(
     state: &State,
     fence: &Fencing,
     counted: &BTreeMap<NodeId, &Report>,

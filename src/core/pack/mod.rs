@@ -19,11 +19,11 @@
 pub mod blocks;
 mod build;
 mod detour;
-mod judge;
 pub mod layout;
 mod mark;
 mod output;
 mod pace;
+mod verify_blocks;
 mod walk;
 
 use std::sync::Arc;
@@ -31,11 +31,11 @@ use std::sync::Arc;
 pub use blocks::{BLOCK_BYTES, Blocks};
 pub use build::{Build, Past};
 use bytes::Bytes;
-pub use judge::{Judge, Judged, Proof};
 pub use mark::{Mark, Marked};
 pub use pace::Pace;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
+pub use verify_blocks::{BlockVerifier, Proof, Verification};
 
 use crate::shelf::{
     DamageInfo, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of,
@@ -74,7 +74,7 @@ pub enum Job {
         paced: bool,
     },
     /// Checks bytes against agreed hashes.
-    Judge(Box<Judge>),
+    Judge(Box<BlockVerifier>),
     /// A part of the restoration of a damaged file from other damaged ones.
     Restore(Box<reconstruct::ReconstructJob>),
     /// Saves the index of a file that is in use.
@@ -118,8 +118,8 @@ pub enum JobOutcome {
     Read(Bytes),
     /// Of [`Job::Verify`].
     Verified(Verified),
-    /// Of [`Job::Judge`].
-    Judged(Judged),
+    /// Of [`Job::BlockVerifier`].
+    Judged(Verification),
     /// Of [`Job::Restore`].
     Restore(reconstruct::ReconstructOutcome),
     /// Of [`Job::Index`].
@@ -310,6 +310,10 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
     let share = (part.min(whole) as f64) / (whole.max(1) as f64);
     from + (f64::from(to - from) * share) as u32
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{BlockVerifier as Judge, Verification as Judged};
 
 #[cfg(test)]
 mod tests;

@@ -301,7 +301,7 @@ impl Follower {
             (self.sent, self.partial) = (said.durable, None);
         }
         self.take_off(said.durable.seq, number, now);
-        self.judge_pieces(&said, number);
+        self.check_sent_pieces(&said, number);
     }
 
     fn begin_streaming(&mut self, said: &AppendAck, now: Now) {
@@ -331,7 +331,7 @@ impl Follower {
     }
 
     /// Checks that the slave has as much of the transaction in pieces as it should.
-    fn judge_pieces(&mut self, said: &AppendAck, number: u64) {
+    fn check_sent_pieces(&mut self, said: &AppendAck, number: u64) {
         if let Some((last, seq)) = self.finished
             && number >= last
         {

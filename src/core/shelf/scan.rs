@@ -453,7 +453,7 @@ impl Scan {
             return self.end(None).map(Some);
         }
         let Some(len) = self.next_len()? else {
-            return self.judge(None, "its length runs past the end of the file").map(Some);
+            return self.classify_end(None, "its length runs past the end of the file").map(Some);
         };
         let offset = self.at;
         let end = offset + len as u64;
@@ -470,9 +470,9 @@ impl Scan {
             }
             Err(TxError::NotChained) => match parse_plain_into(bytes, &mut self.records) {
                 Ok(_) => self.plain(len, visit).map(|()| None),
-                Err(why) => self.judge(Some(end), &why.to_string()).map(Some),
+                Err(why) => self.classify_end(Some(end), &why.to_string()).map(Some),
             },
-            Err(why) => self.judge(Some(end), &why.to_string()).map(Some),
+            Err(why) => self.classify_end(Some(end), &why.to_string()).map(Some),
         }
     }
 

@@ -75,11 +75,11 @@ where
             "/ready",
             page(async |State(ask): State<A>| yes_or_no(for_balancers(ask, is_ready).await)),
         )
-        .route("/health", page(async |State(ask): State<A>| judge(ask, is_sound).await))
+        .route("/health", page(async |State(ask): State<A>| answer_probe(ask, is_sound).await))
         .route(
             "/slave",
             page(async |State(ask): State<A>, Query(wanted): Query<Wanted>| {
-                judge(ask, move |status| is_slave(status, wanted.lag_bytes)).await
+                answer_probe(ask, move |status| is_slave(status, wanted.lag_bytes)).await
             }),
         )
         .with_state(ask)
@@ -136,7 +136,7 @@ pub(crate) async fn for_balancers(
     }
 }
 
-async fn judge(ask: impl Ask, judge: impl FnOnce(&Status) -> Judgement) -> Response {
+async fn answer_probe(ask: impl Ask, judge: impl FnOnce(&Status) -> Judgement) -> Response {
     yes_or_no(status(ask).await.map(|status| judge(&status)))
 }
 

@@ -149,7 +149,7 @@ impl Chaos {
                 json!({"round": done, "fault": draw.fault, "what": what, "master": master, "epoch": epoch, "pause_seconds": pause,
                     "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
             );
-            if judge(tally).is_err() {
+            if check_tally(tally).is_err() {
                 break;
             }
         }
@@ -158,7 +158,7 @@ impl Chaos {
             format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} twice. Rounds: {done}."),
             json!({"rounds": done, "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
         );
-        judge(tally)
+        check_tally(tally)
     }
 
     /// Returns when the fault is over, with its description.
@@ -247,7 +247,7 @@ impl Chaos {
         for node in &self.nodes {
             let what = format!("served a client at {}", node.name);
             tally = self.retry(&what, || Ok(self.writers.count_at(&node.durus)?))?;
-            if judge(tally).is_err() {
+            if check_tally(tally).is_err() {
                 break;
             }
         }
@@ -308,7 +308,7 @@ impl Chaos {
     }
 }
 
-fn judge(Tally { acknowledged, found, stored_twice }: Tally) -> Result<()> {
+fn check_tally(Tally { acknowledged, found, stored_twice }: Tally) -> Result<()> {
     let missing = acknowledged - found;
     ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
     ensure!(stored_twice == 0, "{stored_twice} commits are stored twice");

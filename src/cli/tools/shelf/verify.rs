@@ -114,12 +114,12 @@ fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
         ),
         _ => format!("a plain Durus file, {objects} object records"),
     };
-    let (verdict, next) = judge(&scan, &end);
+    let (verdict, next) = diagnose(&scan, &end);
     Ok(Examined { verdict, state, next })
 }
 
 /// The state of a file in a few words, and what to do with it.
-fn judge(scan: &Scan, end: &End) -> (String, Option<Next>) {
+fn diagnose(scan: &Scan, end: &End) -> (String, Option<Next>) {
     if let Some(Torn { offset, len }) = &end.torn {
         let what = format!(
             "incomplete, {len} bytes from offset {offset} on are an unfinished transaction"

@@ -9,7 +9,7 @@ use prost::Message;
 use super::*;
 use crate::admin::view::LastBeat;
 use crate::control::State;
-use crate::failover::election::{ElectionOutcome, Report, judge};
+use crate::failover::election::{ElectionOutcome, Report, decide};
 use crate::replication::wire;
 use crate::types::BootId;
 
@@ -141,7 +141,7 @@ fn elected(view: &ClusterView) -> Option<String> {
         (heard.age_ms < view.silence_ms).then(|| (NodeId(member.id), report(member, &heard.beat)))
     });
     let reports: BTreeMap<NodeId, Report> = reports.collect();
-    match judge(&state, state.fencing().expect("fenced"), &reports, true) {
+    match decide(&state, state.fencing().expect("fenced"), &reports, true) {
         ElectionOutcome::Elect(elect) => Some(view.name(NodeId(elect.master))),
         ElectionOutcome::Wait | ElectionOutcome::Blocked(_) | ElectionOutcome::Alarm(_) => None,
         ElectionOutcome::BelowItsFile(why) => panic!("{why}"),

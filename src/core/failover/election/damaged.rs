@@ -3,28 +3,28 @@
 
 use std::collections::BTreeMap;
 
-use super::{Enough, Report, is_sound, name, order};
+use super::{QuorumProof, Report, is_sound, name, order};
 use crate::control::State;
 use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
 use crate::replication::wire::Position;
 use crate::types::{BootId, NodeId, Tip};
 
-type Counted<'a> = BTreeMap<NodeId, &'a Report>;
+type CountedReports<'a> = BTreeMap<NodeId, &'a Report>;
 
 /// Looks for a proof without a majority of clean reports (see `election`).
 pub(super) fn enough(
     state: &State,
     reports: &BTreeMap<NodeId, Report>,
-    counted: &Counted<'_>,
-) -> Option<Enough> {
+    counted: &CountedReports<'_>,
+) -> Option<QuorumProof> {
     let needed = majority(state.voters().len());
     let will_acknowledge = counted.len() + recovering(reports, counted).count();
     if counted.is_empty() || will_acknowledge < needed {
         return None;
     }
     if let Some(boot) = elected_lives(state, counted) {
-        return Some(Enough { bounded: Vec::new(), lives: Some(boot) });
+        return Some(QuorumProof { bounded: Vec::new(), lives: Some(boot) });
     }
     let mut bounds: Vec<(NodeId, Position)> = recovering(reports, counted)
         .filter_map(|(id, report)| Some((id, bound_of(report)?)))
@@ -33,19 +33,19 @@ pub(super) fn enough(
     let bounded = bounds.get(..needed - counted.len())?;
     // Without nodes that have unrepaired damage, since no other node may fetch from them.
     let voters = state.voters().len();
-    let sound: Counted<'_> = counted
+    let sound: CountedReports<'_> = counted
         .iter()
         .filter(|(_, report)| is_sound(report, voters))
         .map(|(id, report)| (*id, *report))
         .collect();
     let held = bounded.iter().all(|(_, bound)| is_held(state, bound, &sound));
     (held || mutants::broken(Mutant::FloorNotHeld))
-        .then(|| Enough { bounded: bounded.iter().map(|(id, _)| *id).collect(), lives: None })
+        .then(|| QuorumProof { bounded: bounded.iter().map(|(id, _)| *id).collect(), lives: None })
 }
 
 fn recovering<'a>(
     reports: &'a BTreeMap<NodeId, Report>,
-    counted: &Counted<'a>,
+    counted: &CountedReports<'a>,
 ) -> impl Iterator<Item = (NodeId, &'a Report)> {
     let others = reports.iter().filter(|(id, _)| !counted.contains_key(id));
     others.filter(|(_, report)| report.recovering).map(|(id, report)| (*id, report))
@@ -59,7 +59,7 @@ fn bound_of(report: &Report) -> Option<Position> {
 }
 
 /// The boot of the last elected process, if it still runs and its file has a transaction of its epoch.
-fn elected_lives(state: &State, counted: &Counted<'_>) -> Option<BootId> {
+fn elected_lives(state: &State, counted: &CountedReports<'_>) -> Option<BootId> {
     let elected = state.mastership()?;
     let report = counted.get(&elected.master)?;
     let same = report.boot == elected.boot || mutants::broken(Mutant::ElectedBootIgnored);
@@ -68,7 +68,7 @@ fn elected_lives(state: &State, counted: &Counted<'_>) -> Option<BootId> {
 
 /// Whether an undamaged reporter has this position or more. At equal positions in files of one generation the chains
 /// must be equal as well.
-fn is_held(state: &State, bound: &Position, counted: &Counted<'_>) -> bool {
+fn is_held(state: &State, bound: &Position, counted: &CountedReports<'_>) -> bool {
     let Some(greatest) = greatest(counted) else { return false };
     let current = state.generation().map(|record| record.number);
     let differs = Some(bound.generation) == current && greatest.chain != bound.tip.chain;
@@ -76,7 +76,7 @@ fn is_held(state: &State, bound: &Position, counted: &Counted<'_>) -> bool {
     order(&greatest) >= order(&bound.tip) && !(equal && differs)
 }
 
-fn greatest(counted: &Counted<'_>) -> Option<Tip> {
+fn greatest(counted: &CountedReports<'_>) -> Option<Tip> {
     counted.values().map(|report| report.position.tip).max_by_key(order)
 }
 
@@ -85,7 +85,7 @@ fn greatest(counted: &Counted<'_>) -> Option<Tip> {
 pub(super) fn blocked(
     state: &State,
     reports: &BTreeMap<NodeId, Report>,
-    counted: &Counted<'_>,
+    counted: &CountedReports<'_>,
 ) -> Option<String> {
     if counted.len() == reports.len() || reports.len() < majority(state.voters().len()) {
         return None;
@@ -124,7 +124,7 @@ fn reported_by(
     state: &State,
     id: NodeId,
     report: Option<&Report>,
-    counted: &Counted<'_>,
+    counted: &CountedReports<'_>,
 ) -> String {
     let name = name(state, id);
     let at = |tip: &Tip| format!("seq {} of epoch {}", tip.seq, tip.epoch);

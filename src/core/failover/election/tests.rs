@@ -40,7 +40,7 @@ fn elected(reports: &[(u64, u64, Option<u64>)]) -> Option<(u64, u64, u64)> {
         .iter()
         .map(|(node, seq, bad)| (NodeId(*node), report(&state, *seq, *bad)))
         .collect();
-    match judge(&state, &fence, &reports, true) {
+    match decide(&state, &fence, &reports, true) {
         ElectionOutcome::Elect(elect) => {
             let floor = elect.floor.and_then(|floor| floor.tip).map_or(0, |tip| tip.seq);
             Some((elect.master, floor, elect.floor_holder))
@@ -95,15 +95,15 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
             (NodeId(3), blank(epoch)),
         ])
     };
-    let judged = judge(&state, &low, &reports(1, 7), true);
+    let judged = decide(&state, &low, &reports(1, 7), true);
     assert_eq!(judged, ElectionOutcome::BelowItsFile("n2's file goes up to epoch 7".into()));
     let far = EPOCH_AHEAD_MAX + 2;
-    let ElectionOutcome::Alarm(why) = judge(&state, &low, &reports(1, far), true) else {
+    let ElectionOutcome::Alarm(why) = decide(&state, &low, &reports(1, far), true) else {
         panic!("far")
     };
     assert!(why.contains("let every node import a copy"), "{why}");
     let high = fence(&mut state, 2, 8);
-    let ElectionOutcome::Elect(elect) = judge(&state, &high, &reports(8, 7), true) else {
+    let ElectionOutcome::Elect(elect) = decide(&state, &high, &reports(8, 7), true) else {
         panic!("high")
     };
     assert_eq!((elect.epoch, elect.master), (8, 2));

@@ -1,6 +1,6 @@
 use packmaster_proto::control::NodeDrain;
 
-use super::super::election::{ElectionOutcome, Report, judge};
+use super::super::election::{ElectionOutcome, Report, decide};
 use super::super::fixture::Fixture;
 use super::*;
 use crate::replication::wire::Position;
@@ -124,7 +124,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
                 ..Default::default()
             }));
             let reports = [(NodeId(2), report(9)), (NodeId(3), other)].into();
-            let outcome = judge(&fixture.state, fixture.state.fencing().unwrap(), &reports, true);
+            let outcome = decide(&fixture.state, fixture.state.fencing().unwrap(), &reports, true);
             let ElectionOutcome::Elect(elect) = outcome else { panic!("{outcome:?}") };
             assert_eq!(
                 (elect.master, elect.floor.unwrap().tip.unwrap().seq),

@@ -84,7 +84,7 @@ impl BlockRepair {
         match new_case(generation, BTreeSet::from([block]), cx) {
             Ok(case) => {
                 self.case = Some(case);
-                self.judge_ours(cx);
+                self.verify_own_blocks(cx);
             }
             Err(why) => local_file::put_off(
                 generation,

@@ -98,7 +98,7 @@ pub(super) fn open_current(
     let (Opened { shelf, torn }, damage) = at(&name, opened)?;
     let (generation, tip, file) = (shelf.generation(), shelf.tip(), shelf.file());
     let noted = synced::noted(&**disk, generation)?;
-    let damage = judge_end(&shelf, damage, noted, others, log)?;
+    let damage = check_file_end(&shelf, damage, noted, others, log)?;
     let damage = damage.filter(|_| !mutants::broken(Mutant::CorruptionCutAsTorn));
     let what = if damage.is_some() || tip.offset < noted { "damaged" } else { "torn" };
     let keep_as = format!("orphans/{name}-{what}-at-{}-{}", tip.offset, now.wall_us);
@@ -141,7 +141,7 @@ pub(super) fn open_current(
 
 /// What is wrong after the verified part of the file, if acknowledged transactions may be there. `found` is what the
 /// scan has reported, and the file was noted as synced up to `noted`.
-fn judge_end(
+fn check_file_end(
     shelf: &Shelf,
     found: Option<ShelfError>,
     noted: u64,

@@ -119,7 +119,7 @@ pub fn admit(
             false => cx.members.in_successor.remove(&from),
         };
         if let Some(known) = known_disk.filter(|known| *known != from_disk) {
-            voter::judge_other_disk(from, known, from_disk, beat, cx);
+            voter::check_other_disk(from, known, from_disk, beat, cx);
         }
     }
     let is_newer = voter::newer_disk(from, cx) == Some(from_disk)

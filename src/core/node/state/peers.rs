@@ -25,7 +25,7 @@ pub use flow::{check_flow, flow_report};
 pub struct Peers {
     health: Health,
     flow: Flow,
-    checked: flow::Checked,
+    checked: flow::FlowCheck,
     /// What peers claim, if a single message does not prove it.
     claims: Claims,
     /// Implausible values from peers, and anything else that is unusual about them.
@@ -48,7 +48,7 @@ impl Peers {
         Peers {
             health,
             flow: Flow::default(),
-            checked: flow::Checked::default(),
+            checked: flow::FlowCheck::default(),
             claims: Claims::default(),
             disbelieved: Memory::default(),
             early_registers: BTreeMap::new(),

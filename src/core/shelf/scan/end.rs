@@ -45,7 +45,7 @@ pub struct End {
 impl Scan {
     /// Decides whether the file is torn or corrupt at `at`, where an invalid transaction begins. `end`: where it ends;
     /// None if that is after the end of the file.
-    pub(super) fn judge(&mut self, end: Option<u64>, why: &str) -> Result<End, ShelfError> {
+    pub(super) fn classify_end(&mut self, end: Option<u64>, why: &str) -> Result<End, ShelfError> {
         let from = self.foreign.or(self.last_empty).unwrap_or(self.at);
         if holds_chain_record(&self.file, from, self.reader.end())? {
             return Err(self.corrupt(why));

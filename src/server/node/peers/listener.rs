@@ -458,7 +458,7 @@ fn turned_away(
     from: SocketAddr,
     certified: bool,
 ) -> Option<String> {
-    let judged = port.me.tokens.judge(node, hello, Instant::now());
+    let judged = port.me.tokens.check_hello(node, hello, Instant::now());
     if judged.news {
         port.bells.heard(node);
     }

@@ -57,7 +57,7 @@ struct Peer {
 
 /// The judgement about a hello.
 #[derive(Debug, PartialEq)]
-pub struct Judged {
+pub struct HelloVerdict {
     /// It comes from the member's address.
     pub proved: bool,
     /// It has brought a new token, so connections to this member may be accepted now.
@@ -99,10 +99,10 @@ impl Tokens {
     }
 
     /// Judges the hello of a connection in `peer`'s name.
-    pub fn judge(&self, peer: NodeId, hello: &Hello, now: Instant) -> Judged {
+    pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> HelloVerdict {
         let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {
-            return Judged { proved: false, news: false, stranger: true };
+            return HelloVerdict { proved: false, news: false, stranger: true };
         };
         let token = Some(&hello.token).filter(|token| token.len() == LEN);
         let known =
@@ -113,7 +113,7 @@ impl Tokens {
             peer.turned_away = None;
             peer.claimed.retain(|claimed| *claimed != hello.token);
             peer.proved = token.cloned().or(peer.proved.take());
-            return Judged { proved, news, stranger: false };
+            return HelloVerdict { proved, news, stranger: false };
         }
         if let Some(token) = token.filter(|_| news) {
             peer.claimed.push_back(token.clone());
@@ -124,7 +124,7 @@ impl Tokens {
         let again = peer.turned_away.filter(|(_, last)| now.duration_since(*last) < QUIET);
         let since = again.map_or(now, |(since, _)| since);
         peer.turned_away = Some((since, now));
-        Judged { proved, news, stranger: now.duration_since(since) >= START }
+        HelloVerdict { proved, news, stranger: now.duration_since(since) >= START }
     }
 
     /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to date.
@@ -155,23 +155,27 @@ mod tests {
     #[test]
     fn two_nodes_that_connect_to_each_other_are_accepted() {
         let (one, two, now) = (tokens(TWO), tokens(ONE), Instant::now());
-        let judged = |proved, news| Judged { proved, news, stranger: false };
-        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, true));
-        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, false), "known now");
-        assert_eq!(one.judge(TWO, &greeting(&two, ONE), now), judged(true, true));
-        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(true, false));
+        let judged = |proved, news| HelloVerdict { proved, news, stranger: false };
+        assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(false, true));
+        assert_eq!(
+            two.check_hello(ONE, &greeting(&one, TWO), now),
+            judged(false, false),
+            "known now"
+        );
+        assert_eq!(one.check_hello(TWO, &greeting(&two, ONE), now), judged(true, true));
+        assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(true, false));
         // The second process of node 2 knows nothing, and node 1 has the token of the first one.
         let two = tokens(ONE);
-        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(false, true));
-        assert_eq!(one.judge(TWO, &greeting(&two, ONE), now), judged(true, true));
-        assert_eq!(two.judge(ONE, &greeting(&one, TWO), now), judged(true, false));
+        assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(false, true));
+        assert_eq!(one.check_hello(TWO, &greeting(&two, ONE), now), judged(true, true));
+        assert_eq!(two.check_hello(ONE, &greeting(&one, TWO), now), judged(true, false));
     }
 
     #[test]
     fn only_a_host_name_excuses_refusals_and_not_for_long() {
         let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
         for second in 0..60 {
-            one.judge(TWO, &greeting(&two, ONE), start + Duration::from_secs(second));
+            one.check_hello(TWO, &greeting(&two, ONE), start + Duration::from_secs(second));
             assert_eq!(one.may_wait_for_dns(TWO, "db2:3972"), second < 45, "after {second} s");
             assert!(!one.may_wait_for_dns(TWO, "10.0.0.2:3972"));
             assert!(!one.may_wait_for_dns(TWO, "[fd00::2]:3972"));
@@ -182,9 +186,10 @@ mod tests {
     fn a_process_that_only_reaches_the_port_is_refused_and_reported() {
         let (one, two, start) = (tokens(TWO), tokens(ONE), Instant::now());
         let copy = tokens(ONE);
-        one.judge(TWO, &greeting(&two, ONE), start);
-        two.judge(ONE, &greeting(&one, TWO), start);
-        let judge = |ms| one.judge(TWO, &greeting(&copy, ONE), start + Duration::from_millis(ms));
+        one.check_hello(TWO, &greeting(&two, ONE), start);
+        two.check_hello(ONE, &greeting(&one, TWO), start);
+        let judge =
+            |ms| one.check_hello(TWO, &greeting(&copy, ONE), start + Duration::from_millis(ms));
         for (ms, stranger) in
             [(0, false), (900, false), (1100, true), (5000, true), (11_000, false)]
         {
@@ -193,10 +198,10 @@ mod tests {
         }
         // However many tokens other processes send, the member's own one is used.
         for _ in 0..10 {
-            one.judge(TWO, &greeting(&tokens(ONE), ONE), start);
+            one.check_hello(TWO, &greeting(&tokens(ONE), ONE), start);
         }
-        assert!(one.judge(TWO, &greeting(&two, ONE), start).proved);
-        assert!(two.judge(ONE, &greeting(&one, TWO), start).proved);
+        assert!(one.check_hello(TWO, &greeting(&two, ONE), start).proved);
+        assert!(two.check_hello(ONE, &greeting(&one, TWO), start).proved);
         assert_eq!(greeting(&one, TWO).shown.len(), 1 + CLAIMED_MAX);
     }
 }

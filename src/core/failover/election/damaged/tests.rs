@@ -6,7 +6,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Elect, Reason};
 
-use super::super::{ElectionOutcome, Report, judge};
+use super::super::{ElectionOutcome, Report, decide};
 use crate::control::{Applied, State, command};
 use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{Fixture, NIGHT_US, bytes20};
@@ -57,7 +57,7 @@ fn verdict(reports: &[(u64, Report)]) -> ElectionOutcome {
     let state = fenced(3);
     let reports: BTreeMap<NodeId, Report> =
         reports.iter().map(|(id, report)| (NodeId(*id), report.clone())).collect();
-    judge(&state, state.fencing().unwrap(), &reports, true)
+    decide(&state, state.fencing().unwrap(), &reports, true)
 }
 
 fn elected(reports: &[(u64, Report)]) -> Elect {
@@ -128,7 +128,7 @@ fn half_of_the_voters_are_enough_while_another_one_recovers() {
     let voters_elected = |nodes, reports: &[Report]| {
         let (state, reports) =
             (fenced(nodes), (1..).map(NodeId).zip(reports.iter().cloned()).collect());
-        match judge(&state, state.fencing().unwrap(), &reports, true) {
+        match decide(&state, state.fencing().unwrap(), &reports, true) {
             ElectionOutcome::Elect(elect) => Some((elect.master, elect.voters.len())),
             _ => None,
         }
@@ -143,7 +143,7 @@ fn half_of_the_voters_are_enough_while_another_one_recovers() {
 fn nodes_that_can_still_report_are_waited_for() {
     let state = fenced(3);
     let reports = BTreeMap::from([(NodeId(1), clean(9)), (NodeId(2), damaged(Some(9)))]);
-    assert_eq!(judge(&state, state.fencing().unwrap(), &reports, false), ElectionOutcome::Wait);
+    assert_eq!(decide(&state, state.fencing().unwrap(), &reports, false), ElectionOutcome::Wait);
 }
 
 #[test]

@@ -135,15 +135,15 @@ impl Follower {
             return false;
         }
         if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
-            self.judge(claim, is_known, cx);
+            self.verify_position(claim, is_known, cx);
         }
         // Loads need no master, as long as the position stays.
         let may_read = self.is_admitted || self.is_proved() && self.feed.is_at_end(cx);
         may_read && self.feed.serve(flip, reads, cx)
     }
 
-    fn judge(&mut self, claim: Claim, is_known: bool, cx: &mut Context) {
-        self.proof = claim.judge(is_known, cx);
+    fn verify_position(&mut self, claim: Claim, is_known: bool, cx: &mut Context) {
+        self.proof = claim.verify(is_known, cx);
         match self.proof {
             Proof::Pending => return,
             Proof::Proved => {}

@@ -48,7 +48,7 @@ impl Claim {
     }
 
     /// `is_known`: this process has seen the proxy with a position in its history.
-    pub fn judge(&self, is_known: bool, cx: &Context) -> Proof {
+    pub fn verify(&self, is_known: bool, cx: &Context) -> Proof {
         let (shelf, newest) = (cx.file.shelf(), newest(cx));
         // A generation begins with an election, whose transaction follows all positions in earlier generations.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;

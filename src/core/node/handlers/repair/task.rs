@@ -16,7 +16,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::handlers::repair::{BlockRepair, after_repair};
 use crate::node::state::{Context, Handled, JobPurpose, Purpose, bad, jobs, local_file};
 use crate::pack::blocks::Parts;
-use crate::pack::{Job, JobError, JobOutcome, Judge, Judged, Proof};
+use crate::pack::{BlockVerifier, Job, JobError, JobOutcome, Proof, Verification};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_of;
@@ -176,7 +176,7 @@ impl BlockRepair {
         let peer = *peer;
         let Some((offset, len)) = wanted else {
             let patches = std::mem::take(&mut case.got);
-            return self.judge_theirs(peer, patches, cx);
+            return self.verify_fetched_blocks(peer, patches, cx);
         };
         let busy = asked.as_ref().map_or(0, |asked| asked.busy);
         *asked = Some(BlockRequest { of: peer, at: now, offset, len, busy, rests: false });
@@ -191,13 +191,18 @@ impl BlockRepair {
         cx.send(peer, Kind::RepairRequest(request));
     }
 
-    fn judge_theirs(&mut self, from: NodeId, patches: BTreeMap<u64, Bytes>, cx: &mut Context) {
+    fn verify_fetched_blocks(
+        &mut self,
+        from: NodeId,
+        patches: BTreeMap<u64, Bytes>,
+        cx: &mut Context,
+    ) {
         if mutants::broken(Mutant::MendUnjudged) {
             return self.write(patches.into_iter().collect(), Some(from), cx);
         }
         let Some(case) = &mut self.case else { return };
         case.got.clone_from(&patches);
-        let judge = Judge::of_theirs(case.name.clone(), case.proof.clone(), patches);
+        let judge = BlockVerifier::of_theirs(case.name.clone(), case.proof.clone(), patches);
         let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
         case.stage = RepairStage::Theirs { job, from };
     }
@@ -239,7 +244,7 @@ impl BlockRepair {
 impl BlockRepair {
     /// The own bytes are right, so the table of checksums was wrong. Where it cannot be corrected, the same bytes are
     /// written again.
-    fn on_ours_right(&mut self, judged: Judged, cx: &mut Context) {
+    fn on_ours_right(&mut self, judged: Verification, cx: &mut Context) {
         cx.damage.count_vouched(judged.vouched);
         if judged.unvouched.is_empty() {
             return self.end_right(
@@ -342,13 +347,14 @@ impl BlockRepair {
 
     // ---- our own bytes ----
 
-    pub(super) fn judge_ours(&mut self, cx: &mut Context) {
+    pub(super) fn verify_own_blocks(&mut self, cx: &mut Context) {
         if self.wants_list(cx) {
             let (asked, parts, not) = (None, None, BTreeSet::new());
             return self.set_case_stage(RepairStage::Listing { asked, parts, not });
         }
         let Some(case) = &mut self.case else { return };
-        let judge = Judge::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
+        let judge =
+            BlockVerifier::of_ours(case.name.clone(), case.proof.clone(), case.blocks.clone());
         let job = jobs::start_job(JobPurpose::Repair, Job::Judge(Box::new(judge)), cx);
         case.stage = RepairStage::Ours { job };
     }
@@ -384,7 +390,7 @@ impl BlockRepair {
             }
             RepairStage::Theirs { from, .. } => {
                 let from = *from;
-                self.on_theirs_judged(from, judged, cx);
+                self.on_fetched_verified(from, judged, cx);
             }
             _ => {}
         }
@@ -504,7 +510,7 @@ impl BlockRepair {
         self.poll_case(cx);
     }
 
-    fn on_theirs_judged(&mut self, from: NodeId, judged: Judged, cx: &mut Context) {
+    fn on_fetched_verified(&mut self, from: NodeId, judged: Verification, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
         if judged.right {
             let patches = std::mem::take(&mut case.got);

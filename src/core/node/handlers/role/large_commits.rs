@@ -55,7 +55,7 @@ impl Role {
             return;
         }
         let Some(commit) = self.unless_held(asker, commit, cx) else { return };
-        if let Err(why) = self.judge_and_append(asker, commit, Some(building), cx) {
+        if let Err(why) = self.check_and_append(asker, commit, Some(building), cx) {
             slog::warn!(cx.log, "can't check a large commit"; "why" => why.why());
         }
     }

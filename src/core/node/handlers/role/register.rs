@@ -155,7 +155,7 @@ impl Role {
             let done = self.on_register(from, register, cx);
             cx.note_refused(from, done);
         }
-        self.judge_holes(cx);
+        self.update_usable_holes(cx);
     }
 
     fn register(&mut self, from: NodeId, register: pb::Register, cx: &mut Context) -> Handled {
@@ -245,7 +245,7 @@ impl Role {
             from,
             Kind::RegisterReply(pb::RegisterReply { epoch, boot: boot.0, revoked, enrolled }),
         );
-        self.judge_holes(cx);
+        self.update_usable_holes(cx);
     }
 
     pub(super) fn on_told(&mut self, asker: Asker, told: Generation, cx: &mut Context) {
@@ -253,7 +253,7 @@ impl Role {
         if let Some(known) = known {
             known.told = known.told.max(told);
         }
-        self.judge_holes(cx);
+        self.update_usable_holes(cx);
         send_answer(asker, Answer::Done, cx);
     }
 
@@ -262,13 +262,13 @@ impl Role {
         if let Some(known) = known.filter(|_| cached.generation == cx.file.generation()) {
             known.still_cached = Some(cached);
         }
-        self.judge_holes(cx);
+        self.update_usable_holes(cx);
         send_answer(asker, Answer::Done, cx);
     }
 
     /// Holes may be given out when all nodes and proxies have registered, so that every session is known. Each of them must have
     /// told its clients which objects the last pack has removed, or have said which of these its clients may still have.
-    fn judge_holes(&mut self, cx: &mut Context) {
+    fn update_usable_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
         let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
         let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));

@@ -247,7 +247,7 @@ impl Role {
         }
         milestones::reach(Milestone::Arrived(commit.commit_id));
         match self.unless_held(asker, commit, cx) {
-            Some(commit) => self.judge_and_append(asker, commit, None, cx),
+            Some(commit) => self.check_and_append(asker, commit, None, cx),
             None => Ok(()),
         }
     }
@@ -261,7 +261,7 @@ impl Role {
 
     /// Checks a commit, and appends it or answers it. `made` is its transaction if it was built before
     /// (`large_commits`).
-    pub fn judge_and_append(
+    pub fn check_and_append(
         &mut self,
         asker: Asker,
         commit: Arc<CommitAsk>,
@@ -284,7 +284,7 @@ impl Role {
             records: &commit.records,
             touched: commit.touched.as_ref(),
         };
-        let mut verdict = self.judge_commit(&asker, &request, cx)?;
+        let mut verdict = self.decide_commit(&asker, &request, cx)?;
         let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
         if verdict == CommitCheck::Accept && registered.is_some_and(|it| it.is_mistaken(&commit)) {
             verdict = CommitCheck::Refused(
@@ -328,7 +328,7 @@ impl Role {
         Ok(())
     }
 
-    fn judge_commit(
+    fn decide_commit(
         &mut self,
         asker: &Asker,
         request: &CommitRequest<'_>,

@@ -20,7 +20,7 @@ const KEEPALIVE_EVERY_MS: u64 = 300;
 
 /// The result of the last check.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Checked {
+pub(super) struct FlowCheck {
     at: Now,
     keepalive: Retry,
     /// This node cannot serve, because data does not flow to or from the master. The master itself may be this node.
@@ -46,7 +46,7 @@ pub fn check_flow(cx: &mut Context) {
     send_keepalives(cx);
     let own =
         Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
-    judge(&own, cx);
+    update_stalled(&own, cx);
     if own.flow != Some(before) {
         cx.beat_soon();
     }
@@ -127,7 +127,7 @@ fn send_keepalives(cx: &mut Context) {
     }
 }
 
-fn judge(own: &Beat, cx: &mut Context) {
+fn update_stalled(own: &Beat, cx: &mut Context) {
     let me = cx.setup.id;
     let beat = |id| if id == me { Some(own) } else { recent_beat(id, cx) };
     let links = Links { beat, silence_ms: cx.setup.timing.silence_ms };

@@ -129,7 +129,7 @@ pub fn views(cx: &Context) -> Vec<PeerView> {
 pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     let me = cx.setup.id.0;
     let view = beat.views.iter().find(|view| view.node == me).cloned();
-    let view = view.map_or(View::Fine, |view| judge_view(from, beat, &view, cx));
+    let view = view.map_or(View::Fine, |view| check_peer_view(from, beat, &view, cx));
     match view {
         View::Fine => {
             cx.peers.claims_mut().withdraw(from, Claim::DiskForgotten);
@@ -151,7 +151,7 @@ pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
 }
 
-fn judge_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> View {
+fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> View {
     if cx.voter.lost_promise.is_some() {
         return View::Fine; // this node knows that it has lost its promise
     }

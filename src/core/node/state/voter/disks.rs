@@ -41,7 +41,7 @@ pub(super) fn is_about_former_disk(beat: &Beat, view: &PeerView, cx: &Context) -
 }
 
 /// A heartbeat has come from `disk`, although this node's state has the disk `known` for its sender.
-pub fn judge_other_disk(
+pub fn check_other_disk(
     from: NodeId,
     known: [u8; 16],
     disk: [u8; 16],

@@ -55,7 +55,7 @@ impl BlockRepair {
         };
         let Some(peer) = others.iter().find(is_there).copied() else {
             case.without_list = true;
-            return self.judge_ours(cx);
+            return self.verify_own_blocks(cx);
         };
         *asked = Some(BlockRequest { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
         let request = pb::BlockListRequest {
@@ -118,7 +118,7 @@ impl BlockRepair {
                             );
                         }
                     }
-                    self.judge_ours(cx);
+                    self.verify_own_blocks(cx);
                     return true;
                 }
             }

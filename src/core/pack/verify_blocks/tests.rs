@@ -24,7 +24,7 @@ fn proof(shelf: &Shelf, from: u64, to: u64) -> Proof {
     proof
 }
 
-fn judged(disk: &MirrorDisk, judge: Judge) -> Judged {
+fn judged(disk: &MirrorDisk, judge: BlockVerifier) -> Verification {
     match Job::Judge(Box::new(judge)).run(disk) {
         Ok(JobOutcome::Judged(judged)) => judged,
         Ok(_) => panic!("not the result of a check"),
@@ -32,9 +32,9 @@ fn judged(disk: &MirrorDisk, judge: Judge) -> Judged {
     }
 }
 
-fn of_ours(disk: &MirrorDisk, proof: Proof, blocks: &[u64]) -> Judged {
+fn of_ours(disk: &MirrorDisk, proof: Proof, blocks: &[u64]) -> Verification {
     let doubtful = blocks.iter().map(|block| (*block, CHECK_BLOCK)).collect();
-    judged(disk, Judge::of_ours(NAME.into(), proof, doubtful))
+    judged(disk, BlockVerifier::of_ours(NAME.into(), proof, doubtful))
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn other_damaged_blocks_are_reported() {
     let part = |at: u64| (at, Bytes::copy_from_slice(&all[at as usize..at as usize + 4096]));
     let theirs = |blocks: &[u64]| {
         let patches = blocks.iter().map(|at| part(*at)).collect();
-        judged(&disk, Judge::of_theirs(NAME.into(), proof.clone(), patches))
+        judged(&disk, BlockVerifier::of_theirs(NAME.into(), proof.clone(), patches))
     };
     let one = theirs(&[8192]);
     assert!(!one.right && one.rot == BTreeSet::from([16384, 20480]));
@@ -92,7 +92,8 @@ fn bytes_of_another_history_are_refused() {
         .map(|at| (at, Bytes::copy_from_slice(&theirs[at as usize..at as usize + 4096])))
         .collect();
     assert!(
-        !judged(&disk, Judge::of_theirs(NAME.into(), proof(&shelf, 8192, 16384), patches)).right
+        !judged(&disk, BlockVerifier::of_theirs(NAME.into(), proof(&shelf, 8192, 16384), patches))
+            .right
     );
 }
 
@@ -119,7 +120,8 @@ fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
         let patch = BTreeMap::from([(0, Bytes::copy_from_slice(&bytes[..4096]))]);
         for proof in [&by_blocks, &whole] {
             assert!(
-                judged(&disk, Judge::of_theirs(NAME.into(), proof.clone(), patch.clone())).right
+                judged(&disk, BlockVerifier::of_theirs(NAME.into(), proof.clone(), patch.clone()))
+                    .right
             );
         }
         if let Some(at) = at {

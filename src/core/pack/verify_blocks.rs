@@ -98,7 +98,7 @@ impl Proof {
 
 /// The result of a check.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub struct Judged {
+pub struct Verification {
     /// The bytes in question were proved to be correct.
     pub right: bool,
     /// Offsets of other blocks that were read and have a wrong checksum.
@@ -110,7 +110,7 @@ pub struct Judged {
 }
 
 /// The job that checks bytes against agreed hashes.
-pub struct Judge {
+pub struct BlockVerifier {
     name: String,
     file: Option<Arc<dyn DiskFile>>,
     items: VecDeque<Item>,
@@ -127,16 +127,16 @@ pub struct Judge {
     moved: u64,
 }
 
-impl Judge {
+impl BlockVerifier {
     /// Checks the file's own bytes. `doubtful`: offsets and lengths of the blocks that are read without their
     /// checksums.
-    pub fn of_ours(name: String, proof: Proof, doubtful: BTreeMap<u64, u64>) -> Judge {
-        Judge { ours: doubtful, ..Judge::of_theirs(name, proof, BTreeMap::new()) }
+    pub fn of_ours(name: String, proof: Proof, doubtful: BTreeMap<u64, u64>) -> BlockVerifier {
+        BlockVerifier { ours: doubtful, ..BlockVerifier::of_theirs(name, proof, BTreeMap::new()) }
     }
 
     /// Checks the file with these blocks in place of its own.
-    pub fn of_theirs(name: String, proof: Proof, patches: BTreeMap<u64, Bytes>) -> Judge {
-        Judge {
+    pub fn of_theirs(name: String, proof: Proof, patches: BTreeMap<u64, Bytes>) -> BlockVerifier {
+        BlockVerifier {
             name,
             file: None,
             items: proof.items,
@@ -171,31 +171,31 @@ impl Judge {
         while self.moved < until {
             let Some(item) = self.items.front().cloned() else { return Ok(self.done(&*file)) };
             match self.see_to(&item, &*file)? {
-                Seen::Part => {}
-                Seen::Right => {
+                HashProgress::Part => {}
+                HashProgress::Right => {
                     self.items.pop_front();
                     (self.at, self.hash) = (None, Sha1::new());
                 }
-                Seen::Wrong => self.look_only(),
+                HashProgress::Wrong => self.look_only(),
             }
         }
         Ok(Step::More { permille: 0 })
     }
 
-    fn see_to(&mut self, item: &Item, file: &dyn DiskFile) -> Result<Seen, DiskError> {
-        let seen = |right| if right { Seen::Right } else { Seen::Wrong };
+    fn see_to(&mut self, item: &Item, file: &dyn DiskFile) -> Result<HashProgress, DiskError> {
+        let seen = |right| if right { HashProgress::Right } else { HashProgress::Wrong };
         Ok(match item {
             Item::Begin(chain) => {
                 self.chain = *chain;
-                Seen::Right
+                HashProgress::Right
             }
             Item::End(chain) => seen(self.chain == *chain),
             Item::Whole { from, to } => {
                 if !self.hash_on(*from, *to, file)? {
-                    return Ok(Seen::Part);
+                    return Ok(HashProgress::Part);
                 }
                 self.chain = self.hashed();
-                Seen::Right
+                HashProgress::Right
             }
             Item::Transaction { from, to } => {
                 // The length is before the hashed bytes, and the chain after them.
@@ -203,12 +203,12 @@ impl Judge {
                 if self.at.is_none() {
                     let length = self.read(*from, 8, file)?;
                     if length != (to - begin).to_be_bytes() {
-                        return Ok(Seen::Wrong);
+                        return Ok(HashProgress::Wrong);
                     }
                     self.hash.update(self.chain.0);
                 }
                 if !self.hash_on(begin, end, file)? {
-                    return Ok(Seen::Part);
+                    return Ok(HashProgress::Part);
                 }
                 let stored = self.read(end, Chain::LEN as u64, file)?;
                 self.chain = self.hashed();
@@ -224,7 +224,7 @@ impl Judge {
                 let len = READ.min(to - at);
                 self.read(at, len, file)?;
                 self.at = Some(at + len);
-                if at + len == *to { Seen::Right } else { Seen::Part }
+                if at + len == *to { HashProgress::Right } else { HashProgress::Part }
             }
         })
     }
@@ -303,7 +303,8 @@ impl Judge {
 
     fn done(&mut self, file: &dyn DiskFile) -> Step {
         let right = !self.wrong;
-        let mut judged = Judged { right, rot: std::mem::take(&mut self.rot), ..Judged::default() };
+        let mut judged =
+            Verification { right, rot: std::mem::take(&mut self.rot), ..Verification::default() };
         // Only these blocks: other damaged ones may not be covered completely by the hashes.
         for offset in self.ours.keys().filter(|_| right) {
             let bytes = &self.patches[offset];
@@ -318,7 +319,7 @@ impl Judge {
     }
 }
 
-enum Seen {
+enum HashProgress {
     Part,
     Right,
     Wrong,
