@@ -19,7 +19,7 @@ use super::walk::{History, Records, Walk};
 use super::{Built, JobError, JobOutcome, Mark, Marked, STEP_BYTES, STEP_OBJECTS, Step, between};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, Detour, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
+    self, DamageMap, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
 };
 use crate::storage::Disk;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
@@ -112,10 +112,10 @@ impl Build {
     }
 
     /// Goes around damaged blocks. The detour must be valid at P.
-    pub(crate) fn around(self, detour: Option<Arc<Detour>>) -> Build {
+    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Build {
         match self.stage {
             BuildStage::Mark(mark) => {
-                Build { stage: BuildStage::Mark(mark.around(detour)), ..self }
+                Build { stage: BuildStage::Mark(mark.around(damage_map)), ..self }
             }
             _ => self,
         }

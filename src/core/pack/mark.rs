@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::walk::{History, Records, Walk};
 use super::{JobError, JobOutcome, STEP_BYTES, STEP_OBJECTS, Step, between};
-use crate::shelf::Detour;
+use crate::shelf::DamageMap;
 use crate::storage::Disk;
 use crate::types::{Oid, Seq};
 
@@ -48,7 +48,7 @@ pub struct Mark {
     skipped: u64,
     walked: u64,
     moved: u64,
-    detour: Option<Arc<Detour>>,
+    damage_map: Option<Arc<DamageMap>>,
     stage: MarkStage,
 }
 
@@ -88,14 +88,14 @@ impl Mark {
             skipped,
             walked,
             moved,
-            detour: None,
+            damage_map: None,
             stage,
         }
     }
 
     /// Goes around damaged blocks. The detour must be valid at P.
-    pub(crate) fn around(self, detour: Option<Arc<Detour>>) -> Mark {
-        Mark { detour, ..self }
+    pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Mark {
+        Mark { damage_map, ..self }
     }
 
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
@@ -114,8 +114,8 @@ impl Mark {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
-                let history = match self.detour.take() {
-                    Some(detour) => History::around(disk, &self.file, self.p, detour)?,
+                let history = match self.damage_map.take() {
+                    Some(damage_map) => History::around(disk, &self.file, self.p, damage_map)?,
                     None => History::new(disk, &self.file, Some(self.p))?,
                 };
                 self.stage = MarkStage::Read(Box::new(history));

@@ -11,18 +11,18 @@
 //! Durus writes.
 //!
 //! A job reads the file from its beginning and verifies it on the way. It uses the index of an open file only to get
-//! past damage (`detour`). The file may grow in the meantime. A job works in bounded steps, so that it can be slowed
+//! past damage (`skip_damage`). The file may grow in the meantime. A job works in bounded steps, so that it can be slowed
 //! down and cancelled.
 //!
 //! This module does not decide when a pack starts, or what happens to its result.
 
 pub mod blocks;
 mod build;
-mod detour;
 pub mod layout;
 mod mark;
 mod output;
 mod pace;
+mod skip_damage;
 mod verify_blocks;
 mod walk;
 

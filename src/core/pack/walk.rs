@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::detour::{Lost, Passage};
+use super::skip_damage::{DamagedScan, LostRanges};
 use super::{JobError, STEP_BYTES};
-use crate::shelf::{self, Detour, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
+use crate::shelf::{self, DamageMap, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
 
@@ -32,8 +32,8 @@ pub(super) struct History {
     /// Transactions of stock Durus after the last seal count too.
     pub takes_foreign: bool,
     /// Reads a damaged file up to where `scan` begins.
-    passage: Option<Passage>,
-    lost: Lost,
+    passage: Option<DamagedScan>,
+    lost: LostRanges,
 }
 
 impl History {
@@ -51,16 +51,16 @@ impl History {
         disk: &dyn Disk,
         name: &str,
         until: Seq,
-        detour: Arc<Detour>,
+        damage_map: Arc<DamageMap>,
     ) -> Result<History, JobError> {
-        let passage = Passage::new(disk.open(name)?, detour)?;
+        let passage = DamagedScan::new(disk.open(name)?, damage_map)?;
         let mut scan = passage.onward()?;
         scan.go_on(Some(until))?;
         Ok(History::of(scan, Some(until), Some(passage)))
     }
 
-    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<Passage>) -> History {
-        let (file, index, lost) = (scan.file(), OidMap::new(), Lost::default());
+    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<DamagedScan>) -> History {
+        let (file, index, lost) = (scan.file(), OidMap::new(), LostRanges::default());
         History { file, scan, index, touched: None, wanted, takes_foreign: false, passage, lost }
     }
 
@@ -87,7 +87,7 @@ impl History {
     /// Bytes read and bytes in the file.
     pub fn position(&self) -> (u64, u64) {
         let (at, end) = self.scan.position();
-        (self.passage.as_ref().map_or(at, Passage::position), end)
+        (self.passage.as_ref().map_or(at, DamagedScan::position), end)
     }
 
     /// Reads one part. True when the wanted seq is reached.
@@ -161,7 +161,7 @@ pub(super) struct Records {
     blocks: Vec<Block>,
     /// A record that is not in a single block.
     long: Vec<u8>,
-    lost: Lost,
+    lost: LostRanges,
     /// Bytes read so far.
     pub read: u64,
 }
@@ -177,7 +177,7 @@ impl Records {
     /// For the first `end` bytes of a file.
     pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Records {
         let blocks = vec![Block::default(); BLOCKS];
-        Records { file, end, blocks, long: Vec::new(), lost: Lost::default(), read: 0 }
+        Records { file, end, blocks, long: Vec::new(), lost: LostRanges::default(), read: 0 }
     }
 
     pub fn end(&self) -> u64 {

@@ -11,7 +11,7 @@
 //! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
 //! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
 //!   `end_tip`: where a damaged file ended
-//! * `detour`: what a pack must know to do without damaged blocks
+//! * `damage_map`: what a pack must know to do without damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses
 //! * `reconstruct`: puts a damaged file together again from copies that may be damaged too
@@ -27,7 +27,7 @@
 mod adopt;
 mod bad_base;
 mod before;
-mod detour;
+mod damage_map;
 mod end_tip;
 mod index;
 mod index_file;
@@ -54,7 +54,7 @@ use std::path::Path;
 
 pub(crate) use adopt::Taken;
 pub use adopt::{Adopted, adopt};
-pub(crate) use detour::{Detour, Gap};
+pub(crate) use damage_map::{DamageMap, Gap};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;
 pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex, Written};

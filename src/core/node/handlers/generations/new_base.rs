@@ -82,7 +82,7 @@ impl NewBase {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();
         let build = Build::new(file, generation, p, f, building_name(job))
-            .around(local_file::detour_at(p, cx));
+            .around(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
         NewBase::Building { job }

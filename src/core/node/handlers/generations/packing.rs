@@ -237,7 +237,8 @@ impl Generations {
         {
             return self.start_restore(pack, seal, &source, cx);
         }
-        if local_file::bad_from(cx).is_some() && local_file::detour_at(seal.pack_seq, cx).is_none()
+        if local_file::bad_from(cx).is_some()
+            && local_file::damage_map_at(seal.pack_seq, cx).is_none()
         {
             return self.fail_for_damage(cx);
         }

@@ -1,6 +1,6 @@
 //! Finds out whether damage that no node can repair holds only garbage.
 //!
-//! A job marks what the root reaches, as a pack does, and goes around the damaged blocks (`pack::detour`). If it needs
+//! A job marks what the root reaches, as a pack does, and goes around the damaged blocks (`pack::damage_map`). If it needs
 //! none of their bytes, a pack will not either. Otherwise it is repeated after increasing pauses, since clients may
 //! replace or unlink the object. The repair is still tried meanwhile.
 
@@ -49,9 +49,9 @@ impl BlockRepair {
                 return;
             }
             let blocks = cx.damage.of(cx.file.generation());
-            let Some(detour) = cx.file.shelf().detour(blocks, settled) else { return };
-            let (detour, finding) = (Arc::new(detour), DamagedContent::Pending);
-            cx.damage.replace_examination(Some(Examination { detour, finding }));
+            let Some(damage_map) = cx.file.shelf().damage_map(blocks, settled) else { return };
+            let (damage_map, finding) = (Arc::new(damage_map), DamagedContent::Pending);
+            cx.damage.replace_examination(Some(Examination { damage_map, finding }));
             examining.begin(settled, cx);
             cx.beat_soon();
         } else if examining.is_due_again(settled, cx) {
@@ -95,8 +95,8 @@ impl ExaminationProgress {
     }
 
     fn begin(&mut self, settled: Seq, cx: &mut Context) {
-        let Some(detour) = local_file::detour_at(settled, cx) else { return };
-        let mark = Mark::new(cx.file.shelf().name().to_owned(), settled).around(Some(detour));
+        let Some(damage_map) = local_file::damage_map_at(settled, cx) else { return };
+        let mark = Mark::new(cx.file.shelf().name().to_owned(), settled).around(Some(damage_map));
         self.running = Some((jobs::start_job(JobPurpose::Examine, Job::Mark(mark), cx), settled));
     }
 }

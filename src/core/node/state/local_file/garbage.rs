@@ -7,13 +7,13 @@ use packmaster_proto::control::DamageContent;
 use serde::{Deserialize, Serialize};
 
 use crate::node::state::{Context, local_file};
-use crate::shelf::Detour;
+use crate::shelf::DamageMap;
 use crate::types::Seq;
 
 /// The way around the damaged blocks, and what was found on it.
 #[derive(Serialize, Deserialize)]
 pub struct Examination {
-    pub detour: Arc<Detour>,
+    pub damage_map: Arc<DamageMap>,
     pub finding: DamagedContent,
 }
 
@@ -31,13 +31,13 @@ pub enum DamagedContent {
 /// The examination, if it is of the damage that is known now.
 pub fn examination(cx: &Context) -> Option<&Examination> {
     let (shelf, examination) = (&cx.file.shelf, cx.damage.examination.as_ref()?);
-    examination.detour.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
+    examination.damage_map.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
 }
 
 /// The way around all damage, for a job that reads the state after this transaction.
-pub fn detour_at(seq: Seq, cx: &Context) -> Option<Arc<Detour>> {
-    let detour = &examination(cx)?.detour;
-    (cx.file.shelf.end_of(seq)? >= detour.valid_from).then(|| detour.clone())
+pub fn damage_map_at(seq: Seq, cx: &Context) -> Option<Arc<DamageMap>> {
+    let damage_map = &examination(cx)?.damage_map;
+    (cx.file.shelf.end_of(seq)? >= damage_map.valid_from).then(|| damage_map.clone())
 }
 
 /// Whether a pack has to wait, because damage is still being repaired or examined.

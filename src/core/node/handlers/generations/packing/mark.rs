@@ -41,10 +41,10 @@ impl Generations {
             Marking::No if local_file::is_damage_open(cx) => {}
             Marking::No
                 if local_file::bad_from(cx).is_some()
-                    && local_file::detour_at(settled(cx), cx).is_none() => {}
+                    && local_file::damage_map_at(settled(cx), cx).is_none() => {}
             Marking::No => {
                 let mark = Mark::new(cx.file.shelf().name().to_string(), settled(cx));
-                let mark = mark.around(local_file::detour_at(settled(cx), cx));
+                let mark = mark.around(local_file::damage_map_at(settled(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);

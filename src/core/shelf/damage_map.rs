@@ -1,7 +1,7 @@
 //! Collects what an open file knows about its damaged parts, so that a pack can do without them.
 //!
 //! Damaged bytes do not say which objects they held. If a reader skipped them, an older version would pass for the one
-//! that is hidden there. The index does say it, since it was made from verified bytes before the damage. A `Detour` has
+//! that is hidden there. The index does say it, since it was made from verified bytes before the damage. A `DamageMap` has
 //! the index's entries for the damaged parts, and the chains at their ends, from which a scan continues.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use crate::types::{Chain, Oid, Seq, Tip};
 
 /// What a job needs to read a file around its damaged blocks.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Detour {
+pub(crate) struct DamageMap {
     /// Offsets of the damaged blocks.
     pub blocks: BTreeSet<u64>,
     /// Length of the file at that time.
@@ -53,7 +53,7 @@ pub(crate) struct Gap {
     pub after: Tip,
 }
 
-impl Detour {
+impl DamageMap {
     /// The tip after all damage.
     pub fn last(&self) -> Tip {
         self.gaps.last().map_or(self.base, |gap| gap.after)
@@ -76,7 +76,7 @@ impl Detour {
 impl Shelf {
     /// The way around these damaged blocks, for the states from `settled` on, which must be committed and durable. None
     /// if `settled` is too early for that. Visits every entry of the index.
-    pub(crate) fn detour(&self, blocks: BTreeSet<u64>, settled: Seq) -> Option<Detour> {
+    pub(crate) fn damage_map(&self, blocks: BTreeSet<u64>, settled: Seq) -> Option<DamageMap> {
         let base = self.tip_at(self.cut()).ok()??;
         let gaps = self.gaps(&blocks)?;
         let last = gaps.last().map_or(base, |gap| gap.after);
@@ -95,7 +95,7 @@ impl Shelf {
         let in_gaps = gaps.iter().map(|gap| gap.from..gap.after.offset);
         let parts: Vec<Range<u64>> = in_base.into_iter().chain(in_gaps).collect();
         let base_oids = || if is_in_base { index.base.clone() } else { RoaringTreemap::new() };
-        Some(Detour {
+        Some(DamageMap {
             blocks,
             len: self.tip().offset,
             seal: self.seal(),

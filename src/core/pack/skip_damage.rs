@@ -1,7 +1,7 @@
 //! Reads a file up to the end of its damage, for a pack that does without the damaged blocks.
 //!
 //! Undamaged stretches are scanned and verified as always. Where the objects of the other transactions are is known
-//! from the index of the open file (`shelf::Detour`). So the result is the index that a scan of the undamaged file
+//! from the index of the open file (`shelf::DamageMap`). So the result is the index that a scan of the undamaged file
 //! would give, and a pack writes the same bytes as on any other node. It fails if it needs a record with a *lost* byte.
 //!
 //! A byte in a damaged block is lost unless SHA-1 proves it. The block is read once, without its checksum. A transaction
@@ -18,7 +18,7 @@ use super::walk::place;
 use super::{JobError, STEP_BYTES};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, Detour, Gap, OidMap, PREFIX, Progress, Reached, Reader, Scan, ShelfError, blocks_of,
+    self, DamageMap, Gap, OidMap, PREFIX, Progress, Reached, Reader, Scan, ShelfError, blocks_of,
     u64_at,
 };
 use crate::storage::block_repair::read_unchecked;
@@ -35,12 +35,12 @@ const NOWHERE: u64 = 1;
 
 /// The bytes of a file that are damaged, or cannot be told from damaged ones.
 #[derive(Clone, Default)]
-pub(super) struct Lost {
+pub(super) struct LostRanges {
     /// Ascending.
     ranges: Vec<Range<u64>>,
 }
 
-impl Lost {
+impl LostRanges {
     /// Whether a byte is lost of the record that begins at `offset` and has at least `len` bytes.
     pub fn touches(&self, offset: u64, len: u64) -> bool {
         let first = self.ranges.partition_point(|range| range.end <= offset);
@@ -48,13 +48,13 @@ impl Lost {
     }
 }
 
-/// The part of a job that reads up to `Detour::last`.
-pub(super) struct Passage {
-    detour: Arc<Detour>,
+/// The part of a job that reads up to `DamageMap::last`.
+pub(super) struct DamagedScan {
+    damage_map: Arc<DamageMap>,
     /// Returns the damaged blocks as they are.
     file: Arc<dyn DiskFile>,
     stage: Stage,
-    lost: Lost,
+    lost: LostRanges,
     /// The greatest offset that was reached.
     at: u64,
 }
@@ -88,25 +88,29 @@ enum Stage {
     Over,
 }
 
-impl Passage {
-    pub fn new(file: Arc<dyn DiskFile>, detour: Arc<Detour>) -> Result<Passage, JobError> {
-        if detour.blocks.len() > BLOCKS_MAX {
-            let (name, blocks) = (file.name().to_owned(), detour.blocks.len() as u64);
+impl DamagedScan {
+    pub fn new(
+        file: Arc<dyn DiskFile>,
+        damage_map: Arc<DamageMap>,
+    ) -> Result<DamagedScan, JobError> {
+        if damage_map.blocks.len() > BLOCKS_MAX {
+            let (name, blocks) = (file.name().to_owned(), damage_map.blocks.len() as u64);
             return Err(JobError::TooDamaged { name, blocks });
         }
         let mut blocks = BTreeMap::new();
-        for block in &detour.blocks {
-            let len = CHECK_BLOCK.min(detour.len.saturating_sub(*block));
+        for block in &damage_map.blocks {
+            let len = CHECK_BLOCK.min(damage_map.len.saturating_sub(*block));
             blocks.insert(*block, read_unchecked(&*file, *block, len as usize)?);
         }
-        let file: Arc<dyn DiskFile> = Arc::new(ReadOnly(AsItIs { file, blocks, len: detour.len }));
-        let stage = Stage::Base(Box::new(Scan::up_to(file.clone(), detour.base.offset)));
-        Ok(Passage { detour, file, stage, lost: Lost::default(), at: 0 })
+        let file: Arc<dyn DiskFile> =
+            Arc::new(ReadOnly(FrozenDamage { file, blocks, len: damage_map.len }));
+        let stage = Stage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
+        Ok(DamagedScan { damage_map, file, stage, lost: LostRanges::default(), at: 0 })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
     pub fn onward(&self) -> Result<Scan, JobError> {
-        Ok(self.scan_from(self.detour.last(), self.detour.time_us, self.file.len()?))
+        Ok(self.scan_from(self.damage_map.last(), self.damage_map.time_us, self.file.len()?))
     }
 
     pub fn position(&self) -> u64 {
@@ -114,7 +118,7 @@ impl Passage {
     }
 
     /// Reads one part. Returns what is lost when all are read.
-    pub fn step(&mut self, index: &mut OidMap) -> Result<Option<Lost>, JobError> {
+    pub fn step(&mut self, index: &mut OidMap) -> Result<Option<LostRanges>, JobError> {
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Base(scan) => self.base(scan, index)?,
             Stage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,
@@ -128,7 +132,7 @@ impl Passage {
     }
 
     fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
-        let sealed = Some((self.detour.seal, tip));
+        let sealed = Some((self.damage_map.seal, tip));
         let reached = Reached { end: tip.offset, sealed, time_us, foreign: None };
         Scan::going_on(self.file.clone(), end, &reached)
     }
@@ -154,18 +158,18 @@ impl Passage {
     }
 
     fn base(&mut self, mut scan: Box<Scan>, index: &mut OidMap) -> Result<Stage, JobError> {
-        match self.scan_to(&mut scan, self.detour.base.chain, index) {
+        match self.scan_to(&mut scan, self.damage_map.base.chain, index) {
             Ok(false) => Ok(Stage::Base(scan)),
             Ok(true) => Ok(self.towards(0)),
-            Err(error) if !self.detour.is_in_base() => Err(error.into()),
+            Err(error) if !self.damage_map.is_in_base() => Err(error.into()),
             // A damaged length can lead past the end of the base.
             Err(ShelfError::Io(error)) if !matches!(error, DiskError::Short { .. }) => {
                 Err(error.into())
             }
             Err(_) => {
                 *index = OidMap::new();
-                self.lose(0..self.detour.base.offset);
-                let map_at = self.detour.map.shape().start;
+                self.lose(0..self.damage_map.base.offset);
+                let map_at = self.damage_map.map.shape().start;
                 if self.lost.touches(0, map_at) {
                     return Ok(Stage::Map { block: 0 });
                 }
@@ -192,9 +196,13 @@ impl Passage {
     }
 
     fn map(&self, block: u64, index: &mut OidMap) -> Result<Stage, JobError> {
-        let Some(oids) = self.detour.map.oids_of_block(block) else { return Ok(self.towards(0)) };
-        let slots = self.detour.map.read_block(&*self.file, block)?;
-        for (nth, oid) in oids.enumerate().filter(|(_, oid)| self.detour.base_oids.contains(*oid)) {
+        let Some(oids) = self.damage_map.map.oids_of_block(block) else {
+            return Ok(self.towards(0));
+        };
+        let slots = self.damage_map.map.read_block(&*self.file, block)?;
+        for (nth, oid) in
+            oids.enumerate().filter(|(_, oid)| self.damage_map.base_oids.contains(*oid))
+        {
             index.insert(Oid(oid), slots.as_ref().map_or(NOWHERE, |slots| slots[nth]));
         }
         Ok(Stage::Map { block: block + 1 })
@@ -202,7 +210,7 @@ impl Passage {
 
     /// The stage that begins where the base or the gap before this one ends.
     fn towards(&self, gap: usize) -> Stage {
-        let Detour { base, gaps, .. } = &*self.detour;
+        let DamageMap { base, gaps, .. } = &*self.damage_map;
         let Some(next) = gaps.get(gap) else { return Stage::Places { done: 0 } };
         let tip = gaps[..gap].last().map_or(*base, |before| before.after);
         Stage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
@@ -214,7 +222,7 @@ impl Passage {
         mut scan: Box<Scan>,
         index: &mut OidMap,
     ) -> Result<Stage, JobError> {
-        let Gap { from, chains, .. } = &self.detour.gaps[gap];
+        let Gap { from, chains, .. } = &self.damage_map.gaps[gap];
         Ok(if self.scan_to(&mut scan, chains[from], index)? {
             Stage::Gap { gap, valid: Vec::new() }
         } else {
@@ -223,8 +231,8 @@ impl Passage {
     }
 
     fn gap(&mut self, nth: usize, mut valid: Vec<Option<Epoch>>) -> Result<Stage, JobError> {
-        let detour = self.detour.clone();
-        let gap = &detour.gaps[nth];
+        let damage_map = self.damage_map.clone();
+        let gap = &damage_map.gaps[nth];
         if valid.len() < gap.ends.len() {
             valid.push(self.epoch_if_valid(gap, valid.len())?);
             self.at = self.at.max(gap.ends[valid.len() - 1]);
@@ -265,13 +273,13 @@ impl Passage {
     /// Nothing proves these bytes, so those in damaged blocks are lost.
     fn lose(&mut self, range: Range<u64>) {
         let damaged =
-            blocks_of(range.start, range.end).filter(|at| self.detour.blocks.contains(at));
+            blocks_of(range.start, range.end).filter(|at| self.damage_map.blocks.contains(at));
         let parts = damaged.map(|at| at.max(range.start)..range.end.min(at + CHECK_BLOCK));
         self.lost.ranges.extend(parts);
     }
 
     fn places(&self, done: usize, index: &mut OidMap) -> Stage {
-        let rest = &self.detour.places[done..];
+        let rest = &self.damage_map.places[done..];
         if rest.is_empty() || mutants::broken(Mutant::HiddenVersionSkipped) {
             return Stage::Over;
         }
@@ -290,14 +298,14 @@ fn range_of(gap: &Gap, nth: usize) -> Range<u64> {
 }
 
 /// A checked file whose damaged blocks were read once, unchecked. So the bytes that are used are those that were hashed.
-struct AsItIs {
+struct FrozenDamage {
     file: Arc<dyn DiskFile>,
     blocks: BTreeMap<u64, Vec<u8>>,
     /// The file had this length, even if the disk has lost its end.
     len: u64,
 }
 
-impl View for AsItIs {
+impl View for FrozenDamage {
     fn name(&self) -> &str {
         self.file.name()
     }

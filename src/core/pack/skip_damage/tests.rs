@@ -57,9 +57,9 @@ impl File {
     fn pack(&self, p: Seq, damaged: &[u64]) -> Result<Chain, JobError> {
         let tip = self.shelf.tip().seq;
         let blocks: BTreeSet<u64> = damaged.iter().map(|at| at - at % CHECK_BLOCK).collect();
-        let detour = (!blocks.is_empty()).then(|| self.shelf.detour(blocks, tip).unwrap());
+        let damage_map = (!blocks.is_empty()).then(|| self.shelf.damage_map(blocks, tip).unwrap());
         let build = Build::new(NAME.into(), Generation(2), p, tip, "new".into());
-        match Job::Build(build.around(detour.map(Arc::new))).run(&self.disk)? {
+        match Job::Build(build.around(damage_map.map(Arc::new))).run(&self.disk)? {
             JobOutcome::Built(built) => Ok(built.base_hash),
             _ => panic!("a build had another result"),
         }
