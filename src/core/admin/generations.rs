@@ -35,12 +35,12 @@ pub struct NodeGenerations {
     /// False if the node does not answer. Then this is what it last reported.
     pub answering: bool,
     /// Oldest first. The last one is in use.
-    pub generations: Vec<Kept>,
+    pub generations: Vec<GenerationFile>,
 }
 
 /// The data file of one generation on a node's disk, and why it is there.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct GenerationFile {
     /// The generation; each pack makes the next one.
     pub number: u64,
     /// 40 hex digits; `null` if the cluster no longer remembers this generation.
@@ -57,7 +57,7 @@ pub struct Kept {
 
 /// What the answering nodes keep for members that are behind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct HeldBack {
+pub struct RetainedFiles {
     /// The members that are behind.
     pub by: Vec<String>,
     /// Counted on the node that keeps the most.
@@ -84,7 +84,7 @@ pub fn generations(view: &ClusterView) -> Generations {
 }
 
 /// None if no generation is kept only for a member.
-pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
+pub fn held_back(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
         let settings = Settings::from_texts(&view.state.settings);
@@ -99,7 +99,7 @@ pub fn held_back(view: &ClusterView) -> Option<HeldBack> {
     };
     let by = behind(view);
     let (bytes, generations) = view.data_members().filter_map(needed).max()?;
-    (generations > 0 && !by.is_empty()).then_some(HeldBack { by, generations, bytes })
+    (generations > 0 && !by.is_empty()).then_some(RetainedFiles { by, generations, bytes })
 }
 
 /// The members for which an answering node keeps a file.
@@ -159,11 +159,11 @@ fn why(
     why_kept(&old(beat), &rules)
 }
 
-fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<Kept> {
+fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile> {
     let settings = Settings::from_texts(&view.state.settings);
     let why = why(view, beat, &settings, &others(view, member));
     let texts = why.into_iter().map(|why| why.map(reason_text));
-    let mut files: Vec<Kept> = old(beat)
+    let mut files: Vec<GenerationFile> = old(beat)
         .into_iter()
         .zip(texts)
         .map(|(file, why)| {
@@ -191,9 +191,9 @@ fn reason_text(why: Why) -> String {
     }
 }
 
-fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> Kept {
+fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> GenerationFile {
     let record = view.state.generations.iter().find(|record| record.number == number);
-    Kept {
+    GenerationFile {
         number,
         base_hash: record.map(|record| hex(&record.base_hash)),
         cut_seq: record.map(|record| record.cut_seq),
@@ -202,6 +202,10 @@ fn kept(view: &ClusterView, number: u64, bytes: u64, why: String) -> Kept {
         why,
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{GenerationFile as Kept, RetainedFiles as HeldBack};
 
 #[cfg(test)]
 mod tests {
@@ -256,7 +260,7 @@ mod tests {
         assert_eq!(told.held_back_by, ["n3"]);
         // One of the two would be kept anyway.
         let by = vec!["n3".to_owned()];
-        assert_eq!(held_back(&late), Some(HeldBack { by, generations: 1, bytes: 100 }));
+        assert_eq!(held_back(&late), Some(RetainedFiles { by, generations: 1, bytes: 100 }));
         late.heard.remove(&NodeId(3));
         assert_eq!(generations(&late).nodes[2].generations, []);
         assert_eq!(held_back(&late).unwrap().by, ["n3"], "never heard of: it may need everything");

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::durability::DurabilityStatus;
-use super::generations::HeldBack;
+use super::generations::RetainedFiles;
 
 /// `ctl status --output json`, and the HTTP page `/status` of every node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,7 +49,7 @@ pub struct Status {
     pub if_master_died: IfMasterDied,
     /// Older generations that are kept only because a member is behind; `null` if there are none.
     #[serde(default)]
-    pub held_back: Option<HeldBack>,
+    pub held_back: Option<RetainedFiles>,
     /// All members, also those that do not answer.
     pub nodes: Vec<NodeStatus>,
     /// Processes of `packmaster proxy`. They do not affect the verdict.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::INSTALL_NEWER;
 use crate::raft::RaftLog;
-use crate::storage::names::Kept;
+use crate::storage::file_check::ConstantFile;
 use crate::storage::{Disk, DiskError, whole};
 use crate::types::NodeId;
 use crate::versions::{DIRECTORY_FORMAT, OLDEST_DIRECTORY_FORMAT, PROGRAM_VERSION};
@@ -129,7 +129,7 @@ pub fn mark_born(
 }
 
 /// Names and content of the files after the first start, for the check that they still exist.
-pub fn kept(cluster: &str, node: NodeId, known: Known) -> [Kept; 2] {
+pub fn kept(cluster: &str, node: NodeId, known: Known) -> [ConstantFile; 2] {
     let text = text_of(cluster, node, Known { born: true, ..known });
     [NAME, SECOND].map(|name| (name.to_owned(), text.clone().into_bytes()))
 }

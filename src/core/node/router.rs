@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_beat, own_beat};
 use super::handlers::clients::Clients;
+use super::handlers::file_check::FileChecker;
 use super::handlers::generations;
 use super::handlers::generations::Generations;
 use super::handlers::indexer::{Findings, Indexer};
 use super::handlers::leading::Leading;
-use super::handlers::names::Names;
 use super::handlers::proxies::Proxies;
 use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
@@ -65,7 +65,7 @@ pub struct Core {
     pub(super) reconstruction: Reconstruction,
     pub(super) scrub: Scrub,
     pub(super) indexer: Indexer,
-    pub(super) names: Names,
+    pub(super) file_checker: FileChecker,
     pub(super) leading: Leading,
     pub(super) beats: beats::Beats,
     pub(super) admin: admin::Admin,
@@ -147,7 +147,7 @@ impl Core {
             Input::Admin { request, message } => self.on_request(request, message),
             Input::DiskDone { task, result } => self.on_disk_done(task, result),
             Input::RaftDone { number, result } => consensus::on_raft_done(number, result, cx),
-            Input::RaftLooked { result } => self.names.on_raft_checked(result, cx),
+            Input::RaftLooked { result } => self.file_checker.on_raft_checked(result, cx),
             Input::JobProgress { job, permille, moved } => {
                 self.generations.on_job_progress(job, permille, moved, cx);
                 self.scrub.on_scrub_progress(job, permille);
@@ -269,7 +269,7 @@ impl Core {
         });
         self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
-        self.names.poll_names(&mut self.cx);
+        self.file_checker.poll_file_check(&mut self.cx);
         self.poll_beats();
         stop::poll_stop(&mut self.cx);
         // Nothing is left over for the next step.
@@ -381,7 +381,7 @@ impl Core {
             Purpose::Restore => self.reconstruction.on_written(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
-                    self.names.on_checked(looked, cx);
+                    self.file_checker.on_checked(looked, cx);
                 }
             }
             Purpose::Housekeeping => {}

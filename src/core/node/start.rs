@@ -28,7 +28,7 @@
 //! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates the promise.
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
-//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on (`storage::kept`).
+//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on (`storage::set_aside`).
 //! A master sends that again. Without one, the nodes restore their files from each other (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
 //! looks complete or as if a crash has interrupted an append.
 //!
@@ -53,7 +53,7 @@ use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leading::Leading;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::status::{admin, beats, copies};
-use crate::node::handlers::{generations, indexer, names, reconstruct, repair, scrub};
+use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
     AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
@@ -65,7 +65,7 @@ use crate::storage::loss::{self, LossBound};
 use crate::storage::promise::{self, PromiseError};
 use crate::storage::synced::{self, Note};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING};
-use crate::storage::{Disk, DiskError, again, disk_space, kept};
+use crate::storage::{Disk, DiskError, again, disk_space, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
 
@@ -225,7 +225,7 @@ pub fn start_with(
     let promised = promised.filter(|_| !mutants::broken(Mutant::PromiseForgotten));
     let promised = promised.unwrap_or(Epoch(0));
     remove_unfinished(&*disk)?;
-    crate::storage::names::clear(&*disk, &now.wall_us.to_string())?;
+    crate::storage::file_check::clear(&*disk, &now.wall_us.to_string())?;
     let was_used =
         setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
     if !was_used {
@@ -307,10 +307,10 @@ pub fn start_with(
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
         repair: repair::BlockRepair::default(),
-        reconstruction: reconstruct::Reconstruction::new(kept::read(&*disk)?),
+        reconstruction: reconstruct::Reconstruction::new(set_aside::read(&*disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),
-        names: names::Names::begin_at(now),
+        file_checker: file_check::FileChecker::begin_at(now),
         goes_on: false,
         leading: Leading::default(),
         beats: beats::Beats::default(),

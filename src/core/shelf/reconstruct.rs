@@ -26,7 +26,7 @@ pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
-use crate::storage::kept::{Kept, Piece};
+use crate::storage::set_aside::{Piece, SetAsideFile};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Tip};
 
@@ -40,7 +40,7 @@ pub type Patches = BTreeMap<u64, Bytes>;
 #[derive(Clone, Serialize, Deserialize)]
 pub enum DamagedFile {
     /// A start has put it aside, or its end.
-    Kept(Kept),
+    Kept(SetAsideFile),
     /// A node has it open.
     InUse {
         /// Its name in the data directory.
@@ -99,7 +99,7 @@ pub enum ReconstructJob {
     /// Saves the result for the next start.
     Save {
         /// The file that was restored.
-        kept: Kept,
+        kept: SetAsideFile,
         /// The result of its merge.
         restored: FilePatches,
         /// Nothing is saved unless the restored file has this position.
@@ -154,7 +154,7 @@ impl ReconstructJob {
 /// Restores what a stopped node has put aside, with the help of these copies. Its next start takes the result.
 pub fn from_copies(
     disk: &dyn Disk,
-    kept: &Kept,
+    kept: &SetAsideFile,
     copies: &[Arc<dyn DiskFile>],
 ) -> Result<MergeOutcome, ShelfError> {
     let damaged = DamagedFile::Kept(kept.clone());

@@ -31,18 +31,18 @@ pub(super) enum Wait {
 
 /// None outside of a step.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct StepReads(Mutex<Option<Kept>>);
+pub(super) struct StepReads(Mutex<Option<CachedRead>>);
 
 /// What is kept during one step.
 #[derive(Default, Serialize, Deserialize)]
-struct Kept {
+struct CachedRead {
     /// The last read; empty if there was none.
     offset: u64,
     bytes: Bytes,
     prefetched: Option<Prefetched>,
 }
 
-impl Kept {
+impl CachedRead {
     fn end(&self) -> u64 {
         self.offset + self.bytes.len() as u64
     }
@@ -51,7 +51,7 @@ impl Kept {
 impl StepReads {
     /// Begins a step (true), or ends it. Drops what was kept in both cases.
     pub fn keep(&self, keep: bool) {
-        *self.lock() = keep.then(Kept::default);
+        *self.lock() = keep.then(CachedRead::default);
     }
 
     /// Provides prefetched data for this step.
@@ -71,7 +71,7 @@ impl StepReads {
         self.lock().as_mut()?.prefetched.as_mut()?.records.remove(&(offset, oid))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Kept>> {
+    fn lock(&self) -> MutexGuard<'_, Option<CachedRead>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

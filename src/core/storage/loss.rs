@@ -12,12 +12,12 @@
 //! The file `recovering` holds big-endian numbers: epoch (8 bytes), generation (8) and length (8). From version 2 on,
 //! the bound follows: 1, or 0 for "not known" (8), epoch (8), seq (8), offset (8), chain (20). The last 4 bytes are the
 //! CRC32C of all these. In version 1, without a bound, it is not known. The file is durable before the damaged bytes
-//! are cut off. What follows these bytes says where the damaged bytes are kept (`kept`).
+//! are cut off. What follows these bytes says where the damaged bytes are kept (`set_aside`).
 
 use serde::{Deserialize, Serialize};
 
 use super::block_repair::read_unchecked;
-use super::kept::Kept;
+use super::set_aside::SetAsideFile;
 use super::task::RECOVERING;
 use super::{Disk, DiskError, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -82,7 +82,7 @@ pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
 }
 
 /// The same, and records where the damaged file is kept.
-pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &Kept) -> Result<(), DiskError> {
+pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Result<(), DiskError> {
     put(disk, loss, &kept.encode())
 }
 

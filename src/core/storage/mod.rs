@@ -25,14 +25,14 @@ mod block_table;
 pub mod checked;
 pub(crate) mod crc;
 pub mod disk_space;
-pub mod kept;
+pub mod file_check;
 pub mod layer;
 pub mod loss;
 pub mod mem;
 #[cfg(test)]
 pub(crate) mod mirror;
-pub mod names;
 pub mod promise;
+pub mod set_aside;
 pub mod synced;
 pub mod table_file;
 pub mod task;
@@ -254,6 +254,6 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self) -> Result<u64, DiskError>;
 }
 
-// The name under which 0.3.0 exported it.
+// The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::block_repair as mend;
+pub use self::{block_repair as mend, file_check as names, set_aside as kept};

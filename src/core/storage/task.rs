@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::block_repair::{self, BlockPatch, RepairOutcome};
 use super::loss::{self, LossBound};
-use super::{Disk, DiskError, DiskFile, disk_space, names, promise, synced, whole};
+use super::{Disk, DiskError, DiskFile, disk_space, file_check, promise, synced, whole};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Generation};
 
@@ -92,9 +92,9 @@ pub enum DiskTask {
         /// All bytes before this one are synced.
         offset: u64,
     },
-    /// Restores files that have lost their names under this process; see `names`. Never fails: the result says what
+    /// Restores files that have lost their names under this process; see `file_check`. Never fails: the result says what
     /// could not be restored.
-    LookAtNames(names::Expected),
+    LookAtNames(file_check::ExpectedFiles),
     /// Makes `target` the current file.
     Flip {
         /// The name of a data file.
@@ -129,7 +129,7 @@ pub enum TaskDone {
     /// Of [`DiskTask::BlockPatch`].
     Mended(RepairOutcome),
     /// Of [`DiskTask::LookAtNames`].
-    Looked(names::Looked),
+    Looked(file_check::FileCheck),
 }
 
 /// Executes one batch of tasks; see [`Performer`].
@@ -283,7 +283,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
         }
         DiskTask::Mend(work) => return block_repair::perform(disk, &work).map(TaskDone::Mended),
         DiskTask::LookAtNames(expected) => {
-            return Ok(TaskDone::Looked(names::look(disk, &expected)));
+            return Ok(TaskDone::Looked(file_check::look(disk, &expected)));
         }
         DiskTask::Flip { target } => {
             if mutants::broken(Mutant::FlipInTwoSteps) {

@@ -1,11 +1,13 @@
-//! Tests `storage::names`, in memory and on a real disk.
+//! Tests `storage::file_check`, in memory and on a real disk.
 
 use std::sync::Arc;
 
 use packmaster_core::storage::checked::CheckedDisk;
+use packmaster_core::storage::file_check::{
+    AGAIN, ExpectedFiles, FileCheck, PIECE, clear, copy, look,
+};
 use packmaster_core::storage::loss::LossBound;
 use packmaster_core::storage::mem::MemDisk;
-use packmaster_core::storage::names::{AGAIN, Expected, Looked, PIECE, clear, copy, look};
 use packmaster_core::storage::task::{AMNESIAC, CURRENT, RECOVERING};
 use packmaster_core::storage::{Disk, DiskError, DiskFile, loss, promise, synced, whole};
 use packmaster_core::types::{Epoch, Generation};
@@ -26,8 +28,8 @@ fn bytes_of(disk: &dyn Disk, name: &str) -> Vec<u8> {
     bytes
 }
 
-fn look_of(file: &Arc<dyn DiskFile>) -> Expected {
-    Expected {
+fn look_of(file: &Arc<dyn DiskFile>) -> ExpectedFiles {
+    ExpectedFiles {
         file: file.clone(),
         name: NAME.into(),
         synced: Some((Generation(1), 700)),
@@ -48,12 +50,15 @@ fn begin(disk: &dyn Disk) -> Arc<dyn DiskFile> {
     promise::write(disk, Epoch(7)).unwrap();
     synced::write(disk, Generation(1), 700).unwrap();
     whole::write(disk, "identity.toml", b"node 1").unwrap();
-    assert_eq!(look(disk, &look_of(&file)), Looked::default(), "nothing is missing");
+    assert_eq!(look(disk, &look_of(&file)), FileCheck::default(), "nothing is missing");
     file
 }
 
-fn restored(names: &[&str]) -> Looked {
-    Looked { restored: names.iter().map(|name| name.to_string()).collect(), ..Looked::default() }
+fn restored(names: &[&str]) -> FileCheck {
+    FileCheck {
+        restored: names.iter().map(|name| name.to_string()).collect(),
+        ..FileCheck::default()
+    }
 }
 
 fn with_disks(test: impl Fn(&dyn Disk)) {
@@ -81,7 +86,7 @@ fn a_data_file_without_a_name_is_restored_and_can_be_written() {
         assert_eq!(&end, b", still");
         assert_eq!(bytes_of(disk, NAME), [&whole[..], b", still"].concat());
         assert!(file.is_checked() == disk.under().is_some() && file.is_named(NAME).unwrap());
-        assert_eq!(look(disk, &look_of(&file)), Looked::default());
+        assert_eq!(look(disk, &look_of(&file)), FileCheck::default());
         assert!(!disk.exists("g00000001.durus.again").unwrap());
     });
 }
@@ -109,7 +114,7 @@ fn the_link_and_the_small_files_are_restored() {
         for name in [CURRENT, promise::NAME, synced::SYNCED, "identity.toml"] {
             disk.under().unwrap_or(disk).remove(name).unwrap();
             assert_eq!(look(disk, &look_of(&file)), restored(&[name]));
-            assert_eq!(look(disk, &look_of(&file)), Looked::default(), "{name}");
+            assert_eq!(look(disk, &look_of(&file)), FileCheck::default(), "{name}");
         }
         assert_eq!(bytes_of(disk, "identity.toml"), b"node 1");
         assert_eq!(synced::noted(disk, Generation(1)).unwrap(), 700);
@@ -129,10 +134,10 @@ fn the_marks_of_a_loss_are_restored() {
     let disk = MemDisk::new();
     let file = begin(&disk);
     let loss = LossBound { epoch: Epoch(2), generation: Generation(1), end: 9, bound: None };
-    let look_now = || Expected { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
+    let look_now = || ExpectedFiles { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
     assert_eq!(look(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
     assert_eq!(loss::read(&disk, Epoch(2)).unwrap(), Some(loss));
-    assert_eq!(look(&disk, &look_now()), Looked::default());
+    assert_eq!(look(&disk, &look_now()), FileCheck::default());
 }
 
 /// If a check fails in the middle, the handles have a complete file, and the next check continues from there.

@@ -8,9 +8,9 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_core::shelf;
 use packmaster_core::shelf::reconstruct::MergeOutcome;
 use packmaster_core::shelf::{Repaired, ShelfError, reconstruct};
-use packmaster_core::storage::kept::Kept;
+use packmaster_core::storage::set_aside::SetAsideFile;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::{Disk, DiskFile, kept};
+use packmaster_core::storage::{Disk, DiskFile, set_aside};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
@@ -39,7 +39,7 @@ pub fn repair(args: &Args) -> Result<()> {
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
     let copy = args.from.as_deref().map(open_read_only).transpose()?;
     if (name == CURRENT || disk.read_link(CURRENT)?.as_deref() == Some(name))
-        && let Some(kept) = kept::read(&disk)?.filter(|kept| kept.is_all)
+        && let Some(kept) = set_aside::read(&disk)?.filter(|kept| kept.is_all)
         && let Some(copy) = &copy
     {
         return restore_kept(&disk, &kept, copy, &shown.to_string());
@@ -78,7 +78,12 @@ pub fn repair(args: &Args) -> Result<()> {
 }
 
 /// For a node that has started with the damage, and has put its file aside from there on.
-fn restore_kept(disk: &dyn Disk, kept: &Kept, copy: &Arc<dyn DiskFile>, shown: &str) -> Result<()> {
+fn restore_kept(
+    disk: &dyn Disk,
+    kept: &SetAsideFile,
+    copy: &Arc<dyn DiskFile>,
+    shown: &str,
+) -> Result<()> {
     let piece = &kept.pieces[0].name;
     let merged =
         reconstruct::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {

@@ -217,7 +217,7 @@ fn a_pack_has_a_line_and_a_row_for_each_node() {
 fn garbage_and_files_kept_for_others_are_shown() {
     let mut told = three();
     told.nodes[0].disk.garbage_bytes = 630;
-    told.held_back = Some(crate::admin::generations::HeldBack {
+    told.held_back = Some(crate::admin::generations::RetainedFiles {
         by: vec!["n2".into(), "n3".into()],
         generations: 2,
         bytes: 3 << 20,

@@ -8,7 +8,7 @@
 //!    own blocks that differ, whatever state they are in (`compare_server`).
 //! 2. A job looks for the mixture of all these bytes that gives the file as it was before the damage (`shelf::reconstruct`).
 //! 3. If the file is in use, the right blocks are written over the damaged ones. If a start has put it aside
-//!    (`storage::kept`), they are saved, and the node starts again with its whole file.
+//!    (`storage::set_aside`), they are saved, and the node starts again with its whole file.
 //!
 //! The node is then like one whose file was never damaged, so elections need no rule for it. An attempt that fails
 //! changes nothing, and the status names the place. It is repeated after a pause, and at once when another node appears.
@@ -36,7 +36,7 @@ use crate::shelf::reconstruct::{
 };
 use crate::storage::CHECK_BLOCK;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
-use crate::storage::kept::Kept;
+use crate::storage::set_aside::SetAsideFile;
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{NodeId, Now};
 
@@ -49,7 +49,7 @@ const REPEATS_MAX: u32 = 3;
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Reconstruction {
     /// The file that a start has put aside, while this node recovers.
-    kept: Option<Kept>,
+    kept: Option<SetAsideFile>,
     /// None while nothing is to be restored.
     pause: Option<Pause>,
     attempt: Option<Attempt>,
@@ -138,7 +138,7 @@ fn has_sound_master(cx: &Context) -> bool {
 }
 
 impl Reconstruction {
-    pub(in crate::node) fn new(kept: Option<Kept>) -> Reconstruction {
+    pub(in crate::node) fn new(kept: Option<SetAsideFile>) -> Reconstruction {
         Reconstruction { kept, ..Reconstruction::default() }
     }
 

@@ -35,7 +35,7 @@ pub fn full_beat(core: &Core) -> Beat {
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
     report.unrestored_from = cx.voter.unrestored_at().map_or(0, |offset| offset + 1);
-    report.files = core.names.files_report(cx);
+    report.files = core.file_checker.files_report(cx);
     if cx.setup.timing.reports_times {
         (report.recent_commits, report.recent_conflicts) =
             core.proxies.add_outcomes(core.clients.recent_outcomes(cx));

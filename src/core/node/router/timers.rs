@@ -26,7 +26,7 @@ const TIMERS: [(Due, u64); 18] = [
     (|core| core.scrub.scrub_deadline_us(&core.cx), 5000),
     (|core| core.generations.fetch_deadline_us(), 5000),
     (|core| core.repair.repair_due_us(&core.cx), 1000),
-    (|core| Some(core.names.names_due_us()), 0),
+    (|core| Some(core.file_checker.names_due_us()), 0),
 ];
 
 /// This is never in the past, because the run loop takes a late call for a sign that the process was suspended.

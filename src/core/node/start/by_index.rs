@@ -11,7 +11,7 @@ use crate::durus::CommitChecker;
 use crate::node::state::Setup;
 use crate::shelf::{INDEX, INDEX_UNFINISHED, Opened, Shelf};
 use crate::storage::task::{CURRENT, RECOVERING};
-use crate::storage::{Disk, DiskError, DiskFile, kept, synced};
+use crate::storage::{Disk, DiskError, DiskFile, set_aside, synced};
 use crate::types::Now;
 
 /// Bytes that are checked at a time.
@@ -59,7 +59,8 @@ pub(super) fn open(
 /// The name of the current file, if it is large and no earlier start has found a loss.
 fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskError> {
     let Some(name) = disk.read_link(CURRENT)? else { return Ok(None) };
-    let is_plain = disk.exists(&name)? && !disk.exists(RECOVERING)? && kept::read(disk)?.is_none();
+    let is_plain =
+        disk.exists(&name)? && !disk.exists(RECOVERING)? && set_aside::read(disk)?.is_none();
     Ok((is_plain && disk.open(&name)?.len()? >= bytes_min).then_some(name))
 }
 

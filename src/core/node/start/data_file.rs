@@ -7,8 +7,8 @@ use crate::mutants::{self, Mutant};
 use crate::shelf::reconstruct::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
-use crate::storage::kept::{self, Kept, Piece};
 use crate::storage::loss::{self, LossBound};
+use crate::storage::set_aside::{self, Piece, SetAsideFile};
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
 use crate::types::{Epoch, Generation, Now, Tip};
@@ -205,7 +205,7 @@ fn note_loss(
     piece: Option<Piece>,
 ) -> Result<(), DiskError> {
     let Some(piece) = piece else { return loss::write(disk, loss) };
-    let mut kept = kept::read(disk)?.unwrap_or(Kept {
+    let mut kept = set_aside::read(disk)?.unwrap_or(SetAsideFile {
         generation: found.generation,
         epoch: loss.epoch,
         end: found.len,
@@ -222,7 +222,9 @@ fn note_loss(
 
 /// The name that an interrupted start has recorded for this whole file, but not yet given to it.
 fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
-    let Some(Kept { file, mut pieces, end, .. }) = kept::read(disk)? else { return Ok(None) };
+    let Some(SetAsideFile { file, mut pieces, end, .. }) = set_aside::read(disk)? else {
+        return Ok(None);
+    };
     let first = pieces.swap_remove(0);
     let is_it = file == name && first.offset == 0 && disk.open(name)?.len()? == end;
     Ok((is_it && !disk.exists(&first.name)?).then_some(first.name))
@@ -230,7 +232,7 @@ fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError>
 
 /// Puts a damaged file aside, if a start was interrupted after it had made the blank file current.
 fn finish_putting_aside(disk: &dyn Disk, current: &str) -> Result<(), DiskError> {
-    if let Some(Kept { file, .. }) = kept::read(disk)?
+    if let Some(SetAsideFile { file, .. }) = set_aside::read(disk)?
         && file != current
         && disk.exists(&file)?
         && let Some(keep_as) = unused_name(disk, &file)?

@@ -7,7 +7,7 @@ use super::{StartError, at};
 use crate::shelf::Shelf;
 use crate::shelf::reconstruct::{FilePatches, RESTORED};
 use crate::storage::task::CURRENT;
-use crate::storage::{Disk, DiskError, kept, synced};
+use crate::storage::{Disk, DiskError, set_aside, synced};
 use crate::types::Tip;
 
 /// The current file, and the end of the restored one. If the file has that position, nothing is lost any more.
@@ -18,7 +18,9 @@ pub(super) fn put_back(
     log: &slog::Logger,
     open: impl FnOnce() -> Result<Shelf, StartError>,
 ) -> Result<(Shelf, Option<Tip>), StartError> {
-    let Some(kept) = kept::read(disk)?.filter(|kept| kept.is_all) else { return Ok((shelf, None)) };
+    let Some(kept) = set_aside::read(disk)?.filter(|kept| kept.is_all) else {
+        return Ok((shelf, None));
+    };
     let Some(restored) = FilePatches::read(disk, &kept)? else { return Ok((shelf, None)) };
     let tip = restored.tip;
     if at(shelf.name(), shelf.find(&tip))? {

@@ -12,7 +12,7 @@ use crate::node::state::FETCH_BYTES_MAX;
 use crate::node::state::local_file::FOLLOW_BYTES;
 use crate::replication::transfer::Pacing;
 use crate::storage::Disk;
-use crate::storage::names::Kept;
+use crate::storage::file_check::ConstantFile;
 use crate::types::{BootId, NodeId};
 
 /// What a node needs to start.
@@ -70,7 +70,7 @@ pub struct Setup {
     /// How transactions are divided and paced on their way to slaves.
     pub pacing: Pacing,
     /// Small files that never change, and are restored if they are removed.
-    pub kept: Arc<[Kept]>,
+    pub kept: Arc<[ConstantFile]>,
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     /// Gets all log records of the core.

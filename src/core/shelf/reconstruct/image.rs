@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{DamagedFile, Patches};
 use crate::storage::block_repair::read_unchecked;
-use crate::storage::kept::Piece;
+use crate::storage::set_aside::Piece;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 

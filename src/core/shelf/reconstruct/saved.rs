@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{DamagedFile, Patches, image};
 use crate::storage::block_repair::read_unchecked;
-use crate::storage::kept::Kept;
+use crate::storage::set_aside::SetAsideFile;
 use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
 use crate::types::{Chain, Epoch, Seq, Tip};
 
@@ -31,7 +31,7 @@ pub struct FilePatches {
 
 impl FilePatches {
     /// The saved result for this file, if there is a readable one.
-    pub fn read(disk: &dyn Disk, kept: &Kept) -> Result<Option<FilePatches>, DiskError> {
+    pub fn read(disk: &dyn Disk, kept: &SetAsideFile) -> Result<Option<FilePatches>, DiskError> {
         if !disk.exists(RESTORED)? {
             return Ok(None);
         }
@@ -39,7 +39,7 @@ impl FilePatches {
         Ok(decode(&read_unchecked(&*file, 0, file.len()? as usize)?, &kept.pieces[0].name))
     }
 
-    pub(super) fn save(&self, disk: &dyn Disk, kept: &Kept) -> Result<(), DiskError> {
+    pub(super) fn save(&self, disk: &dyn Disk, kept: &SetAsideFile) -> Result<(), DiskError> {
         let (name, tip) = (kept.pieces[0].name.as_bytes(), self.tip);
         let mut bytes = [&(name.len() as u64).to_be_bytes(), name].concat();
         bytes.extend([tip.epoch.0, tip.seq.0, tip.offset].map(u64::to_be_bytes).concat());
@@ -53,7 +53,7 @@ impl FilePatches {
     }
 
     /// Whether the restored file has this position, and so everything before it.
-    pub fn has(&self, disk: &dyn Disk, kept: &Kept, tip: &Tip) -> Result<bool, DiskError> {
+    pub fn has(&self, disk: &dyn Disk, kept: &SetAsideFile, tip: &Tip) -> Result<bool, DiskError> {
         let at = tip.offset.saturating_sub(Chain::LEN as u64);
         let chain = read_unchecked(&*self.file(disk, kept)?, at, Chain::LEN)?;
         Ok(tip.offset <= self.tip.offset && chain == tip.chain.0)
@@ -63,7 +63,7 @@ impl FilePatches {
     pub fn copy(
         &self,
         disk: &dyn Disk,
-        kept: &Kept,
+        kept: &SetAsideFile,
         from: u64,
         to: &dyn DiskFile,
     ) -> Result<(), DiskError> {
@@ -75,7 +75,7 @@ impl FilePatches {
         to.sync()
     }
 
-    fn file(&self, disk: &dyn Disk, kept: &Kept) -> Result<Arc<dyn DiskFile>, DiskError> {
+    fn file(&self, disk: &dyn Disk, kept: &SetAsideFile) -> Result<Arc<dyn DiskFile>, DiskError> {
         let damaged = image::of(disk, &DamagedFile::Kept(kept.clone()))?;
         Ok(image::patched(damaged, Arc::new(self.blocks.clone()), 0))
     }

@@ -36,8 +36,8 @@ fn zeroed(bytes: &[u8], range: std::ops::Range<usize>) -> Vec<u8> {
 }
 
 /// A file that was all synced, under the promise of a later epoch than it has.
-fn kept(ours: &[u8]) -> Kept {
-    Kept {
+fn kept(ours: &[u8]) -> SetAsideFile {
+    SetAsideFile {
         generation: Generation(1),
         epoch: Epoch(99),
         end: ours.len() as u64,
@@ -49,7 +49,7 @@ fn kept(ours: &[u8]) -> Kept {
 }
 
 /// The restored file as a start gets it, or where the merge has stopped.
-fn restore_as(kept: &Kept, ours: &[u8], copies: &[&[u8]]) -> Result<Vec<u8>, u64> {
+fn restore_as(kept: &SetAsideFile, ours: &[u8], copies: &[&[u8]]) -> Result<Vec<u8>, u64> {
     let disk = MemDisk::new();
     put(&disk, PIECE, ours);
     let open = |(nth, bytes): (usize, &&[u8])| {
@@ -141,7 +141,7 @@ fn a_destroyed_end_is_restored_only_with_transactions_of_the_promised_epoch() {
     let (right, tips) = file(&[3, 4]);
     let ours = zeroed(&right, right.len() - 400..right.len());
     assert_eq!(restore(&ours, &[&right]).err(), Some(tips[0].offset));
-    let promised = Kept { epoch: tips[2].epoch, ..kept(&ours) };
+    let promised = SetAsideFile { epoch: tips[2].epoch, ..kept(&ours) };
     assert!(restore_as(&promised, &ours, &[&right]) == Ok(right));
 }
 
@@ -151,7 +151,7 @@ fn an_incomplete_last_transaction_is_left_out_only_if_it_was_never_synced() {
     let whole = &right[..tips[1].offset as usize];
     let ours = spoilt(&right[..right.len() - 100], [100]);
     assert_eq!(restore(&ours, &[&right]).err(), Some(tips[1].offset));
-    let torn = Kept { synced: tips[1].offset, ..kept(&ours) };
+    let torn = SetAsideFile { synced: tips[1].offset, ..kept(&ours) };
     assert!(restore_as(&torn, &ours, &[&right]).as_deref() == Ok(whole));
 }
 

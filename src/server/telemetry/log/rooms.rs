@@ -30,7 +30,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
     ("peers", &["dial", "listener", "join", "certificate", "context", "beats"]),
     ("raft", &["consensus", "raft"]),
     ("replication", &["role", "cut_back", "tail_fetch"]),
-    ("storage", &["start", "prepare", "damage", "repair", "scrub", "names", "disk_space"]),
+    ("storage", &["start", "prepare", "damage", "repair", "scrub", "file_check", "disk_space"]),
 ];
 
 #[derive(Debug, thiserror::Error)]

@@ -25,7 +25,7 @@ pub struct Excerpt {
     pub raised: Vec<Raised>,
 }
 
-struct Kept {
+struct BufferedLine {
     number: u64,
     bytes: usize,
     level: Level,
@@ -34,7 +34,7 @@ struct Kept {
 
 #[derive(Default)]
 struct Ring {
-    kept: VecDeque<Kept>,
+    kept: VecDeque<BufferedLine>,
     bytes: usize,
 }
 
@@ -53,7 +53,7 @@ impl Tail {
     pub fn push(&mut self, line: Line, bytes: usize) {
         let level = parse_level(&line.level).unwrap_or(Level::Info);
         let ring = &mut self.rings[usize::from(level.is_at_least(Level::Info))];
-        ring.kept.push_back(Kept { number: self.next, bytes, level, line });
+        ring.kept.push_back(BufferedLine { number: self.next, bytes, level, line });
         ring.bytes += bytes;
         self.next += 1;
         while ring.bytes > BYTES_MAX
@@ -67,10 +67,10 @@ impl Tail {
         let continues = wanted.process == self.process;
         let from = if continues { wanted.next.min(self.next) } else { 0 };
         let all = self.rings.iter().flat_map(|ring| &ring.kept);
-        let mut found: Vec<&Kept> = all.filter(|kept| kept.number >= from).collect();
+        let mut found: Vec<&BufferedLine> = all.filter(|kept| kept.number >= from).collect();
         let missed = if continues { self.next - from - found.len() as u64 } else { 0 };
         let least = parse_level(&wanted.level).unwrap_or(Level::Trace);
-        found.retain(|Kept { level, line, .. }| {
+        found.retain(|BufferedLine { level, line, .. }| {
             level.is_at_least(least)
                 && (wanted.room.is_empty() || wanted.room == line.room)
                 && (wanted.trace.is_empty() || Some(&wanted.trace) == line.trace.as_ref())

@@ -14,7 +14,7 @@ use crate::node::state::{Context, Handled, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
-use crate::storage::kept::Piece;
+use crate::storage::set_aside::Piece;
 use crate::storage::task::generation_of;
 use crate::types::{Generation, NodeId};
 

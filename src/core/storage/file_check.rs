@@ -3,7 +3,7 @@
 //!
 //! A handle outlives its name. The next process will not find what is written through it, so nothing may be
 //! acknowledged on such a file. Therefore a node checks a few times per second, on the disk's thread, whether all files
-//! it relies on still have their names ([`Expected`]), and restores them:
+//! it relies on still have their names ([`ExpectedFiles`]), and restores them:
 //!
 //! * The current data file is copied from its open handle to a new file. This is synced, compared with the handle, and
 //!   renamed to the old name. Then all handles use it (`DiskFile::lead_to`). Only the same thread writes data files, so
@@ -19,7 +19,7 @@
 //! may change it.
 //!
 //! If the data file cannot be restored, for example because the disk is full, the handle stays as it is, and
-//! [`Looked::nameless`] says why. Until a later check has restored it, the core takes nothing as durable that is
+//! [`FileCheck::nameless`] says why. Until a later check has restored it, the core takes nothing as durable that is
 //! written to it.
 
 use std::sync::Arc;
@@ -37,10 +37,10 @@ pub const PIECE: u64 = 1 << 20;
 pub const AGAIN: &str = ".again";
 
 /// A small file that does not change while a process runs: name and content.
-pub type Kept = (String, Vec<u8>);
+pub type ConstantFile = (String, Vec<u8>);
 
 /// The files that must exist.
-pub struct Expected {
+pub struct ExpectedFiles {
     /// The current data file, and its name in the directory.
     pub file: Arc<dyn DiskFile>,
     /// The name of `file` in the directory.
@@ -54,14 +54,14 @@ pub struct Expected {
     /// Empty files that say something by their names.
     pub marks: Vec<&'static str>,
     /// Small files that never change, with their contents.
-    pub kept: Arc<[Kept]>,
+    pub kept: Arc<[ConstantFile]>,
     /// A unique suffix for files that are moved aside.
     pub aside: String,
 }
 
 /// The result of a check.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Looked {
+pub struct FileCheck {
     /// Names that were missing or led to another file, and are restored.
     pub restored: Vec<String>,
     /// Why other names are not restored yet.
@@ -70,7 +70,7 @@ pub struct Looked {
     pub nameless: Option<String>,
 }
 
-impl Looked {
+impl FileCheck {
     fn note(&mut self, name: &str, done: Result<bool, DiskError>) {
         match done {
             Ok(false) => {}
@@ -81,8 +81,8 @@ impl Looked {
 }
 
 /// Checks all names and restores missing ones. Must be called by the thread that writes data files.
-pub fn look(disk: &dyn Disk, expected: &Expected) -> Looked {
-    let mut looked = Looked::default();
+pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheck {
+    let mut looked = FileCheck::default();
     // The tables of the data files belong to the handles and must not change with the names.
     let under = disk.under().unwrap_or(disk);
     match put_back(under, &*expected.file, &expected.name, &expected.aside) {
@@ -218,3 +218,7 @@ fn link_back(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError
     disk.sync_dir()?;
     Ok(true)
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{ConstantFile as Kept, ExpectedFiles as Expected, FileCheck as Looked};

@@ -34,13 +34,13 @@ fn node() -> (Core, Arc<MemDisk>) {
 fn a_removed_file_and_link_are_restored_within_a_second_and_the_file_is_verified() {
     let (mut core, disk) = node();
     tick(&mut core, NAMES_EVERY_MS);
-    assert_eq!(core.names.files_report(&core.cx), None);
+    assert_eq!(core.file_checker.files_report(&core.cx), None);
     disk.remove(FIRST).unwrap();
     disk.remove(CURRENT).unwrap();
     tick(&mut core, 2 * NAMES_EVERY_MS);
     assert_eq!(disk.read_link(CURRENT).unwrap().as_deref(), Some(FIRST));
     assert_eq!(Shelf::open(&*disk, FIRST).unwrap().shelf.tip(), core.cx.file.tip());
-    assert_eq!(core.names.files_report(&core.cx).unwrap().restored, 2);
+    assert_eq!(core.file_checker.files_report(&core.cx).unwrap().restored, 2);
     assert!(core.scrub.scrubbing(&core.cx).running, "it verifies the file");
 }
 
@@ -50,7 +50,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     assert!(matches!(core.role, Role::None));
     let before = core.cx.file.durable();
     let nameless = Some("no room".to_owned());
-    core.names.on_checked(Looked { nameless, ..Looked::default() }, &mut core.cx);
+    core.file_checker.on_checked(FileCheck { nameless, ..FileCheck::default() }, &mut core.cx);
     commit(core.cx.file.shelf_mut(), &[(0, b"more", &[])]);
     let (generation, tip) = (core.cx.file.generation(), core.cx.file.tip());
     core.cx.file.on_appended(generation, tip);
@@ -59,10 +59,10 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
         !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
     );
     assert!(full_beat(&core).report().state.contains("has lost its name"));
-    core.names.on_checked(Looked::default(), &mut core.cx);
+    core.file_checker.on_checked(FileCheck::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable(), tip);
     assert_eq!(core.role.failing(&core.cx), None);
-    assert_eq!(core.names.files_report(&core.cx), None, "nothing is missing any more");
+    assert_eq!(core.file_checker.files_report(&core.cx), None, "nothing is missing any more");
 }
 
 /// The mark is being removed from the disk. A check must not restore it.

@@ -6,7 +6,7 @@
 //!
 //! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
 //! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,
-//! big-endian). The first line has the fields of [`Kept`] in their order, and each further line is a [`Piece`].
+//! big-endian). The first line has the fields of [`SetAsideFile`] in their order, and each further line is a [`Piece`].
 
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +27,7 @@ pub struct Piece {
 
 /// A data file as it was when a start found it damaged.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Kept {
+pub struct SetAsideFile {
     /// The file's generation.
     pub generation: Generation,
     /// The promised epoch at that start.
@@ -44,7 +44,7 @@ pub struct Kept {
     pub pieces: Vec<Piece>,
 }
 
-impl Kept {
+impl SetAsideFile {
     /// The files that make up the data file. Where they overlap, the earlier one counts.
     pub fn layers(&self) -> Vec<Piece> {
         let rest = Piece { offset: 0, name: self.file.clone() };
@@ -52,7 +52,7 @@ impl Kept {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Kept { generation, epoch, end, synced, is_all, file, pieces } = self;
+        let SetAsideFile { generation, epoch, end, synced, is_all, file, pieces } = self;
         let mut text = format!("{} {} {end} {synced} {is_all} {file}\n", generation.0, epoch.0);
         for Piece { offset, name } in pieces {
             text += &format!("{offset} {name}\n");
@@ -61,7 +61,7 @@ impl Kept {
         [text.as_bytes(), &sum.to_be_bytes()].concat()
     }
 
-    fn decode(bytes: &[u8]) -> Option<Kept> {
+    fn decode(bytes: &[u8]) -> Option<SetAsideFile> {
         let (text, sum) = bytes.split_last_chunk()?;
         if u32::from_be_bytes(*sum) != crc32c::crc32c(text) {
             return None;
@@ -77,7 +77,7 @@ impl Kept {
             Some(Piece { offset: offset.parse().ok()?, name: name.to_owned() })
         };
         let pieces: Vec<Piece> = lines.map(piece).collect::<Option<_>>()?;
-        (!pieces.is_empty()).then_some(Kept {
+        (!pieces.is_empty()).then_some(SetAsideFile {
             generation,
             epoch,
             end,
@@ -90,16 +90,16 @@ impl Kept {
 }
 
 /// The damaged file of the present loss. None if there is no loss, or nothing was put aside for it.
-pub fn read(disk: &dyn Disk) -> Result<Option<Kept>, DiskError> {
+pub fn read(disk: &dyn Disk) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(loss) = loss::read(disk, Epoch(0))? else { return Ok(None) };
-    match Kept::decode(&loss::appendix(disk)?) {
+    match SetAsideFile::decode(&loss::appendix(disk)?) {
         Some(kept) => Ok(Some(kept)),
         None => find(disk, &loss),
     }
 }
 
 /// Without a record, as after a start of version 0.2.0: the orphan that ends with the bound of the loss.
-fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<Kept>, DiskError> {
+fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(bound) = loss.bound else { return Ok(None) };
     for name in disk.list()? {
         let Some((file, offset)) = origin(&name) else { continue };
@@ -113,7 +113,7 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<Kept>, DiskError> {
         {
             let (epoch, end, file) = (loss.epoch, bound.offset, file.to_owned());
             let pieces = vec![Piece { offset, name }];
-            return Ok(Some(Kept {
+            return Ok(Some(SetAsideFile {
                 generation,
                 epoch,
                 end,
@@ -137,6 +137,10 @@ fn origin(orphan: &str) -> Option<(&str, u64)> {
     Some((file, offset.parse().ok()?))
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SetAsideFile as Kept;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -147,8 +151,8 @@ mod tests {
     const LOSS: LossBound =
         LossBound { epoch: Epoch(3), generation: Generation(1), end: 900, bound: None };
 
-    fn kept(name: &str) -> Kept {
-        Kept {
+    fn kept(name: &str) -> SetAsideFile {
+        SetAsideFile {
             generation: Generation(1),
             epoch: Epoch(3),
             end: 900,

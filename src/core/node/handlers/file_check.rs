@@ -1,6 +1,6 @@
 //! Checks that this node's files still exist under their names while it runs.
 //!
-//! Twice a second, the disk's thread checks the data files (`storage::names`), and the Raft log's thread checks its
+//! Twice a second, the disk's thread checks the data files (`storage::file_check`), and the Raft log's thread checks its
 //! log. They restore whatever was removed, renamed or replaced, from the open file or from memory. Between two checks,
 //! this node may acknowledge transactions that only a file without a name has, but no longer than that: if the data
 //! file cannot be restored, nothing that is written from then on counts as durable until a later check has restored it.
@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
 use crate::node::state::{Action, Context, Event, Purpose, local_file};
 use crate::storage::DiskError;
-use crate::storage::names::{Expected, Looked};
+use crate::storage::file_check::{ExpectedFiles, FileCheck};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Names {
+pub(in crate::node) struct FileChecker {
     /// When the next check begins, in microseconds of the monotonic clock.
     due_us: u64,
     checking: bool,
@@ -30,9 +30,9 @@ pub(in crate::node) struct Names {
     said: Retry,
 }
 
-impl Names {
-    pub(in crate::node) fn begin_at(now: Now) -> Names {
-        Names { due_us: now.mono_us + 1000 * NAMES_EVERY_MS, ..Names::default() }
+impl FileChecker {
+    pub(in crate::node) fn begin_at(now: Now) -> FileChecker {
+        FileChecker { due_us: now.mono_us + 1000 * NAMES_EVERY_MS, ..FileChecker::default() }
     }
 
     fn is_checking(&self) -> bool {
@@ -41,7 +41,7 @@ impl Names {
 }
 
 /// The files as they must be after the disk has done all its present tasks.
-fn expected(cx: &Context) -> Expected {
+fn expected(cx: &Context) -> ExpectedFiles {
     // A lost promise must not be replaced by a smaller one.
     let trusted = cx.voter.quarantined().is_none() && cx.voter.lost_promise().is_none();
     // The mark is being removed.
@@ -53,7 +53,7 @@ fn expected(cx: &Context) -> Expected {
         (AMNESIAC, cx.voter.is_amnesiac()),
         (REJOINING, rejoins),
     ];
-    Expected {
+    ExpectedFiles {
         file: cx.file.shelf().file(),
         name: cx.file.shelf().name().to_owned(),
         synced: (!cx.file.cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
@@ -65,12 +65,12 @@ fn expected(cx: &Context) -> Expected {
     }
 }
 
-impl Names {
+impl FileChecker {
     pub(in crate::node) fn names_due_us(&self) -> u64 {
         if self.is_checking() { u64::MAX } else { self.due_us }
     }
 
-    pub(in crate::node) fn poll_names(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn poll_file_check(&mut self, cx: &mut Context) {
         if cx.now.mono_us < self.names_due_us() || cx.is_exited() {
             return;
         }
@@ -114,7 +114,7 @@ impl Names {
 
     /// For this node's report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
-        let Names { restored, failed, .. } = self;
+        let FileChecker { restored, failed, .. } = self;
         let report = FilesReport {
             restored: *restored,
             nameless: cx.file.nameless().cloned().unwrap_or_default(),
@@ -139,11 +139,11 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
     }
 }
 
-impl Names {
-    pub(in crate::node) fn on_checked(&mut self, looked: Looked, cx: &mut Context) {
+impl FileChecker {
+    pub(in crate::node) fn on_checked(&mut self, looked: FileCheck, cx: &mut Context) {
         self.checking = false;
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
-        let Looked { restored, failed, nameless } = looked;
+        let FileCheck { restored, failed, nameless } = looked;
         restored.iter().for_each(|name| self.on_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.tell(Event::VerifyAgain);
