@@ -24,7 +24,7 @@ use super::handlers::file_check::FileChecker;
 use super::handlers::generations;
 use super::handlers::generations::Generations;
 use super::handlers::indexer::{Findings, Indexer};
-use super::handlers::leading::Leading;
+use super::handlers::leader::Leader;
 use super::handlers::proxies::Proxies;
 use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
@@ -66,7 +66,7 @@ pub struct Core {
     pub(super) scrub: Scrub,
     pub(super) indexer: Indexer,
     pub(super) file_checker: FileChecker,
-    pub(super) leading: Leading,
+    pub(super) leader: Leader,
     pub(super) beats: beats::Beats,
     pub(super) admin: admin::Admin,
     pub(super) copies: copies::Copies,
@@ -249,7 +249,7 @@ impl Core {
                     core.admin.poll_admin(&own, &mut core.cx);
                 }
             },
-            Core::poll_leading,
+            Core::poll_leader,
             |core| core.role.give_up_tail(&mut core.cx),
             |core| core.reconstruction.poll_reconstruction(&mut core.cx),
             |core| core.repair.poll_repair(&mut core.cx),
@@ -278,10 +278,10 @@ impl Core {
     }
 
     /// Makes the decisions of the Raft leader.
-    fn poll_leading(&mut self) {
-        if self.leading.is_due(&mut self.cx) {
+    fn poll_leader(&mut self) {
+        if self.leader.is_due(&mut self.cx) {
             let own = own_beat(self);
-            self.leading.decide(&own, &mut self.cx);
+            self.leader.decide(&own, &mut self.cx);
         }
     }
 
@@ -322,8 +322,8 @@ impl Core {
                     cx.beat_soon();
                 }
                 Event::VerifyAgain => self.scrub.verify_again(),
-                Event::Reported(from, report) => self.leading.on_report(from, *report),
-                Event::PromoteAsked(asked, epoch) => self.leading.ask_promote(asked, epoch, cx),
+                Event::Reported(from, report) => self.leader.on_report(from, *report),
+                Event::PromoteAsked(asked, epoch) => self.leader.ask_promote(asked, epoch, cx),
                 Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
                 Event::EndHold => self.role.end_hold(),
@@ -525,7 +525,7 @@ impl Core {
         if self.cx.raft.driver().has_just_won() {
             // A fence that is proposed now needs no syncs of its own.
             self.cx.decide_soon();
-            self.poll_leading();
+            self.poll_leader();
         }
         loop {
             let polled = consensus::poll_driver(&mut self.cx);
@@ -574,7 +574,7 @@ impl Core {
             }
             Applied::Refused(why) => {
                 slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
-                self.leading.on_state_changed();
+                self.leader.on_state_changed();
             }
         }
     }
@@ -585,7 +585,7 @@ impl Core {
         if is_formed || before.members_changed() != self.cx.control.members_changed() {
             members::on_members_changed(&mut self.cx);
         }
-        self.leading.on_state_changed();
+        self.leader.on_state_changed();
         self.cx.decide_soon();
         self.cx.beat_soon();
         self.role.on_control_changed(before, &mut self.cx);

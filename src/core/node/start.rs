@@ -50,7 +50,7 @@ use crate::durus::CommitChecker;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::Clients;
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::leading::Leading;
+use crate::node::handlers::leader::Leader;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::status::{admin, beats, copies};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
@@ -312,7 +312,7 @@ pub fn start_with(
         indexer: indexer::Indexer::new(&shelf),
         file_checker: file_check::FileChecker::begin_at(now),
         goes_on: false,
-        leading: Leading::default(),
+        leader: Leader::default(),
         beats: beats::Beats::default(),
         admin: admin::Admin::default(),
         proxies: Default::default(),

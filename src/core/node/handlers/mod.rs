@@ -5,7 +5,7 @@
 //! * `clients`: the Durus clients of this node, and what they ask of the master.
 //! * `proxies`: the proxies that are connected to this node.
 //! * `generations`: packs, and the ways in which a node that is behind reaches the current generation.
-//! * `leading`: the decisions of this node while it is the Raft leader.
+//! * `leader`: the decisions of this node while it is the Raft leader.
 //! * `repair` repairs damaged blocks, and `reconstruct` a damaged file from the damaged files of others.
 //! * `scrub` verifies the whole file, and `file_check` checks that the files still exist.
 //! * `indexer` saves the index by which the next start opens a large file.
@@ -15,7 +15,7 @@ pub(super) mod clients;
 pub(super) mod file_check;
 pub(super) mod generations;
 pub(super) mod indexer;
-pub(super) mod leading;
+pub(super) mod leader;
 pub(super) mod proxies;
 pub(super) mod reconstruct;
 pub(super) mod repair;

@@ -12,7 +12,7 @@ pub(super) fn own_beat(core: &Core) -> Beat {
     let mut beat = beats::beat(cx);
     core.role.put_beat(&mut beat, cx);
     core.generations.put_beat(&mut beat, cx);
-    core.leading.put_beat(&mut beat);
+    core.leader.put_beat(&mut beat);
     beat.archive_failed = archive::has_failed(cx);
     beat
 }
@@ -23,7 +23,7 @@ pub fn full_beat(core: &Core) -> Beat {
     let mut report = beats::report(cx);
     core.role.put_report(&mut report, cx);
     core.generations.put_report(&mut report, cx);
-    core.leading.put_report(&mut report);
+    core.leader.put_report(&mut report);
     archive::put_report(&mut report, cx);
     time::put_report(&mut report, cx);
     report.released_restore = way_back::released(cx);

@@ -23,7 +23,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
     ("clients", &["clients", "durus_listener", "limits", "admission", "proxies"]),
     ("commits", &["commits", "serve", "held", "large_commits"]),
     (DECISIONS, &["decisions"]),
-    ("elections", &["leading", "voter", "promise", "members"]),
+    ("elections", &["leader", "voter", "promise", "members"]),
     (LIBRARIES, &[]),
     (NODE, &[]),
     ("pack", &["generations", "handover"]),

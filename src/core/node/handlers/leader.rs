@@ -11,13 +11,13 @@ use crate::node::state::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
 
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Leading {
+pub(in crate::node) struct Leader {
     controller: Controller,
     /// When the controller runs next, in microseconds of the monotonic clock.
     due_us: u64,
 }
 
-impl Leading {
+impl Leader {
     /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
     pub(in crate::node) fn is_due(&mut self, cx: &mut Context) -> bool {
         if !cx.raft.driver().is_leader() || cx.voter.quarantined().is_some() {
