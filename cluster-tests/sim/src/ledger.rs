@@ -21,7 +21,7 @@
 //! | ExactlyOnce | in each file; every commit; the end | `file::read_on`, `claim`, `history` |
 //! | QuorumsOverlap | every commit and every election | `claim`, `voters` |
 //! | NothingBeforeOpened | the first commit of every epoch | `voters` |
-//! | SoundNotAccused | every heartbeat | `messages::on_beat` |
+//! | SoundNotAccused | every heartbeat | `messages::on_heartbeat` |
 //! | AmnesiacSilent | every message; every commit | `messages::on_send`, `claim` |
 //! | RefusedStays | every answer to a commit | `fresh` |
 //! | FreshRead | every answer to a sync | `fresh` |
@@ -33,7 +33,7 @@
 //! | OneFile | every election | `messages::on_elect` |
 //! | InStep | every heartbeat | `in_step` |
 //! | RaftLogAgreed | every durable record of a Raft log | `raft::on_raft_record` |
-//! | Frontiers | every heartbeat | `messages::on_beat` |
+//! | Frontiers | every heartbeat | `messages::on_heartbeat` |
 //! | ReadIsCommittedPrefix, SessionMonotone, GenerationEquivalent, ReferencesClosed | the end | `history` |
 //! | RotNeverLeaves | every load | `client` |
 //! | OidUnique, NoObjectMistaken | the end | `oids` |

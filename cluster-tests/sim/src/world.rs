@@ -148,7 +148,7 @@ pub struct World {
     /// When each election began, and whether an administrator had asked for it.
     fences: Vec<(u64, bool)>,
     /// With `late_beats`: the last heartbeat of each process, by node and boot.
-    last_beats: BTreeMap<(usize, u64), PeerMessage>,
+    last_heartbeats: BTreeMap<(usize, u64), PeerMessage>,
     /// When the commits were sent that are not answered yet.
     sent_at: BTreeMap<Tag, u64>,
     /// Since when durability is `all` on every running node.
@@ -287,7 +287,7 @@ impl World {
             raft_leaders: BTreeMap::new(),
             elections: Vec::new(),
             fences: Vec::new(),
-            last_beats: BTreeMap::new(),
+            last_heartbeats: BTreeMap::new(),
             sent_at: BTreeMap::new(),
             all_since: None,
             all_ever: false,

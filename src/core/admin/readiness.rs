@@ -17,7 +17,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
 /// With slow heartbeats, a node is cut off only when this many are missing.
-const BEATS_MISSED: u64 = 3;
+const HEARTBEATS_MISSED: u64 = 3;
 
 /// What the answers need beside the rest of the status. It is about the answering node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
         return None;
     }
     let master = NodeId(view.mastership().filter(|_| view.state.opened)?.master);
-    let limit_ms = CUT_OFF_MS.max(view.beat_ms.saturating_mul(BEATS_MISSED));
+    let limit_ms = CUT_OFF_MS.max(view.beat_ms.saturating_mul(HEARTBEATS_MISSED));
     let hears = |by, of| silence_ms(view, by, of).is_some_and(|ms| ms < limit_ms);
     if view.own != master && !(hears(view.own, master) && hears(master, view.own)) {
         return Some(Isolation::FromMaster);

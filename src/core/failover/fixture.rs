@@ -118,12 +118,12 @@ impl Fixture {
         let others = self.state.members().map(|member| member.id).filter(|id| id.0 != 1);
         let mut health = Health::new(others, self.now);
         for (id, beat) in &self.beats {
-            health.on_beat(*id, beat.clone(), self.now);
+            health.on_heartbeat(*id, beat.clone(), self.now);
         }
-        let own_beat = &self.beats[&NodeId(1)];
+        let own_heartbeat = &self.beats[&NodeId(1)];
         let timing = &Timing::default();
         let (me, now, state) = (NodeId(1), self.now, &self.state);
-        let view = View { me, now, state, health: &health, own_beat, timing };
+        let view = View { me, now, state, health: &health, own_heartbeat, timing };
         look(&mut self.controller, &view)
     }
 

@@ -95,7 +95,7 @@ impl Health {
     }
 
     /// The newest heartbeat, if it is at most `age_ms` old and its process may still run.
-    pub fn recent_beat(&self, id: NodeId, age_ms: u64, now: Now) -> Option<&Beat> {
+    pub fn recent_heartbeat(&self, id: NodeId, age_ms: u64, now: Now) -> Option<&Beat> {
         let (beat, at) =
             self.peers.get(&id).filter(|peer| peer.refused.is_none())?.beat.as_ref()?;
         (now.since_ms(*at) <= age_ms).then_some(beat)
@@ -209,7 +209,7 @@ impl Health {
             || mutants::broken(Mutant::LateBeatBelieved)
     }
 
-    pub fn on_beat(&mut self, id: NodeId, beat: Beat, now: Now) {
+    pub fn on_heartbeat(&mut self, id: NodeId, beat: Beat, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.processes.on_believed(beat.boot);
             peer.beat = Some((beat, now));
@@ -413,7 +413,7 @@ mod tests {
         assert!(!health.on_down(NodeId(3), true, at(0)), "no news");
         let alone = health.count(NodeId(1), NodeId(3), &IDS, 500, at(10));
         assert_eq!((alone.refused, alone.silent), (1, 0));
-        health.on_beat(NodeId(2), beat_about(3, true, 10), at(10));
+        health.on_heartbeat(NodeId(2), beat_about(3, true, 10), at(10));
         assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(20)).refused, 2);
         assert_eq!(health.count(NodeId(1), NodeId(3), &IDS, 500, at(1200)).refused, 1);
     }
@@ -423,11 +423,11 @@ mod tests {
     fn a_new_process_begins_without_the_report_of_the_old_one() {
         let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
         for id in [NodeId(2), NodeId(3)] {
-            health.on_beat(id, Beat::default(), at(10));
+            health.on_heartbeat(id, Beat::default(), at(10));
             health.on_down(id, true, at(20));
         }
         // A heartbeat of the new process can arrive before the connection to it is open.
-        health.on_beat(NodeId(3), Beat::default(), at(25));
+        health.on_heartbeat(NodeId(3), Beat::default(), at(25));
         health.on_up(NodeId(2));
         health.on_up(NodeId(3));
         assert!(health.beat(NodeId(2)).is_none() && health.beat(NodeId(3)).is_some());
@@ -441,7 +441,7 @@ mod tests {
     fn arrives(health: &mut Health, state: &State, beat: &Beat, ms: u64) -> bool {
         let is_believed = health.admits(NodeId(2), beat, state, &Timing::default(), at(ms));
         if is_believed {
-            health.on_beat(NodeId(2), beat.clone(), at(ms));
+            health.on_heartbeat(NodeId(2), beat.clone(), at(ms));
         }
         is_believed
     }
@@ -483,7 +483,7 @@ mod tests {
     #[test]
     fn silence_is_seen_and_any_word_ends_it() {
         let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
-        health.on_beat(NodeId(2), beat_about(3, false, 700), at(690));
+        health.on_heartbeat(NodeId(2), beat_about(3, false, 700), at(690));
         let opinions = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
         assert_eq!((opinions.silent, opinions.silent_ms), (2, 700));
         health.on_heard(NodeId(3), at(701));

@@ -15,14 +15,14 @@ pub struct View<'a> {
     pub now: Now,
     pub state: &'a State,
     pub health: &'a Health,
-    pub own_beat: &'a Beat,
+    pub own_heartbeat: &'a Beat,
     pub timing: &'a Timing,
 }
 
 impl View<'_> {
     /// The newest heartbeat, however old. This node's own is always there.
     pub fn beat(&self, id: NodeId) -> Option<&Beat> {
-        if id == self.me { Some(self.own_beat) } else { self.health.beat(id) }
+        if id == self.me { Some(self.own_heartbeat) } else { self.health.beat(id) }
     }
 
     pub(super) fn peer_status(&self, id: NodeId) -> PeerStatus {
@@ -40,8 +40,8 @@ impl View<'_> {
     pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
         let silence_ms = self.timing.silence_ms;
         let beat = move |id| match id == self.me {
-            true => Some(self.own_beat),
-            false => self.health.recent_beat(id, silence_ms, self.now),
+            true => Some(self.own_heartbeat),
+            false => self.health.recent_heartbeat(id, silence_ms, self.now),
         };
         Links { beat, silence_ms }
     }

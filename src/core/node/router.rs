@@ -18,7 +18,7 @@ use packmaster_proto::control::{PeerMessage, Seen};
 use packmaster_proto::proxy::{LinkMessage, link_message};
 use serde::{Deserialize, Serialize};
 
-use self::heartbeat::{full_beat, own_beat};
+use self::heartbeat::{full_heartbeat, own_heartbeat};
 use super::handlers::clients::Clients;
 use super::handlers::file_check::FileChecker;
 use super::handlers::generations;
@@ -30,7 +30,7 @@ use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
-use super::handlers::status::{admin, beats, copies};
+use super::handlers::status::{admin, copies, heartbeats};
 use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
@@ -67,7 +67,7 @@ pub struct Core {
     pub(super) indexer: Indexer,
     pub(super) file_checker: FileChecker,
     pub(super) leader: Leader,
-    pub(super) beats: beats::Beats,
+    pub(super) heartbeats: heartbeats::Heartbeats,
     pub(super) admin: admin::Admin,
     pub(super) copies: copies::Copies,
 }
@@ -166,7 +166,7 @@ impl Core {
             if self.cx.stopping.stopped().is_some() {
                 // The other nodes show the reason until the next process of this node reports, and replace a master at
                 // once.
-                self.send_beats();
+                self.send_heartbeats();
             }
             self.cx.out.push(end);
         }
@@ -245,7 +245,7 @@ impl Core {
             |core| local_file::poll_losses(&mut core.cx),
             |core| {
                 if core.admin.has_open() {
-                    let own = full_beat(core);
+                    let own = full_heartbeat(core);
                     core.admin.poll_admin(&own, &mut core.cx);
                 }
             },
@@ -270,7 +270,7 @@ impl Core {
         self.proxies.poll(self.clients.is_serving(), self.clients.is_counting(), &mut self.cx);
         self.role.poll_transfer(&mut self.cx);
         self.file_checker.poll_file_check(&mut self.cx);
-        self.poll_beats();
+        self.poll_heartbeats();
         stop::poll_stop(&mut self.cx);
         // Nothing is left over for the next step.
         self.on_events();
@@ -280,7 +280,7 @@ impl Core {
     /// Makes the decisions of the Raft leader.
     fn poll_leader(&mut self) {
         if self.leader.is_due(&mut self.cx) {
-            let own = own_beat(self);
+            let own = own_heartbeat(self);
             self.leader.decide(&own, &mut self.cx);
         }
     }
@@ -319,7 +319,7 @@ impl Core {
                     self.clients.resume_repaired_sessions(cx);
                     self.generations.go_on_with_tail(cx);
                     self.role.report_to_leader(cx);
-                    cx.beat_soon();
+                    cx.heartbeat_soon();
                 }
                 Event::VerifyAgain => self.scrub.verify_again(),
                 Event::Reported(from, report) => self.leader.on_report(from, *report),
@@ -349,7 +349,7 @@ impl Core {
         }
         let files = |extent, cx: &Context| self.generations.given(extent, cx);
         if self.copies.on_copying(request, &message, &files, &mut self.cx).is_none() {
-            let own = full_beat(self);
+            let own = full_heartbeat(self);
             self.admin.on_admin(request, message, &own, &mut self.cx);
         }
     }
@@ -367,7 +367,7 @@ impl Core {
             Purpose::AppendNext { generation, tip } => cx.file.on_next_appended(generation, tip),
             Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
             Purpose::CutBack => cx.tell(Event::CutDone),
-            Purpose::Flip => cx.beat_soon(),
+            Purpose::Flip => cx.heartbeat_soon(),
             Purpose::BaseNamed => self.generations.on_base_named(task, cx),
             Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
             Purpose::BaseBlock { fetch, block } => {
@@ -409,7 +409,7 @@ impl Core {
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
         match members::admit(from, from_disk, message, &mut self.cx) {
             Ok(message) => self.route(from, message),
-            Err(Ignored::OtherDisk) => self.beats.complain_about_disk(from, &self.cx),
+            Err(Ignored::OtherDisk) => self.heartbeats.complain_about_disk(from, &self.cx),
             Err(Ignored::NoMember | Ignored::InSuccessor) => {}
         }
     }
@@ -419,7 +419,7 @@ impl Core {
         let cx = &mut self.cx;
         let refused = match kind {
             Kind::Raft(message) => consensus::on_raft_message(from, message, cx),
-            Kind::Beat(beat) => beats::on_beat(from, *beat, cx),
+            Kind::Beat(beat) => heartbeats::on_heartbeat(from, *beat, cx),
             Kind::Pulse(_) | Kind::Keepalive(_) => Ok(()),
             Kind::FenceRequest(request) => self.role.on_fence_request(from, request, cx),
             Kind::FenceReport(report) => voter::on_fence_report(from, report, cx),
@@ -427,7 +427,7 @@ impl Core {
             Kind::Rejoined(rejoined) => voter::on_rejoined(from, rejoined, cx),
             Kind::PackTurn(turn) => self.generations.on_pack_turn(turn, cx),
             Kind::AdminForward(forward) => {
-                let own = full_beat(self);
+                let own = full_heartbeat(self);
                 self.admin.on_admin_forward(from, forward, &own, &mut self.cx)
             }
             Kind::AdminForwardReply(reply) => self.admin.on_admin_forward_reply(reply, cx),
@@ -501,20 +501,20 @@ impl Core {
 
     fn on_peer_up(&mut self, peer: NodeId) {
         self.cx.peers.health_mut().on_up(peer);
-        self.beats.on_peer_up(peer);
-        self.cx.beat_soon();
+        self.heartbeats.on_peer_up(peer);
+        self.cx.heartbeat_soon();
         self.generations.fetch_connection(peer, true);
         self.repair.repair_connection(peer, true, &mut self.cx);
         self.role.on_peer_up(peer, &self.cx);
     }
 
     fn on_peer_down(&mut self, peer: NodeId, refused: bool, is_news: bool) {
-        self.beats.on_peer_down(peer, refused);
+        self.heartbeats.on_peer_down(peer, refused);
         self.generations.fetch_connection(peer, false);
         self.repair.repair_connection(peer, false, &mut self.cx);
         if is_news {
             self.cx.raft.driver_mut().report_unreachable(peer);
-            self.cx.beat_soon();
+            self.cx.heartbeat_soon();
         }
     }
 
@@ -587,7 +587,7 @@ impl Core {
         }
         self.leader.on_state_changed();
         self.cx.decide_soon();
-        self.cx.beat_soon();
+        self.cx.heartbeat_soon();
         self.role.on_control_changed(before, &mut self.cx);
         consensus::tell_of_decisions(before, &self.cx);
         voter::check_elected_on_me(&mut self.cx);
@@ -633,18 +633,18 @@ impl Core {
 
     // ---- heartbeats ----
 
-    fn poll_beats(&mut self) {
-        if self.beats.poll(&mut self.cx) {
-            self.send_beats();
+    fn poll_heartbeats(&mut self) {
+        if self.heartbeats.poll(&mut self.cx) {
+            self.send_heartbeats();
         }
     }
 
-    fn send_beats(&mut self) {
-        let beat = match self.beats.reports(&self.cx) {
-            true => full_beat(self),
-            false => own_beat(self),
+    fn send_heartbeats(&mut self) {
+        let beat = match self.heartbeats.reports(&self.cx) {
+            true => full_heartbeat(self),
+            false => own_heartbeat(self),
         };
-        self.beats.send(&beat, &mut self.cx);
+        self.heartbeats.send(&beat, &mut self.cx);
     }
 }
 

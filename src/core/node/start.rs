@@ -52,7 +52,7 @@ use crate::node::handlers::clients::Clients;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leader::Leader;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::status::{admin, beats, copies};
+use crate::node::handlers::status::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
@@ -313,7 +313,7 @@ pub fn start_with(
         file_checker: file_check::FileChecker::begin_at(now),
         goes_on: false,
         leader: Leader::default(),
-        beats: beats::Beats::default(),
+        heartbeats: heartbeats::Heartbeats::default(),
         admin: admin::Admin::default(),
         proxies: Default::default(),
         copies: copies::Copies::default(),

@@ -40,7 +40,7 @@ impl Ledger {
             Some(Message::FenceReport(report)) => self.on_report(from, report),
             Some(Message::Beat(beat)) => {
                 self.is_unheard(from, (lived_us, round_us), beat);
-                self.on_beat(from, beat);
+                self.on_heartbeat(from, beat);
             }
             Some(Message::Fetch(fetch)) => self.on_fetch(from, fetch),
             Some(Message::ClientReply(reply)) => self.on_client_reply(from, reply),
@@ -135,7 +135,7 @@ impl Ledger {
 
     /// Checks that base <= committed <= written and base <= durable <= written, and that the durable position is on the
     /// disk.
-    fn on_beat(&mut self, from: usize, beat: &Beat) {
+    fn on_heartbeat(&mut self, from: usize, beat: &Beat) {
         self.is_not_accused(from, beat);
         self.is_not_asked_to_cut(from, beat);
         let phase = beat.pack.as_ref().and_then(|pack| pack.phase.split(':').next());

@@ -17,7 +17,7 @@ const NOTICED_US: u64 = 200_000;
 impl World {
     pub(super) fn keep_beat(&mut self, from: usize, message: &PeerMessage) {
         if let Some(Kind::Beat(beat)) = message.kind.as_ref().filter(|_| self.options.late_beats) {
-            self.last_beats.insert((from, beat.boot), message.clone());
+            self.last_heartbeats.insert((from, beat.boot), message.clone());
         }
     }
 
@@ -35,7 +35,7 @@ impl World {
         }
         self.promote_follower();
         let before = self.fences.len();
-        for ((from, boot), message) in self.last_beats.clone() {
+        for ((from, boot), message) in self.last_heartbeats.clone() {
             if boot == self.ledger.says(from).boot {
                 continue;
             }

@@ -95,7 +95,7 @@ impl FileChecker {
 
     fn on_restored(&mut self, name: &str, cx: &mut Context) {
         self.restored += 1;
-        cx.beat_soon();
+        cx.heartbeat_soon();
         slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, and nothing \
             is lost. Find the cause before it happens again"; "file" => name);
     }
@@ -108,7 +108,7 @@ impl FileChecker {
         }
         if is_new {
             self.failed = failed;
-            cx.beat_soon();
+            cx.heartbeat_soon();
         }
     }
 
@@ -127,7 +127,7 @@ impl FileChecker {
 fn on_nameless(nameless: Option<String>, cx: &mut Context) {
     let was = cx.file.is_nameless();
     if was != nameless.is_some() {
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
     if let Some(why) = nameless.as_ref().filter(|_| !was) {
         slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \

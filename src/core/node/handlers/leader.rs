@@ -26,7 +26,7 @@ impl Leader {
             return false;
         }
         let is_asked = cx.take_decide_soon();
-        let due = cx.now.mono_us >= self.due_us || is_asked || cx.is_beat_soon();
+        let due = cx.now.mono_us >= self.due_us || is_asked || cx.is_heartbeat_soon();
         if due {
             self.due_us = cx.now.mono_us + CONTROLLER_EVERY_US;
         }
@@ -63,7 +63,7 @@ impl Leader {
         report.promote = self.controller.promote_progress();
     }
 
-    pub(in crate::node) fn put_beat(&self, beat: &mut Beat) {
+    pub(in crate::node) fn fill_heartbeat(&self, beat: &mut Beat) {
         beat.no_election = self.controller.blocked_reason().unwrap_or_default().into();
     }
 }

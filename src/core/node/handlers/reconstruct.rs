@@ -335,7 +335,7 @@ impl Reconstruction {
                 slog::crit!(cx.log, "the damaged file cannot be restored: no node that answers has these bytes intact. \
                     Nothing is deleted; `packmaster ctl status` says what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);
-                cx.beat_soon();
+                cx.heartbeat_soon();
             }
         }
         self.fail(cx);

@@ -120,7 +120,7 @@ impl Scrub {
         let JobDone { job, result, damaged } = done;
         let Some(running) = self.running.take_if(|it| it.job == job) else { return };
         self.last = Some(cx.now);
-        cx.beat_soon();
+        cx.heartbeat_soon();
         match result {
             Ok(JobOutcome::Verified(Verified { generation, tip })) => {
                 self.failed = false;
@@ -211,7 +211,7 @@ impl Scrub {
         self.running =
             Some(Running { job, generation: current, until, paced, permille: 0, is_owed });
         self.last = Some(cx.now);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     fn scrub_is_due(&self, is_moving: bool, cx: &Context) -> bool {

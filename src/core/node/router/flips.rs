@@ -56,7 +56,7 @@ impl Core {
         self.generations.on_flipped();
         self.clients.on_flipped(from, &mut self.cx);
         self.clients.on_removed(generation, removed, &mut self.cx);
-        self.cx.beat_soon();
+        self.cx.heartbeat_soon();
     }
 
     /// A node with an older generation changes to the base that it has built or fetched.

@@ -1,26 +1,26 @@
-//! Collects this node's heartbeat and report from the machines. `status::beats` decides when they are sent.
+//! Collects this node's heartbeat and report from the machines. `status::heartbeats` decides when they are sent.
 
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use crate::node::handlers::status::beats;
+use crate::node::handlers::status::heartbeats;
 use crate::node::state::{archive, time, way_back};
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.
-pub(super) fn own_beat(core: &Core) -> Beat {
+pub(super) fn own_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
-    let mut beat = beats::beat(cx);
-    core.role.put_beat(&mut beat, cx);
-    core.generations.put_beat(&mut beat, cx);
-    core.leader.put_beat(&mut beat);
+    let mut beat = heartbeats::beat(cx);
+    core.role.fill_heartbeat(&mut beat, cx);
+    core.generations.fill_heartbeat(&mut beat, cx);
+    core.leader.fill_heartbeat(&mut beat);
     beat.archive_failed = archive::has_failed(cx);
     beat
 }
 
 /// The heartbeat with the report for people and scripts.
-pub fn full_beat(core: &Core) -> Beat {
+pub fn full_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
-    let mut report = beats::report(cx);
+    let mut report = heartbeats::report(cx);
     core.role.put_report(&mut report, cx);
     core.generations.put_report(&mut report, cx);
     core.leader.put_report(&mut report);
@@ -30,7 +30,7 @@ pub fn full_beat(core: &Core) -> Beat {
     report.proxies = core.proxies.report(cx);
     let of_proxies = report.proxies.iter().map(|proxy| proxy.clients);
     report.clients = of_proxies.fold(core.clients.count() as u64, u64::saturating_add);
-    report.lacking = core.beats.lacking();
+    report.lacking = core.heartbeats.lacking();
     report.stray_proxies = core.proxies.strays(cx);
     report.commit_latency = core.clients.commit_latency(cx);
     report.scrub = Some(core.scrub.scrubbing(cx));
@@ -40,9 +40,9 @@ pub fn full_beat(core: &Core) -> Beat {
         (report.recent_commits, report.recent_conflicts) =
             core.proxies.add_outcomes(core.clients.recent_outcomes(cx));
     }
-    report.state = beats::unsound_text(cx)
+    report.state = heartbeats::unsound_text(cx)
         .or_else(|| core.generations.rebase_text(cx))
-        .or_else(|| beats::busy_text(cx))
+        .or_else(|| heartbeats::busy_text(cx))
         .unwrap_or_else(|| core.role.text(core.generations.is_fetching_tail(), cx));
-    Beat { report: Some(Box::new(report)), ..own_beat(core) }
+    Beat { report: Some(Box::new(report)), ..own_heartbeat(core) }
 }

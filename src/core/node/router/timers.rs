@@ -12,7 +12,7 @@ const TIMERS: [(Due, u64); 18] = [
     (|core| core.goes_on.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
     (|core| core.cx.raft.campaign_due_us().filter(|_| !voter::is_silent(&core.cx)), 0),
-    (|core| Some(core.beats.due_us(&core.cx)), 0),
+    (|core| Some(core.heartbeats.due_us(&core.cx)), 0),
     (|core| core.cx.peers.health().watch_due_us(), 0),
     (|core| core.clients.due_us(&core.cx), 0),
     (|core| core.proxies.due_us(), 0),

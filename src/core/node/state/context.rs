@@ -81,7 +81,7 @@ pub struct Own {
     /// Messages from this node to itself.
     loopback: VecDeque<FromUs>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
-    beat_soon: bool,
+    heartbeat_soon: bool,
     /// The controller must run again, if this node is the Raft leader.
     decide_soon: bool,
     events: VecDeque<Event>,
@@ -154,12 +154,12 @@ impl Context {
         self.out.push(Action::AdminReply { request, reply });
     }
 
-    pub fn beat_soon(&mut self) {
-        self.own.beat_soon = true;
+    pub fn heartbeat_soon(&mut self) {
+        self.own.heartbeat_soon = true;
     }
 
-    pub fn is_beat_soon(&self) -> bool {
-        self.own.beat_soon
+    pub fn is_heartbeat_soon(&self) -> bool {
+        self.own.heartbeat_soon
     }
 
     /// Lets the controller run in this step, if this node is the Raft leader.
@@ -172,8 +172,8 @@ impl Context {
         std::mem::take(&mut self.own.decide_soon)
     }
 
-    pub fn beat_sent(&mut self) {
-        self.own.beat_soon = false;
+    pub fn heartbeat_sent(&mut self) {
+        self.own.heartbeat_soon = false;
     }
 
     /// Emits an event for other machines (see `events`).

@@ -151,7 +151,7 @@ pub fn on_members_changed(cx: &mut Context) {
         *id > cx.control.last_node() && cx.control.member_by_name(&it.name).is_none()
     });
     connect(cx);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Connects to all members. If this node is behind, that includes newer members that it has only heard of: one of them may be the
@@ -180,7 +180,7 @@ pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx:
     }
     if member.disk_uuid == Some(disk) && cx.members.twins.get(&node) != Some(&peer) {
         cx.members.moved.insert(node, Moved { peer, certified, heard: cx.now });
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -406,7 +406,7 @@ mod tests {
             &mut core,
             Kind::MemberUp(packmaster_proto::control::MemberUp { member: Some(member) }),
         );
-        core.cx.peers.health_mut().on_beat(node, Beat::default(), now);
+        core.cx.peers.health_mut().on_heartbeat(node, Beat::default(), now);
         on_moved(node, [2; 16], "copy:1".into(), true, &mut core.cx);
         core.cx.now.mono_us += 10_000_000;
         for (peer, waiting) in [("copy:1", 0), ("new:1", 1)] {
@@ -442,7 +442,7 @@ mod tests {
         {
             let beat = Beat { raft_applied, raft_commit_unstored, ..Beat::default() };
             core.cx.peers.health_mut().on_heard(NodeId(2), now);
-            core.cx.peers.health_mut().on_beat(NodeId(2), beat, now);
+            core.cx.peers.health_mut().on_heartbeat(NodeId(2), beat, now);
             poll_removed(&mut core.cx);
             assert_eq!(core.cx.is_exited(), ends);
         }

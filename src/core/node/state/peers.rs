@@ -142,7 +142,7 @@ pub fn watch_master(cx: &mut Context) {
 
 fn tell_overdue(peer: NodeId, limit_ms: u64, cx: &mut Context) {
     slog::info!(cx.log, "a node is overdue"; "peer" => cx.control.name_of(peer), "limit_ms" => limit_ms);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
@@ -187,12 +187,12 @@ pub fn believes_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool 
 
 pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {
     cx.peers.enrolment = Some(report);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 pub fn on_certificate(report: CertificateReport, cx: &mut Context) {
     cx.peers.certificate = Some(report);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Whether requests can be expected to reach this master, and its answers to come back.
@@ -223,7 +223,7 @@ mod tests {
         let peer = NodeId(2);
         for refused in [true, false] {
             let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(1));
-            core.cx.peers.health_mut().on_beat(peer, Beat::default(), at(1));
+            core.cx.peers.health_mut().on_heartbeat(peer, Beat::default(), at(1));
             core.step(at(2), Input::PeerDown { peer, refused }, &mut Vec::new());
             for input in [Input::PeerUnusable { peer }, Input::PeerUp { peer }] {
                 core.step(at(3), input, &mut Vec::new());

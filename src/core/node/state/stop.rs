@@ -32,7 +32,7 @@ impl Stopping {
 pub fn on_stop(cx: &mut Context) {
     if !cx.stopping.is_leaving() {
         cx.stopping.leaving = Some(cx.now);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 

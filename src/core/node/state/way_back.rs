@@ -41,7 +41,7 @@ pub fn release(cx: &mut Context) -> String {
         return "nothing to release: no state from before a restore is kept".to_owned();
     };
     cx.releases.asked_here = newest.restore;
-    cx.beat_soon();
+    cx.heartbeat_soon();
     "released: the states from before restores now stay only if the settings keep.* keep them. \
      `packmaster ctl generations` shows which files stay"
         .to_owned()

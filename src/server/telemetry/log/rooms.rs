@@ -27,7 +27,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
     (LIBRARIES, &[]),
     (NODE, &[]),
     ("pack", &["generations", "handover"]),
-    ("peers", &["dial", "listener", "join", "certificate", "context", "beats"]),
+    ("peers", &["dial", "listener", "join", "certificate", "context", "heartbeats"]),
     ("raft", &["consensus", "raft"]),
     ("replication", &["role", "cut_back", "tail_fetch"]),
     ("storage", &["start", "prepare", "damage", "repair", "scrub", "file_check", "disk_space"]),

@@ -68,7 +68,7 @@ impl Clients {
         let reason = CloseReason::Lost { after: point };
         self.sessions.end_all(&reason, &mut actions);
         self.on_session_actions(actions, cx);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -85,6 +85,6 @@ impl Clients {
             self.on_client(input, cx);
         }
         self.wake_sessions(cx);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }

@@ -142,7 +142,7 @@ impl Generations {
         self.base_fetch = Some(BaseFetch { id, record, sources, stage });
         self.past_fetches.tidied = false;
         self.rebase = Some(Rebase::Fetching);
-        cx.beat_soon();
+        cx.heartbeat_soon();
         self.poll_fetch(cx);
     }
 
@@ -382,7 +382,7 @@ impl Generations {
         let plan = Plan::new(have, cx.setup.fetch_bytes_per_s_max);
         self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
         self.set_stage(BaseFetchStage::Fetching(Box::new(Fetching { list, file, plan, done })));
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     // ---- blocks ----

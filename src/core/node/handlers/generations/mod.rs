@@ -143,7 +143,7 @@ impl Generations {
         match purpose {
             GenerationJob::Mark if self.pack.has_job(job) => self.on_mark_job(done, cx),
             GenerationJob::NewBase if self.pack.has_job(job) => {
-                cx.beat_soon();
+                cx.heartbeat_soon();
                 self.advance_pack(|base, cx| base.on_job(done, None, cx), cx);
             }
             GenerationJob::NewBase if self.is_rebase_job(job) => {
@@ -179,7 +179,7 @@ impl Generations {
     }
 
     /// Fills in the fields of a heartbeat that are about generations.
-    pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
+    pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.pack = self.pack_progress(cx);
         beat.garbage_bytes = self.garbage_bytes(cx);
         beat.releasable_bytes = self.old_files.releasable_bytes();

@@ -245,14 +245,14 @@ impl Generations {
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
             self.pack.building = Building::Failed(why.to_string());
-            cx.beat_soon();
+            cx.heartbeat_soon();
             return;
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
         let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
         self.pack.begin(cx.now);
         self.pack.building = Building::making(base);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// The damage is too new for this pack: in transactions that it needs whole, or found when the index had forgotten P.
@@ -261,7 +261,7 @@ impl Generations {
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
         self.drop_next(cx);
         self.pack.building = Building::Failed(why.to_owned());
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
@@ -302,7 +302,7 @@ impl Generations {
             base.cancel(cx);
         }
         self.drop_next(cx);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -443,7 +443,7 @@ impl Generations {
             if proposed.was_done() {
                 slog::crit!(cx.log, "pack: this node built another base than the others"; "ours" => %mine.base_hash,
                     "agreed" => %pack.base_hash.unwrap_or_default());
-                cx.beat_soon();
+                cx.heartbeat_soon();
             }
             self.pack.building = Building::making(NewBase::Built { file, built });
             return;

@@ -267,7 +267,7 @@ impl Generations {
             self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
             self.rebase = Some(Rebase::FetchingTail);
         }
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// None if a restore has made the generation, and this node cannot read the earlier state.

@@ -148,7 +148,7 @@ impl Generations {
             ask_bytes: cx.setup.pacing.rate_min.min(u64::from(cx.setup.fetch_bytes)),
             took_ms: None,
         });
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// The elected master lacks transactions up to the greatest reported position, and fetches them from the node that
@@ -183,7 +183,7 @@ impl Generations {
     pub fn poll_tail_fetch(&mut self, cx: &mut Context) {
         if self.tail_fetch_is_done(cx) {
             self.tail_fetch = None;
-            cx.beat_soon();
+            cx.heartbeat_soon();
             return;
         }
         let now = cx.now;

@@ -37,7 +37,7 @@ impl BlockRepair {
                 jobs::cancel_job(job, cx);
             }
             cx.free(outdated);
-            cx.beat_soon();
+            cx.heartbeat_soon();
         }
         let examining = &mut self.examining;
         let settled = cx.file.committed().min(cx.file.durable().seq);
@@ -53,7 +53,7 @@ impl BlockRepair {
             let (damage_map, finding) = (Arc::new(damage_map), DamagedContent::Pending);
             cx.damage.replace_examination(Some(Examination { damage_map, finding }));
             examining.begin(settled, cx);
-            cx.beat_soon();
+            cx.heartbeat_soon();
         } else if examining.is_due_again(settled, cx) {
             examining.begin(settled, cx);
         }

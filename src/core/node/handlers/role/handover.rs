@@ -63,7 +63,7 @@ impl Role {
         let (drained, holding) = (self.drained_for(cx).is_some(), self.holds_for(cx).is_some());
         let Some(master) = self.master() else { return true };
         if drained && !std::mem::replace(&mut master.handover.said, drained) {
-            cx.beat_soon();
+            cx.heartbeat_soon();
         } else if !holding {
             master.handover.said = false;
         }

@@ -61,7 +61,7 @@ impl Role {
     }
 
     /// Fills in the role's fields of a heartbeat.
-    pub fn put_beat(&self, beat: &mut Beat, cx: &Context) {
+    pub fn fill_heartbeat(&self, beat: &mut Beat, cx: &Context) {
         beat.open = self.is_open_master();
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();

@@ -295,7 +295,7 @@ impl Role {
         let epoch = master.epoch;
         slog::info!(cx.log, "open: serving as master"; "epoch" => epoch.0, "oid_limit" => oid_limit.0);
         self.register_kept(cx);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -443,7 +443,7 @@ impl Role {
         let known = cx.file.committed();
         let Some(master) = self.master() else { return };
         if master.has_new_voters {
-            return cx.beat_soon();
+            return cx.heartbeat_soon();
         }
         let Some(committed) = master.quorum.committed().filter(|seq| *seq > known) else {
             // Only the acknowledged position may have changed.

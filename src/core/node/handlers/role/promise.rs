@@ -98,7 +98,7 @@ impl Role {
         // reports.
         local_file::follow_at_once(cx);
         cx.disk(Purpose::Promise { epoch }, DiskTask::Promise { epoch });
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// The Raft leader asks for this node's promise and position.

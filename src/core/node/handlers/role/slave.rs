@@ -185,7 +185,7 @@ impl Role {
         let bad_after = None;
         let slave = Slave { epoch, master, boot, matched, proved, announced, number: 0, bad_after };
         *self = Role::Slave(slave);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 
     /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
@@ -227,7 +227,7 @@ impl Role {
         slave.matched |= !forks || mutants::broken(Mutant::ForkMatches);
         slave.proved = slave.proved.max(proved);
         if slave.is_prefix(tip) != was_prefix {
-            cx.beat_soon();
+            cx.heartbeat_soon();
         }
         // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
         // proved part is committed. It must be plausible.
@@ -273,7 +273,7 @@ impl Role {
         let recovered = known && cx.voter.recovering().is_some_and(is_good);
         let awaits_epoch = known && all_back && cx.voter.recovering().is_some() && !recovered;
         if cx.voter.note_awaits_epoch(awaits_epoch.then_some(epoch)) {
-            cx.beat_soon();
+            cx.heartbeat_soon();
         }
         let reply =
             pb::AppendReply { epoch: epoch.0, ..self.append_reply(boot, true, Vec::new(), cx) };
@@ -339,7 +339,7 @@ impl Role {
         cx.voter.end_recovery();
         // The note is written at once, since only it shows at the next start whether the file lacks something.
         local_file::note_synced_at_once(cx);
-        cx.beat_soon();
+        cx.heartbeat_soon();
         self.acknowledge(cx);
         self.report_to_leader(cx);
     }

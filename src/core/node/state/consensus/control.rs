@@ -129,7 +129,7 @@ fn on_raft_claim(
         } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
             slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is repeated";
                 "peer" => cx.control.name_of(from), "what" => what);
-            cx.beat_soon();
+            cx.heartbeat_soon();
         }
         return Ok(());
     }
@@ -154,7 +154,7 @@ pub fn disbelieve(from: NodeId, what: &str, cx: &mut Context) {
     if cx.peers.disbelieved_mut().note(from, OddityKind::Number, what, cx.now) {
         slog::error!(cx.log, "a peer sends what can't be true; the message is ignored"; "node" => cx.control.name_of(from),
             "what" => what);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -176,7 +176,7 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
             // These are logged where they are found.
             OddityKind::Number | OddityKind::Unprotected | OddityKind::TurnsAway => {}
         }
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -189,7 +189,7 @@ pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context
     }
     // A member that leaves waits until this node has stored that.
     if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -364,13 +364,13 @@ fn tell_of_bases(before: &State, cx: &Context) {
 
 // ---- deciding, on the leader ----
 
-pub fn view<'a>(own_beat: &'a Beat, cx: &'a Context) -> View<'a> {
+pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> View<'a> {
     View {
         me: cx.setup.id,
         now: cx.now,
         state: &cx.control,
         health: cx.peers.health(),
-        own_beat,
+        own_heartbeat,
         timing: &cx.setup.timing,
     }
 }

@@ -37,7 +37,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
         slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator \
             must look";
             "why" => cx.voter.why_quarantined());
-        cx.beat_soon();
+        cx.heartbeat_soon();
         return;
     }
     let generation = cx.file.shelf.generation();

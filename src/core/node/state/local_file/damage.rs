@@ -218,7 +218,7 @@ pub fn doubt(generation: Generation, block: u64, cx: &mut Context) {
     slog::warn!(cx.log, "a block of the data file is damaged: it is repaired from the other nodes, and requests that \
         need it wait"; "generation" => generation.0, "offset" => block);
     cx.damage.add_suspect_block(generation, block, cx.now);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Notes several blocks, with a single line in the log.
@@ -233,7 +233,7 @@ pub fn suspect_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Con
         need them wait";
         "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
     blocks.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Collects the doubts that the core's own reads have noted since the last call.
@@ -299,7 +299,7 @@ pub fn put_off(
         let text = why_text(&why, cx);
         slog::warn!(cx.log, "a damaged block is not repaired yet"; "generation" => generation.0,
             "offset" => blocks.first().copied().unwrap_or(0), "blocks" => blocks.len(), "why" => text);
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 

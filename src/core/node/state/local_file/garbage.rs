@@ -75,7 +75,7 @@ pub fn note_finding(finding: DamagedContent, cx: &mut Context) {
         DamagedContent::Pending => {}
     }
     examination.finding = finding;
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// For the heartbeat: what the damaged blocks of the current file hold, also as words to add to a sentence.

@@ -14,7 +14,7 @@ use crate::replication::quorum::Durability;
 use crate::types::{NodeId, Now};
 
 /// A peer counts as heard if its last message is at most this many heartbeat intervals old.
-const HEARD_BEATS: u64 = 4;
+const HEARD_HEARTBEATS: u64 = 4;
 /// It does not depend on the configuration, which may differ between the two ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
@@ -48,7 +48,7 @@ pub fn check_flow(cx: &mut Context) {
         Beat { flow: flow_report(cx), views: cx.peers.health.views(cx.now), ..Beat::default() };
     update_stalled(&own, cx);
     if own.flow != Some(before) {
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
 }
 
@@ -56,8 +56,8 @@ fn others(cx: &Context) -> Vec<NodeId> {
     cx.control.members().map(|member| member.id).filter(|id| *id != cx.setup.id).collect()
 }
 
-fn recent_beat(id: NodeId, cx: &Context) -> Option<&Beat> {
-    cx.peers.health.recent_beat(id, cx.setup.timing.silence_ms, cx.now)
+fn recent_heartbeat(id: NodeId, cx: &Context) -> Option<&Beat> {
+    cx.peers.health.recent_heartbeat(id, cx.setup.timing.silence_ms, cx.now)
 }
 
 fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
@@ -65,11 +65,11 @@ fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
     // Time in which this node itself has stalled does not count.
     let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
     cx.peers.checked.at = now;
-    let heard_ms = HEARD_BEATS * timing.beat_ms;
+    let heard_ms = HEARD_HEARTBEATS * timing.beat_ms;
     // The others may ignore a node that takes no part, and a new one.
     let peers = if voter::is_silent(cx) { Vec::new() } else { others(cx) };
     cx.peers.flow.retain(|id| peers.contains(&id));
-    let reports = peers.iter().filter_map(|id| recent_beat(*id, cx)?.flow.as_ref());
+    let reports = peers.iter().filter_map(|id| recent_heartbeat(*id, cx)?.flow.as_ref());
     let is_in_doubt =
         reports.chain([own]).any(|flow| flow.clients_wait || !flow.suspected.is_empty());
     for id in peers {
@@ -129,7 +129,7 @@ fn send_keepalives(cx: &mut Context) {
 
 fn update_stalled(own: &Beat, cx: &mut Context) {
     let me = cx.setup.id;
-    let beat = |id| if id == me { Some(own) } else { recent_beat(id, cx) };
+    let beat = |id| if id == me { Some(own) } else { recent_heartbeat(id, cx) };
     let links = Links { beat, silence_ms: cx.setup.timing.silence_ms };
     let stalled = Vec::from_iter(others(cx).into_iter().filter(|id| links.is_stalled(me, *id)));
     let is_local = cx.settings.durability == Durability::Local;

@@ -30,7 +30,7 @@ pub fn acquit_if_disproved(cx: &mut Context) {
     if bound != Some(cx.setup.disk_uuid) || !cx.control.replacements().may_concern(me) {
         return;
     }
-    let Some(beats) = beats_of_voters(cx) else { return };
+    let Some(beats) = heartbeats_of_voters(cx) else { return };
     if beats.iter().any(|beat| beat.raft_applied > cx.raft.driver().last_index()) {
         return;
     }
@@ -46,11 +46,11 @@ pub fn acquit_if_disproved(cx: &mut Context) {
     );
     cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
     voter::take_part(Change::Acquitted, cx);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// The heartbeats of all other voters; None unless all answer. The only voter asks all other members.
-fn beats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
+fn heartbeats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
     let mut asked: Vec<NodeId> = cx.control.raft_voters();
     if asked == [cx.setup.id] {
         asked = cx.control.members().map(|member| member.id).collect();

@@ -239,7 +239,7 @@ pub fn mark_amnesiac(cx: &mut Context) {
     for name in [CONFIRMED, AMNESIAC] {
         cx.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
     }
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// Ends the amnesia check if this node may take part.

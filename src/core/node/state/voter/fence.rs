@@ -99,7 +99,7 @@ pub fn bound(cx: &Context) -> Option<Position> {
 /// Whether the generation in a report agrees with the heartbeats of the same process. This matters only for the
 /// first election: it fixes the number of the first generation for ever, and nothing is agreed yet that the number
 /// could be compared with. If they differ, the report is ignored, and the controller asks again.
-fn agrees_with_beat(from: NodeId, report: &Report, cx: &mut Context) -> bool {
+fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> bool {
     if cx.control.generation().is_some() || from == cx.setup.id {
         return true;
     }
@@ -139,7 +139,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
             some => Some(wire::position("bound", some.as_ref()).map_err(text)?),
         },
     };
-    if !agrees_with_beat(from, &report, cx) {
+    if !agrees_with_heartbeat(from, &report, cx) {
         return Ok(());
     }
     cx.tell(Event::Reported(from, Box::new(report)));

@@ -75,7 +75,7 @@ pub fn on_founded(cx: &mut Context) {
         return;
     }
     voter::take_part(Change::Founded, cx);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }
 
 /// A new disk does not begin a second cluster beside one that exists.

@@ -98,5 +98,5 @@ pub fn on_rejoining_ended(cx: &mut Context) {
         ),
     }
     voter::take_part(Change::Rejoined, cx);
-    cx.beat_soon();
+    cx.heartbeat_soon();
 }

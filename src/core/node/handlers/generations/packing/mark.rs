@@ -49,7 +49,7 @@ impl Generations {
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
                 self.pack.marking = Marking::Running { job, extensions: 0 };
-                cx.beat_soon();
+                cx.heartbeat_soon();
             }
             Marking::Failed { proposed } if is_due(*proposed, cx) => {
                 self.pack.marking = Marking::No
@@ -64,7 +64,7 @@ impl Generations {
         let Marking::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
             return;
         };
-        cx.beat_soon();
+        cx.heartbeat_soon();
         if let Some(source) = restore::source(cx) {
             let marked =
                 if let Ok(JobOutcome::Marked(marked)) = done.result { Some(marked) } else { None };
@@ -133,7 +133,7 @@ impl Generations {
         if !self.pack.foreign.take(PROPOSE_AGAIN_MS, cx.now) {
             return;
         }
-        cx.beat_soon();
+        cx.heartbeat_soon();
         let why = format!(
             "the agreed seal (P {}, F {}) was not made by this master: objects that it would drop may be in use",
             seal.pack_seq, seal.cut_seq

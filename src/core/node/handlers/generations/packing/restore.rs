@@ -98,7 +98,7 @@ impl Generations {
                 }
                 None => self.pack.lacks_source = Some("it has no file with that state".into()),
             }
-            return cx.beat_soon();
+            return cx.heartbeat_soon();
         }
         if let Some(base_hash) =
             pack.base_hash.filter(|_| !pack.ready.is_empty() && !self.is_moving())

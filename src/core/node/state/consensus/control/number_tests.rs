@@ -9,7 +9,7 @@ use packmaster_proto::control::{
 use prost::Message;
 
 use crate::control::{Applied, COMMAND_LEVEL};
-use crate::node::router::heartbeat::full_beat;
+use crate::node::router::heartbeat::full_heartbeat;
 use crate::node::state::consensus;
 use crate::node::testing::{carry_out, first_of_three, says};
 use crate::node::{Action, Core};
@@ -65,7 +65,7 @@ fn a_command_is_proposed_only_if_all_members_know_its_level() {
     };
     let knows = |core: &mut Core, id: u64, command_level| {
         let beat = Beat { boot: id, command_level, ..Beat::default() };
-        core.cx.peers.health_mut().on_beat(NodeId(id), beat, NOW);
+        core.cx.peers.health_mut().on_heartbeat(NodeId(id), beat, NOW);
     };
     knows(&mut core, 2, 1);
     assert!(refusal(&mut core).starts_with("n3 does not answer"), "it was never heard");
@@ -100,7 +100,7 @@ fn a_snapshot_with_another_index_than_its_data_is_ignored() {
         })
     };
     assert!(!kept(&says(&mut core, NOW, 2, snapshot(1 << 61))));
-    assert!(full_beat(&core).report().disbeliefs[0].what.contains("snapshot index"));
+    assert!(full_heartbeat(&core).report().disbeliefs[0].what.contains("snapshot index"));
     assert!(kept(&says(&mut core, NOW, 2, snapshot(40))), "this node's own log does not limit it");
 }
 
@@ -138,7 +138,7 @@ fn away() -> Core {
     let out = says(&mut core, NOW, 2, ask(AWAY_EPOCH));
     carry_out(&mut core, NOW, out);
     assert_eq!((core.cx.voter.promised(), core.cx.raft.driver.term()), (Epoch(0), 0));
-    assert!(!full_beat(&core).report().disbeliefs.is_empty());
+    assert!(!full_heartbeat(&core).report().disbeliefs.is_empty());
     core
 }
 

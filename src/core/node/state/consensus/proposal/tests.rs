@@ -34,7 +34,7 @@ fn leader() -> Core {
     let generation = own_generation(&core);
     elect_second(&mut core, 1, generation);
     let beat = Beat { written_seq: 5, ..Beat::default() };
-    core.cx.peers.health_mut().on_beat(NodeId(2), beat, NOW);
+    core.cx.peers.health_mut().on_heartbeat(NodeId(2), beat, NOW);
     core
 }
 

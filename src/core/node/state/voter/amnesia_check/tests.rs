@@ -7,7 +7,7 @@ use packmaster_proto::control::{
 };
 use packmaster_proto::replication::{Append, CommonPoint, Confirm};
 
-use crate::node::router::heartbeat::full_beat;
+use crate::node::router::heartbeat::full_heartbeat;
 use crate::node::state::voter;
 use crate::node::testing::says;
 use crate::node::{Action, Core, Input, testing};
@@ -248,7 +248,7 @@ fn a_forged_heartbeat_between_true_ones_does_not_quarantine_a_node() {
         for ms in 0..9 {
             says(&mut core, at(2000 + ms * 100), 2, beat(epoch, seq));
         }
-        let told = full_beat(&core).report().disbeliefs.clone();
+        let told = full_heartbeat(&core).report().disbeliefs.clone();
         assert!(told[0].node == 2 && told[0].what.contains("ours"), "{told:?}");
     }
     assert!(core.cx.voter.quarantined().is_none(), "{:?}", core.cx.voter.quarantined());
@@ -273,7 +273,7 @@ fn implausible_promises_of_a_peer_are_not_remembered() {
         says(&mut core, at(4), 2, Kind::Beat(Box::new(Beat { promised, ..Beat::default() })));
         assert_eq!(core.cx.peers.health().beat(NodeId(2)).unwrap().promised, 4);
         assert!(!promises(&says(&mut core, at(5), 2, fence(promised)), promised));
-        assert!(full_beat(&core).report().disbeliefs[0].what.contains(&promised.to_string()));
+        assert!(full_heartbeat(&core).report().disbeliefs[0].what.contains(&promised.to_string()));
     }
     // An epoch in the replicated state is believed, however far ahead it is.
     fenced(&mut core, 200_000_000);

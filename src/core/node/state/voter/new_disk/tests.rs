@@ -3,7 +3,7 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Member, RaftMessage};
 
-use crate::node::handlers::status::beats;
+use crate::node::handlers::status::heartbeats;
 use crate::node::state::voter;
 use crate::node::testing::{carry_out, says, setup_of};
 use crate::node::{Action, Core, Input, Setup, start};
@@ -49,7 +49,7 @@ fn new_nodes_with_different_members_form_no_cluster() {
     let other = Beat { raft_blank: true, founders, ..Beat::default() };
     hears(&mut core, (3, Kind::Beat(Box::new(other))));
     assert!(core.cx.voter.is_new() && !votes(&mut core));
-    let told = beats::unsound_text(&core.cx).unwrap();
+    let told = heartbeats::unsound_text(&core.cx).unwrap();
     assert!(told.contains("n3 lists the members [1, 3], and this node [1, 2, 3]"), "{told}");
 }
 
@@ -94,7 +94,7 @@ fn a_member_that_connects_while_the_first_promise_is_written_prevents_a_second_c
     let member = Member { id: 2, name: "n2".into(), ..Member::default() };
     core.step(later, Input::Newcomer { member, last_node: 3 }, &mut out);
     carry_out(&mut core, later, out);
-    assert!(core.cx.voter.is_new() && beats::beat(&core.cx).rejoins);
+    assert!(core.cx.voter.is_new() && heartbeats::beat(&core.cx).rejoins);
     assert!(
         start(setup(), NOW).expect("a good disk").0.cx.voter.is_new(),
         "the next process is new as well"

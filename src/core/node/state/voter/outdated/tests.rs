@@ -79,7 +79,7 @@ fn follower() -> Core {
 #[test]
 fn a_leader_that_has_stepped_down_does_not_keep_its_cluster_alive() {
     let mut core = follower();
-    core.cx.peers.health_mut().on_beat(NodeId(3), Beat::default(), at(0));
+    core.cx.peers.health_mut().on_heartbeat(NodeId(3), Beat::default(), at(0));
     assert!(hears_second(&mut core, &[[7; 16]]));
 }
 

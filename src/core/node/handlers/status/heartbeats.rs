@@ -19,34 +19,34 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// When this node last sent heartbeats, and which peers have had a full report.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Beats {
+pub struct Heartbeats {
     sent: Option<Now>,
     complained: BTreeMap<NodeId, Retry>,
     free_space_read: Retry,
     /// For each connected peer: when it last got a report on the present connection.
-    told: BTreeMap<NodeId, Told>,
+    told: BTreeMap<NodeId, ReportSent>,
     lacking: OldestLacking,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Told {
+struct ReportSent {
     report: Retry,
     /// The part of a report that says where and how this process runs.
     process: Retry,
 }
 
-impl Beats {
+impl Heartbeats {
     /// When the next heartbeat is due, in microseconds of the monotonic clock.
     pub fn due_us(&self, cx: &Context) -> u64 {
         match self.sent {
-            Some(sent) if cx.is_beat_soon() => sent.mono_us + BEAT_SOON_US,
+            Some(sent) if cx.is_heartbeat_soon() => sent.mono_us + BEAT_SOON_US,
             Some(sent) => sent.mono_us + cx.setup.timing.beat_ms * 1000,
             None => 0,
         }
     }
 
     pub fn on_peer_up(&mut self, peer: NodeId) {
-        self.told.insert(peer, Told::default());
+        self.told.insert(peer, ReportSent::default());
     }
 
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
@@ -105,7 +105,7 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
     told.collect()
 }
 
-impl Beats {
+impl Heartbeats {
     fn read_free_space(&mut self, cx: &mut Context) {
         if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
             cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
@@ -113,7 +113,7 @@ impl Beats {
     }
 }
 
-pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
+pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
     // The controller derives the next epoch from the greatest promised one.
     if !voter::believes_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
         return Ok(());
@@ -144,15 +144,15 @@ pub fn on_beat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
             Some(_) => {}
         }
     }
-    cx.peers.health_mut().on_beat(from, beat, cx.now);
+    cx.peers.health_mut().on_heartbeat(from, beat, cx.now);
     cx.decide_soon();
     if newer {
-        cx.beat_soon();
+        cx.heartbeat_soon();
     }
     Ok(())
 }
 
-impl Beats {
+impl Heartbeats {
     /// Whether a heartbeat is due. If so, also reads the free space of the disk from time to time.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
@@ -175,14 +175,14 @@ impl Beats {
         let due = |peer: &NodeId| {
             self.told.get(peer).is_none_or(|told| told.report.is_due(REPORT_EVERY_MS, cx.now))
         };
-        cx.is_beat_soon() || other_members(cx).iter().any(due)
+        cx.is_heartbeat_soon() || other_members(cx).iter().any(due)
     }
 
-    /// `beat` must have a report if [`Beats::reports`] returns true.
+    /// `beat` must have a report if [`Heartbeats::reports`] returns true.
     pub fn send(&mut self, beat: &Beat, cx: &mut Context) {
         self.sent = Some(cx.now);
-        let soon = cx.is_beat_soon();
-        cx.beat_sent();
+        let soon = cx.is_heartbeat_soon();
+        cx.heartbeat_sent();
         for peer in other_members(cx) {
             let mut beat = beat.clone();
             // A connection may be open before this core is told of it. So whatever comes first on it has a full report.
