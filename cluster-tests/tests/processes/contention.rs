@@ -34,8 +34,8 @@ fn long_run_promotes_lose_no_update_of_contending_clients() {
             cluster.wait_for("commits", 60, |cluster| {
                 (clients.has_ended() || cluster.committed_seq() >= wanted).then_some(())
             });
-            let heir = (cluster.master() + 1) % 3;
-            cluster.ctl(&["promote", &cluster.nodes[heir].name]).done();
+            let transfer_target = (cluster.master() + 1) % 3;
+            cluster.ctl(&["promote", &cluster.nodes[transfer_target].name]).done();
             if clients.has_ended() {
                 break;
             }

@@ -175,12 +175,12 @@ mod tests {
         view
     }
 
-    /// A cluster whose mastership passes to `heir` two status requests after a promote.
-    fn cluster(heir: u64) -> (FakeNode, Client) {
+    /// A cluster whose mastership passes to `transfer_target` two status requests after a promote.
+    fn cluster(transfer_target: u64) -> (FakeNode, Client) {
         let mut asked = None;
         let node = FakeNode::start(move |request| {
             let moved = asked.is_some_and(|count| count >= 2);
-            let view = if moved { view(heir, 8) } else { view(1, 7) };
+            let view = if moved { view(transfer_target, 8) } else { view(1, 7) };
             Some(match request.verb.unwrap() {
                 Verb::Promote(ask) if ask.node == "n9" => refusal(request.id, "no such node: n9"),
                 Verb::Promote(ask) => {

@@ -38,13 +38,13 @@ pub enum ControllerAction {
         voter: NodeId,
         epoch: Epoch,
     },
-    /// Tells the node to build. With an `heir`, tells the master to hold commits until that node has all of them and can
+    /// Tells the node to build. With an `transfer_target`, tells the master to hold commits until that node has all of them and can
     /// take over.
     PackTurn {
         node: NodeId,
         pack: PackId,
         generation: Generation,
-        heir: Option<NodeId>,
+        transfer_target: Option<NodeId>,
     },
     /// A pack is due but cannot begin.
     PackWaits {

@@ -65,12 +65,12 @@ impl Controller {
 impl Planned {
     fn drained(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
-        let heir = view
+        let transfer_target = view
             .best_in_step(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
         // A new drain need not wait because of an earlier one.
         let drain = view.state.pause_changed();
         self.handed_over.take(master, drain, DRAIN_AGAIN_MS, view).then(|| FenceCommand {
-            target: heir.0,
+            target: transfer_target.0,
             asked_by: format!("{by} (drain)"),
             why: format!("{} is drained", name(view, master)),
             ..FenceCommand::default()

@@ -117,17 +117,17 @@ impl Controller {
     ) {
         let (state, id) = (view.state, member.id);
         if state.voters().contains(&id) {
-            let heir = match id == master {
+            let transfer_target = match id == master {
                 true => view.best_in_step(master, |_| true),
                 false => Some(master),
             };
-            let Some(heir) = heir else { return };
+            let Some(transfer_target) = transfer_target else { return };
             let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
             let why = match state.is_leaving(id) {
                 true => format!("{} leaves the cluster", name(view, id)),
                 false => format!("{} becomes a learner", name(view, id)),
             };
-            self.change_voters(view, voters, heir, why, out);
+            self.change_voters(view, voters, transfer_target, why, out);
         } else if state.raft_voters().contains(&id) {
             let others = state.raft_voters().into_iter().filter(|other| *other != id);
             match id == view.me {

@@ -47,7 +47,7 @@ struct Running {
     /// Since when no remaining node could build, although too few have.
     nobody_left: Option<Now>,
     /// Since when the master, whose base was outvoted, has had no node to hand over to.
-    no_heir: Option<Now>,
+    no_transfer_target: Option<Now>,
     /// Since when the master has been told to hold commits for the handover.
     hands_over: Option<Now>,
     hold_told: Retry,
@@ -64,7 +64,7 @@ struct Turn {
 impl Running {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
-    fn heir(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
+    fn transfer_target(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
         let tried_ms = self.hands_over.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
@@ -127,7 +127,7 @@ impl Controller {
         let why = too_many_failed(view, pack)
             .or_else(|| all_differ(view, pack))
             .or_else(|| nobody_has_the_state(view, pack))
-            .or_else(|| self.no_heir(view, pack))
+            .or_else(|| self.no_transfer_target(view, pack))
             .or_else(|| self.nobody_left(view, pack));
         let Some(why) = why else { return false };
         let (pack, generation) = (pack.id.0, pack.generation.0);
@@ -169,15 +169,15 @@ impl Controller {
 
     /// The reason to cancel a pack whose master has built another base than the others, when no node could take over
     /// for as long as the leader waits for slow nodes.
-    fn no_heir(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
+    fn no_transfer_target(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.packs.running;
-        let waits = pack.is_outvoted(master) && running.heir(view, pack).is_none();
+        let waits = pack.is_outvoted(master) && running.transfer_target(view, pack).is_none();
         if !waits {
-            running.no_heir = None;
+            running.no_transfer_target = None;
             return None;
         }
-        let since = *running.no_heir.get_or_insert(view.now);
+        let since = *running.no_transfer_target.get_or_insert(view.now);
         (view.now.since_ms(since) >= view.timing.straggler_ms).then(|| {
             let who = name(view, master);
             format!("{who} is master and built another base than the others, and no node can take over from it")
@@ -199,8 +199,9 @@ impl Controller {
         }
         let since = *self.packs.running.majority_ready.get_or_insert(view.now);
         let waited_ms = view.now.since_ms(since);
-        let heir = self.packs.running.heir(view, pack).filter(|_| !is_ready(&master));
-        if heir.is_none() && !is_ready(&master) {
+        let transfer_target =
+            self.packs.running.transfer_target(view, pack).filter(|_| !is_ready(&master));
+        if transfer_target.is_none() && !is_ready(&master) {
             return false;
         }
         let done = |id: &NodeId| {
@@ -208,7 +209,7 @@ impl Controller {
                 || pack.is_outvoted(*id)
                 || failure(view, pack, *id).is_some()
                 || !view.is_alive(*id)
-                || (heir.is_some() && *id == master)
+                || (transfer_target.is_some() && *id == master)
         };
         let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
         let goes_on = late.iter().any(|id| self.packs.running.goes_on(view, *id));
@@ -219,12 +220,14 @@ impl Controller {
         if view.state.paused() {
             return true;
         }
-        let drained = |heir: NodeId| {
+        let drained = |transfer_target: NodeId| {
             let of_this = |beat: &&Beat| beat.pack.as_ref().is_some_and(|it| it.pack == pack.id.0);
             let said = view.beat(master).filter(of_this);
-            said.is_some_and(|beat| beat.drained_for == heir.0)
+            said.is_some_and(|beat| beat.drained_for == transfer_target.0)
         };
-        if let Some(heir) = heir.filter(|heir| !drained(*heir)) {
+        if let Some(transfer_target) =
+            transfer_target.filter(|transfer_target| !drained(*transfer_target))
+        {
             let running = &mut self.packs.running;
             running.hands_over.get_or_insert(view.now);
             if running.hold_told.take(PACK_TURN_AGAIN_MS, view.now) {
@@ -232,17 +235,21 @@ impl Controller {
                     node: master,
                     pack: pack.id,
                     generation: pack.generation,
-                    heir: Some(heir),
+                    transfer_target: Some(transfer_target),
                 });
             }
             return true;
         }
         let generation = pack.generation;
         let mut why = format!("{ready} of {} nodes have generation {generation}", voters.len());
-        if let Some(heir) = heir {
-            why.push_str(&format!("; {} hands over to {}", name(view, master), name(view, heir)));
+        if let Some(transfer_target) = transfer_target {
+            why.push_str(&format!(
+                "; {} hands over to {}",
+                name(view, master),
+                name(view, transfer_target)
+            ));
         }
-        let target = heir.unwrap_or(master);
+        let target = transfer_target.unwrap_or(master);
         self.fence_now(view, Reason::GenerationSwitch, Some(target), AUTOMATIC, &why, out);
         true
     }
@@ -251,7 +258,7 @@ impl Controller {
     /// progress.
     fn give_turns(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) {
         let hands_over = self.packs.running.majority_ready.is_some()
-            && self.packs.running.heir(view, pack).is_some();
+            && self.packs.running.transfer_target(view, pack).is_some();
         let builders = Settings::of(view.state).builders;
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
@@ -293,7 +300,7 @@ impl Controller {
         });
         if turn.told.take(PACK_TURN_AGAIN_MS, now) {
             let (pack, generation) = (pack.id, pack.generation);
-            out.push(ControllerAction::PackTurn { node, pack, generation, heir: None });
+            out.push(ControllerAction::PackTurn { node, pack, generation, transfer_target: None });
         }
         self.packs.running.goes_on(view, node)
     }

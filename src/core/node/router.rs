@@ -324,7 +324,7 @@ impl Core {
                 Event::VerifyAgain => self.scrub.verify_again(),
                 Event::Reported(from, report) => self.leader.on_report(from, *report),
                 Event::PromoteAsked(asked, epoch) => self.leader.ask_promote(asked, epoch, cx),
-                Event::HoldCommits(heir) => self.role.hold_commits(heir, cx),
+                Event::HoldCommits(transfer_target) => self.role.hold_commits(transfer_target, cx),
                 Event::NotRegistered(epoch) => self.clients.on_not_registered(epoch),
                 Event::EndHold => self.role.end_hold(),
             }

@@ -162,12 +162,12 @@ impl DataVoters {
             out.push(Step::LosePromise(node));
         }
         if self.scope.loses_memory && (it.promise > 0 || !it.log.is_empty()) {
-            out.push(Step::Retire { node, heir: None });
+            out.push(Step::Retire { node, transfer_target: None });
             let blank = Node::default();
-            let spare =
-                (0..self.scope.nodes as u8).find(|heir| w.nodes[usize::from(*heir)] == blank);
-            if let Some(heir) = spare {
-                out.push(Step::Retire { node, heir: Some(heir) });
+            let spare = (0..self.scope.nodes as u8)
+                .find(|transfer_target| w.nodes[usize::from(*transfer_target)] == blank);
+            if let Some(transfer_target) = spare {
+                out.push(Step::Retire { node, transfer_target: Some(transfer_target) });
             }
         }
     }

@@ -107,8 +107,8 @@ pub enum Step {
     LosePromise(u8),
     /// A dropped voter becomes the only settled one, and the next epoch is fenced.
     AcceptLoss(u8),
-    /// The Raft log is lost: the incarnation is retired. `heir` is its next one, and begins with its file.
-    Retire { node: u8, heir: Option<u8> },
+    /// The Raft log is lost: the incarnation is retired. `transfer_target` is its next one, and begins with its file.
+    Retire { node: u8, transfer_target: Option<u8> },
 }
 
 impl World {
@@ -138,8 +138,8 @@ impl World {
             }
             Step::AcceptLoss(node) => format!("what {} lacks is given up", name(node)),
             Step::LosePromise(node) => format!("{} loses its promise", name(node)),
-            Step::Retire { node, heir } => {
-                format!("{} is retired, next: {:?}", name(node), heir.map(name))
+            Step::Retire { node, transfer_target } => {
+                format!("{} is retired, next: {:?}", name(node), transfer_target.map(name))
             }
         }
     }

@@ -44,7 +44,7 @@ impl DataVoters {
                 w.nodes[usize::from(node)].promise = agreed;
             }
             Step::AcceptLoss(node) => self.accept_loss(w, node),
-            Step::Retire { node, heir } => self.retire(w, node, heir),
+            Step::Retire { node, transfer_target } => self.retire(w, node, transfer_target),
         }
         self.commit(w);
     }
@@ -243,7 +243,7 @@ impl DataVoters {
         w.committed = w.committed.prefix(w.committed.common(it.log));
     }
 
-    fn retire(&self, w: &mut World, node: u8, heir: Option<u8>) {
+    fn retire(&self, w: &mut World, node: u8, transfer_target: Option<u8>) {
         w.losses += 1;
         self.crash(w, node);
         let it = &mut w.nodes[usize::from(node)];
@@ -253,8 +253,8 @@ impl DataVoters {
         if self.on(Rule::RetiredSilent) {
             it.log = Log::default();
         }
-        if let Some(heir) = heir {
-            w.nodes[usize::from(heir)].log = file;
+        if let Some(transfer_target) = transfer_target {
+            w.nodes[usize::from(transfer_target)].log = file;
         }
     }
 

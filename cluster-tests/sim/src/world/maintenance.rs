@@ -97,9 +97,10 @@ impl World {
         if status["verdict"] == "unavailable" {
             return;
         }
-        let has_heir = nodes.iter().any(|node| node["eligible"] == true);
-        let is_empty =
-            |node: &Value| if node["role"] == "master" { !has_heir } else { node["clients"] == 0 };
+        let has_transfer_target = nodes.iter().any(|node| node["eligible"] == true);
+        let is_empty = |node: &Value| {
+            if node["role"] == "master" { !has_transfer_target } else { node["clients"] == 0 }
+        };
         if !self.maintainer.has_emptied && nodes.iter().filter(is_drained).all(is_empty) {
             self.maintainer.has_emptied = true;
             World::add(

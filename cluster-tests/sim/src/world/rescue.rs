@@ -58,28 +58,29 @@ impl World {
     pub(super) fn lose_master_and_accept(&mut self) {
         self.cut_off(0, 0..2);
         let Some(lost) = self.ledger.master().filter(|_| self.ledger.has_begun()) else { return };
-        let (heir, deadline) = (1 - lost, self.now + 60_000_000);
+        let (transfer_target, deadline) = (1 - lost, self.now + 60_000_000);
         self.hosts[lost].refused = true;
         self.dies(lost, true, 1000);
         self.until(self.now + 2_000_000, |_| false);
         if self.ledger.is_alone(lost)
-            && self.ledger.current(lost).map(|it| it.0) == self.ledger.current(heir).map(|it| it.0)
+            && self.ledger.current(lost).map(|it| it.0)
+                == self.ledger.current(transfer_target).map(|it| it.0)
         {
-            self.give_up_what_lacks(heir, lost);
+            self.give_up_what_lacks(transfer_target, lost);
             self.ledger.is_given_up(lost);
             self.hosts[lost].damaged = true;
-            while self.ledger.master() != Some(heir) {
+            while self.ledger.master() != Some(transfer_target) {
                 assert!(
                     self.now < deadline,
                     "violated NothingForever: the loss cannot be accepted"
                 );
                 let promote = Promote {
-                    node: format!("n{}", heir + 1),
+                    node: format!("n{}", transfer_target + 1),
                     accept_loss: true,
                     force: true,
                     ..Promote::default()
                 };
-                let by = [heir, 2][self.rng.index(2)];
+                let by = [transfer_target, 2][self.rng.index(2)];
                 self.ask(by, Verb::Promote(promote));
                 self.until(self.now + 500_000, |_| false);
             }

@@ -208,12 +208,12 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
     rehearsal.stop();
     assert_eq!(sums(&hosts), before);
 
-    let heir = hosts.start(
+    let transfer_target = hosts.start(
         2,
         &format!("packmaster serve --restore '{archive}' --at-seq 1 --take-over-archive"),
     );
-    heir.wait_for_text("archive.keep 9days");
-    heir.wait_for_text("the archive is up to date");
+    transfer_target.wait_for_text("archive.keep 9days");
+    transfer_target.wait_for_text("the archive is up to date");
     assert_ne!(sums(&hosts), before);
     hosts.type_in(2, &format!("packmaster archive verify '{archive}'"));
 }

@@ -374,9 +374,9 @@ fn a_master_that_does_not_build_hands_over() {
     fixture.ready(3);
     fixture.later(200_000);
     let generation = crate::types::Generation(2);
-    let heir = Some(NodeId(2));
+    let transfer_target = Some(NodeId(2));
     let pack = fixture.state.pack().unwrap().id;
-    let hold = ControllerAction::PackTurn { node: NodeId(1), pack, generation, heir };
+    let hold = ControllerAction::PackTurn { node: NodeId(1), pack, generation, transfer_target };
     assert_eq!(fixture.decide(), [hold]);
     fixture.fails(1, "wait");
     fixture.beat(1).drained_for = 2;
@@ -398,7 +398,7 @@ fn without_an_heir_the_master_builds_itself() {
     fixture.later(31_000_000);
     let told = fixture.decide();
     let turn = |told: &ControllerAction| match told {
-        ControllerAction::PackTurn { node, heir: None, .. } => Some(node.0),
+        ControllerAction::PackTurn { node, transfer_target: None, .. } => Some(node.0),
         _ => None,
     };
     assert_eq!(told.iter().filter_map(turn).collect::<Vec<_>>(), [1], "{told:?}");
@@ -419,8 +419,9 @@ fn three_of_five_are_ready() -> Fixture {
 
 fn is_told_to_hold(fixture: &mut Fixture) -> bool {
     let decisions = fixture.decide();
-    let hold =
-        |told: &ControllerAction| matches!(told, ControllerAction::PackTurn { heir: Some(_), .. });
+    let hold = |told: &ControllerAction| {
+        matches!(told, ControllerAction::PackTurn { transfer_target: Some(_), .. })
+    };
     decisions.iter().any(hold)
 }
 
@@ -492,7 +493,7 @@ fn a_master_whose_base_is_outvoted_hands_over() {
     fixture.fails(1, "failed: outvoted");
     let decisions = fixture.decide();
     let hold = |told: &ControllerAction| match told {
-        ControllerAction::PackTurn { node: NodeId(1), heir, .. } => *heir,
+        ControllerAction::PackTurn { node: NodeId(1), transfer_target, .. } => *transfer_target,
         _ => None,
     };
     assert_eq!(decisions.iter().find_map(hold), Some(NodeId(2)), "{decisions:?}");

@@ -74,8 +74,8 @@ fn carry_out(decision: ControllerAction, cx: &mut Context) {
         ControllerAction::AskFence { voter, epoch } => {
             cx.send(voter, Kind::FenceRequest(FenceRequest { epoch: epoch.0 }));
         }
-        ControllerAction::PackTurn { node, pack, generation, heir } => {
-            let hold_for = heir.map_or(0, |id| id.0);
+        ControllerAction::PackTurn { node, pack, generation, transfer_target } => {
+            let hold_for = transfer_target.map_or(0, |id| id.0);
             let turn = PackTurn { generation: generation.0, hold_for, pack: pack.0 };
             cx.send(node, Kind::PackTurn(turn));
         }
@@ -90,7 +90,9 @@ fn carry_out(decision: ControllerAction, cx: &mut Context) {
             slog::warn!(cx.log, "promote: cancelled; the present master continues"; "target" => target.0,
                 "asked_by" => asked_by, "why" => why);
         }
-        ControllerAction::LeadRaft(heir) => cx.raft.driver_mut().transfer_leader(heir),
+        ControllerAction::LeadRaft(transfer_target) => {
+            cx.raft.driver_mut().transfer_leader(transfer_target)
+        }
         ControllerAction::Alarm(why) => {
             slog::crit!(cx.log, "election stopped: a person must look"; "why" => &why);
         }

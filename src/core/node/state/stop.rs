@@ -46,9 +46,11 @@ pub fn poll_stop(cx: &mut Context) {
     }
     if may_wait && cx.raft.driver().is_leader() {
         // While leadership is being transferred, nothing can be proposed. So the target must be alive.
-        let heir = cx.control.master().map(|(master, _)| master);
-        if let Some(heir) = heir.filter(|heir| peers::is_heard(*heir, cx)) {
-            cx.raft.driver_mut().transfer_leader(heir);
+        let transfer_target = cx.control.master().map(|(master, _)| master);
+        if let Some(transfer_target) =
+            transfer_target.filter(|transfer_target| peers::is_heard(*transfer_target, cx))
+        {
+            cx.raft.driver_mut().transfer_leader(transfer_target);
         }
         return;
     }

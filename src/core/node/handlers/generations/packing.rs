@@ -344,7 +344,7 @@ impl Generations {
             match turn.hold_for {
                 0 => self.pack.may_build = true,
                 _ if self.pack.foreign.was_done() => {}
-                heir => cx.tell(Event::HoldCommits(NodeId(heir))),
+                transfer_target => cx.tell(Event::HoldCommits(NodeId(transfer_target))),
             }
         }
         Ok(())

@@ -22,16 +22,16 @@ pub struct Handover {
 }
 
 impl Role {
-    /// Begins to hold commits for `heir`. The leader repeats this request; after a failed attempt there is a pause.
-    pub fn hold_commits(&mut self, heir: NodeId, cx: &mut Context) {
+    /// Begins to hold commits for `transfer_target`. The leader repeats this request; after a failed attempt there is a pause.
+    pub fn hold_commits(&mut self, transfer_target: NodeId, cx: &mut Context) {
         let now = cx.now;
         let Some(master) = self.master().filter(|master| master.open) else { return };
         let hold = &mut master.handover.hold;
         if hold
             .is_none_or(|(_, since)| now.since_ms(since) >= HOLD_COMMITS_MS + HOLD_COMMITS_AGAIN_MS)
         {
-            *hold = Some((heir, now));
-            slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => heir.0);
+            *hold = Some((transfer_target, now));
+            slog::info!(cx.log, "pack: commits are held, to hand over"; "to" => transfer_target.0);
         }
     }
 
@@ -46,16 +46,16 @@ impl Role {
     pub fn holds_for(&self, cx: &Context) -> Option<NodeId> {
         let Role::Master(master) = self else { return None };
         let holding = |(_, since): &(NodeId, Now)| cx.now.since_ms(*since) < HOLD_COMMITS_MS;
-        master.handover.hold.filter(holding).map(|(heir, _)| heir)
+        master.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
     }
 
     /// The slave for which commits are held, if it has everything.
     pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
-        let heir = self.holds_for(cx)?;
+        let transfer_target = self.holds_for(cx)?;
         let Role::Master(master) = self else { return None };
         let tip = cx.file.tip();
-        let has_all = master.followers.get(&heir).is_some_and(|it| it.acked() == tip);
-        (has_all && cx.file.committed() == tip.seq).then_some(heir)
+        let has_all = master.followers.get(&transfer_target).is_some_and(|it| it.acked() == tip);
+        (has_all && cx.file.committed() == tip.seq).then_some(transfer_target)
     }
 
     /// Returns false while commits are held.

@@ -65,7 +65,7 @@ impl Role {
         beat.open = self.is_open_master();
         beat.in_step = self.in_step(cx);
         beat.failing = self.failing(cx).unwrap_or_default();
-        beat.drained_for = self.drained_for(cx).map_or(0, |heir| heir.0);
+        beat.drained_for = self.drained_for(cx).map_or(0, |transfer_target| transfer_target.0);
         self.put_voters(beat, cx);
         beat.opening_moved_bytes = self.opening_moved_bytes();
         beat.acknowledged_seq = if beat.open { cx.acknowledged.upto().0 } else { 0 };

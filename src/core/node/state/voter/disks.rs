@@ -100,13 +100,14 @@ pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
     let takes_part = |id: NodeId| {
         peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some_and(|beat| beat.takes_part)
     };
-    let heir = cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
-    if let Some(heir) = heir
+    let transfer_target =
+        cx.control.raft_voters().into_iter().find(|id| is_known(*id) && takes_part(*id));
+    if let Some(transfer_target) = transfer_target
         && cx.voter.led_for_stale.take(LEAD_FOR_STALE_MS, cx.now)
     {
         slog::info!(cx.log, "a member does not know this node's disk yet, so another node is asked to lead Raft";
-            "to" => cx.control.name_of(heir));
-        cx.raft.driver_mut().transfer_leader(heir);
+            "to" => cx.control.name_of(transfer_target));
+        cx.raft.driver_mut().transfer_leader(transfer_target);
     }
 }
 
