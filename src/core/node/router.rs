@@ -220,7 +220,7 @@ impl Core {
         const POLLS: [fn(&mut Core); 24] = [
             |core| local_file::poll_durable(&mut core.cx),
             Core::poll_raft,
-            |core| voter::poll_amnesia_check(&mut core.cx),
+            |core| voter::poll_rollback_check(&mut core.cx),
             |core| voter::poll_new_disk(&mut core.cx),
             |core| voter::poll_barrier(&mut core.cx),
             |core| voter::poll_rejoins(&mut core.cx),

@@ -36,7 +36,7 @@
 //! certain which file it pointed to (`links`).
 //!
 //! Older programs did not mark disks as born, and made no promise before the first election. On their disks a missing
-//! promise counts as none, as it did for them, and the other nodes know if there was one (`amnesia_check`).
+//! promise counts as none, as it did for them, and the other nodes know if there was one (`rollback_check`).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ use crate::node::handlers::status::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{
-    AmnesiaCheck, Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, Setup, Trust,
+    Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, RollbackCheck, Setup, Trust,
     Voter, cut_before,
 };
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
@@ -255,7 +255,7 @@ pub fn start_with(
     let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
     let quarantined = quarantine_at_start(&*disk, &lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
-    let amnesia_confirmed = amnesiac && disk.exists(CONFIRMED)?;
+    let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
     if let Some(it) = &quarantined {
         match others {
             true => {
@@ -275,7 +275,7 @@ pub fn start_with(
     // A disk that has never promised anything cannot have forgotten anything, and a node alone has no others to ask.
     let blank = recovered.fresh && promised == Epoch(0);
     let amnesia_check =
-        ((!blank || rejoins) && others).then(|| AmnesiaCheck::new(now, shelf.tip().seq));
+        ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
     let memory = match (is_new, rejoins) {
         (true, _) => RaftMemory::New,
         (false, true) => RaftMemory::Lost,
@@ -283,7 +283,7 @@ pub fn start_with(
     };
     let trust = match quarantined {
         None => Trust::Sound,
-        Some(why) if amnesia_confirmed => Trust::Amnesiac(why),
+        Some(why) if rollback_confirmed => Trust::Amnesiac(why),
         Some(why) if amnesiac => Trust::Suspected(why),
         Some(why) => Trust::Quarantined(why),
     };

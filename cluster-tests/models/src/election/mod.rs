@@ -43,7 +43,7 @@
 //! (`scope.lives`): nobody has anything of its epoch that it has not.
 //!
 //! **A disk that goes back in time**: the model shows that a node with an earlier image must be silent like one with
-//! an empty disk (`RollBackNoticed`). How it finds out is `src/core/node/state/voter/amnesia_check.rs`: the others know, if one that does
+//! an empty disk (`RollBackNoticed`). How it finds out is `src/core/node/state/voter/rollback_check.rs`: the others know, if one that does
 //! is there to be heard. That somebody is, is assumed here.
 
 mod properties;

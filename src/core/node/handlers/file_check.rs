@@ -49,7 +49,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
     let rejoined = cx.tasks.has(|purpose| matches!(purpose, Purpose::Rejoined));
     let rejoins = cx.voter.rejoins() && !cx.voter.is_new() && !rejoined;
     let marks = [
-        (CONFIRMED, cx.voter.is_amnesia_confirmed()),
+        (CONFIRMED, cx.voter.is_rollback_confirmed()),
         (AMNESIAC, cx.voter.is_amnesiac()),
         (REJOINING, rejoins),
     ];

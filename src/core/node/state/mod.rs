@@ -44,4 +44,4 @@ pub use local_file::{
 pub use members::Ignored;
 pub use peers::Peers;
 pub use setup::Setup;
-pub use voter::{AmnesiaCheck, Change, LostPromise, REMEDY, RaftMemory, Trust, Voter};
+pub use voter::{Change, LostPromise, REMEDY, RaftMemory, RollbackCheck, Trust, Voter};

@@ -1,14 +1,14 @@
 //! This node's promises, and whether it may vote and acknowledge.
 
-mod acquittal;
-mod amnesia_check;
 mod barrier;
 mod confirm;
 mod disks;
 mod fence;
+mod legacy_quarantine;
 mod new_disk;
 mod outdated;
 mod rejoin;
+mod rollback_check;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    acquittal::*, amnesia_check::*, barrier::*, confirm::*, disks::*, fence::*, new_disk::*,
-    outdated::*, rejoin::*, standing::*,
+    barrier::*, confirm::*, disks::*, fence::*, legacy_quarantine::*, new_disk::*, outdated::*,
+    rejoin::*, rollback_check::*, standing::*,
 };
 use crate::delays::Retry;
 use crate::node::state::{Context, Event};
@@ -46,7 +46,7 @@ pub struct Voter {
     lost_promise: Option<LostPromise>,
     /// Runs after a start. Until it has ended, this node takes no part, since the others may know of promises that this
     /// disk lacks.
-    amnesia_check: Option<AmnesiaCheck>,
+    amnesia_check: Option<RollbackCheck>,
     /// This disk has lost data that this node may have acknowledged. Until all of it is restored, nothing that this
     /// node acknowledges counts.
     recovering: Option<LossBound>,
@@ -72,7 +72,7 @@ impl Voter {
         trust: Trust,
         raft_log: RaftMemory,
         is_promise_lost: bool,
-        amnesia_check: Option<AmnesiaCheck>,
+        amnesia_check: Option<RollbackCheck>,
         recovering: Option<LossBound>,
     ) -> Voter {
         let lost = LostPromise::Unknown { barrier_proposed: Retry::default() };

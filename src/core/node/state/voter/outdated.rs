@@ -1,6 +1,6 @@
 //! How a node comes back whose disk is an older copy of itself, or another one than the cluster knows under its id.
 //!
-//! Such a disk lacks votes, promises or acknowledgements that were given after the copy was made (`amnesia_check`), and nothing on it
+//! Such a disk lacks votes, promises or acknowledgements that were given after the copy was made (`rollback_check`), and nothing on it
 //! can restore them. But the data in it is a beginning of the cluster's history, and the other nodes can go on without it. So as soon
 //! as they have a Raft leader, this node marks its disk and starts again: the next process puts the Raft log aside, forgets the promise,
 //! and comes back like a node that has lost both (`rejoin`, `barrier`). It keeps its file, and only fetches what that lacks.
@@ -33,7 +33,7 @@ pub fn poll_outdated(cx: &mut Context) {
     if matches!(cx.voter.trust, Trust::Superseded(_)) || others_have_a_leader(cx) {
         cx.disk(Purpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
-        voter::acquit_if_disproved(cx);
+        voter::end_quarantine_if_disproved(cx);
     }
 }
 

@@ -15,7 +15,7 @@ pub enum Trust {
     Sound,
     /// Only this process knows of it.
     Quarantined(Quarantine),
-    /// The disk has the mark `AMNESIAC`, which may be a mistake of 0.2.0 (`acquittal`).
+    /// The disk has the mark `AMNESIAC`, which may be a mistake of 0.2.0 (`legacy_quarantine`).
     Suspected(Quarantine),
     /// It has forgotten what it promised or acknowledged. `AMNESIAC` and `CONFIRMED` tell later processes (`outdated`).
     Amnesiac(Quarantine),
@@ -118,7 +118,7 @@ impl Voter {
     }
 
     /// Whether it is to have `CONFIRMED`, too.
-    pub fn is_amnesia_confirmed(&self) -> bool {
+    pub fn is_rollback_confirmed(&self) -> bool {
         matches!(self.trust, Trust::Amnesiac(_) | Trust::Superseded(_))
     }
 

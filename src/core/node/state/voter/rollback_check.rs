@@ -46,7 +46,7 @@ use crate::types::{Epoch, NodeId, Now, Seq};
 
 /// The check of a node that has just started.
 #[derive(Serialize, Deserialize)]
-pub struct AmnesiaCheck {
+pub struct RollbackCheck {
     since: Now,
     /// The last seq of the file at the start. What the node fetches later does not show that the disk remembers its
     /// acknowledgements.
@@ -55,9 +55,9 @@ pub struct AmnesiaCheck {
     heard: BTreeMap<NodeId, u64>,
 }
 
-impl AmnesiaCheck {
-    pub fn new(now: Now, had: Seq) -> AmnesiaCheck {
-        AmnesiaCheck { since: now, had, heard: BTreeMap::new() }
+impl RollbackCheck {
+    pub fn new(now: Now, had: Seq) -> RollbackCheck {
+        RollbackCheck { since: now, had, heard: BTreeMap::new() }
     }
 }
 
@@ -243,7 +243,7 @@ pub fn mark_amnesiac(cx: &mut Context) {
 }
 
 /// Ends the amnesia check if this node may take part.
-pub fn poll_amnesia_check(cx: &mut Context) {
+pub fn poll_rollback_check(cx: &mut Context) {
     let Some(proof) = &cx.voter.amnesia_check else { return };
     let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);
     let heard_all = cx.control.members().all(|member| heard(member.id))

@@ -21,8 +21,8 @@ use crate::storage::task::{AMNESIAC, DiskTask};
 use crate::types::NodeId;
 
 /// Ends the quarantine if its mark is not confirmed, and is disproved.
-pub fn acquit_if_disproved(cx: &mut Context) {
-    if cx.voter.is_amnesia_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
+pub fn end_quarantine_if_disproved(cx: &mut Context) {
+    if cx.voter.is_rollback_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
         return;
     }
     let me = cx.setup.id;
