@@ -82,24 +82,24 @@ const TEXT_MAX: usize = 300;
 
 /// An implausible number.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Disbelieved {
+pub struct Implausible {
     /// Its name, such as "term".
     pub what: &'static str,
     pub theirs: u64,
     pub ours: u64,
 }
 
-impl fmt::Display for Disbelieved {
+impl fmt::Display for Implausible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} (ours {})", self.what, self.theirs, self.ours)
     }
 }
 
 /// Checks that `theirs` is at most `ahead` above `ours`.
-pub fn within(what: &'static str, theirs: u64, ours: u64, ahead: u64) -> Result<(), Disbelieved> {
+pub fn within(what: &'static str, theirs: u64, ours: u64, ahead: u64) -> Result<(), Implausible> {
     match theirs <= ours.saturating_add(ahead) {
         true => Ok(()),
-        false => Err(Disbelieved { what, theirs, ours }),
+        false => Err(Implausible { what, theirs, ours }),
     }
 }
 
@@ -121,17 +121,17 @@ pub enum Claim {
 /// The present claims by peer.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Claims {
-    made: BTreeMap<(NodeId, Claim), Made>,
+    made: BTreeMap<(NodeId, Claim), ClaimCount>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Made {
+struct ClaimCount {
     first: Now,
     last: Now,
     times: u32,
 }
 
-impl Made {
+impl ClaimCount {
     fn is_fresh(&self, now: Now) -> bool {
         now.since_ms(self.last) <= CLAIM_STALE_MS
     }
@@ -144,10 +144,10 @@ impl Made {
 impl Claims {
     /// The peer makes the claim once more. Returns true if it is accepted.
     pub fn make(&mut self, from: NodeId, claim: Claim, now: Now) -> bool {
-        let fresh = Made { first: now, last: now, times: 0 };
+        let fresh = ClaimCount { first: now, last: now, times: 0 };
         let made = self.made.entry((from, claim)).or_insert(fresh);
         if !made.is_fresh(now) {
-            *made = Made { first: now, last: now, times: 0 };
+            *made = ClaimCount { first: now, last: now, times: 0 };
         }
         made.last = now;
         made.times += 1;
@@ -172,7 +172,7 @@ impl Claims {
 
 /// Something unusual about a peer, for people.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct Oddity {
     pub text: String,
     pub last: Now,
     /// How often it happened since this process started.
@@ -181,11 +181,11 @@ pub struct Remembered {
 
 /// By peer and kind.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Memory {
-    peers: BTreeMap<(NodeId, i32), Remembered>,
+pub struct Oddities {
+    peers: BTreeMap<(NodeId, i32), Oddity>,
 }
 
-impl Memory {
+impl Oddities {
     /// Returns true if this is new and should be logged.
     pub fn note(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
         /// The same text is logged again after this many milliseconds.
@@ -194,8 +194,7 @@ impl Memory {
         let known = self.peers.get(&(from, kind.into()));
         let times = known.map_or(0, |it| it.times) + 1;
         let news = known.is_none_or(|it| it.text != text || now.since_ms(it.last) >= AGAIN_MS);
-        self.peers
-            .insert((from, kind.into()), Remembered { text: text.to_string(), last: now, times });
+        self.peers.insert((from, kind.into()), Oddity { text: text.to_string(), last: now, times });
         news
     }
 
@@ -204,7 +203,7 @@ impl Memory {
         self.peers.remove(&(from, kind.into()));
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, OddityKind, &Remembered)> {
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, OddityKind, &Oddity)> {
         let kind = |kind: i32| OddityKind::try_from(kind).expect("noted as one");
         self.peers.iter().map(move |((id, of), remembered)| (*id, kind(*of), remembered))
     }
@@ -250,7 +249,7 @@ mod tests {
 
     #[test]
     fn implausible_numbers_are_logged_once_and_counted() {
-        let mut memory = Memory::default();
+        let mut memory = Oddities::default();
         let (number, other) = (OddityKind::Number, OddityKind::Configuration);
         assert!(memory.note(NodeId(2), number, "term 9 (ours 1)", at(0)));
         assert!(!memory.note(NodeId(2), number, "term 9 (ours 1)", at(5)));

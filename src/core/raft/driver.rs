@@ -34,7 +34,7 @@ use super::convert;
 use super::log::Recovered;
 use super::mem::MemLog;
 use crate::mutants::{self, Mutant};
-use crate::plausible::{Claim, Disbelieved};
+use crate::plausible::{Claim, Implausible};
 use crate::types::NodeId;
 
 mod checks;
@@ -72,11 +72,11 @@ pub enum DriverError {
     Refused { from: u64, why: String },
     /// The message was ignored, since a number in it is implausible (see `plausible`).
     #[error("ignored an implausible Raft message from node {from}: {number}")]
-    Disbelieved { from: u64, number: Disbelieved },
+    Disbelieved { from: u64, number: Implausible },
     /// The message was ignored, since a single message does not prove its claim. If the claim is confirmed, the caller
     /// passes the message to `step_claimed`.
     #[error("ignored a Raft message from node {from} until its claim is confirmed: {number}")]
-    Claimed { from: u64, number: Disbelieved, claim: Claim },
+    Claimed { from: u64, number: Implausible, claim: Claim },
     /// The message was ignored. Committed entries never change, so the other nodes have lost theirs; this node has not.
     #[error(
         "Raft message from node {from}: {why}. Committed entries cannot change, so that node, or those that elected \

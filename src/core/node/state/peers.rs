@@ -13,7 +13,7 @@ use crate::failover::health::{Health, PeerStatus};
 use crate::failover::watch::Finding;
 use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use crate::node::state::{Context, consensus};
-use crate::plausible::{Claims, Memory, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::plausible::{Claims, OID_AHEAD_MAX, Oddities, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
@@ -29,7 +29,7 @@ pub struct Peers {
     /// What peers claim, if a single message does not prove it.
     claims: Claims,
     /// Implausible values from peers, and anything else that is unusual about them.
-    disbelieved: Memory,
+    disbelieved: Oddities,
     /// Registrations that arrived before this node opened as master.
     early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
@@ -50,7 +50,7 @@ impl Peers {
             flow: Flow::default(),
             checked: flow::FlowCheck::default(),
             claims: Claims::default(),
-            disbelieved: Memory::default(),
+            disbelieved: Oddities::default(),
             early_registers: BTreeMap::new(),
             awaited: BTreeMap::new(),
             listens_since: None,
@@ -66,7 +66,7 @@ impl Peers {
 
     getters!(as_ref certificate: CertificateReport);
     getters!(as_ref enrolment: EnrolmentReport);
-    getters!(ref health: Health, claims: Claims, disbelieved: Memory);
+    getters!(ref health: Health, claims: Claims, disbelieved: Oddities);
     getters!(ref awaited: BTreeMap<NodeId, Seq>);
 
     pub fn health_mut(&mut self) -> &mut Health {
@@ -86,7 +86,7 @@ impl Peers {
         &mut self.claims
     }
 
-    pub fn disbelieved_mut(&mut self) -> &mut Memory {
+    pub fn disbelieved_mut(&mut self) -> &mut Oddities {
         &mut self.disbelieved
     }
 
@@ -165,7 +165,7 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
 
 /// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names. So an
 /// implausible answer is ignored, and the request is repeated.
-pub fn believes_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool {
+pub fn is_plausible_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool {
     let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
     let known = written.max(cx.file.tip().seq.0);
     let number = match answer {
@@ -182,7 +182,7 @@ pub fn believes_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool 
         }
         _ => Ok(()),
     };
-    number.map_err(|number| consensus::disbelieve(from, &number.to_string(), cx)).is_ok()
+    number.map_err(|number| consensus::report_implausible(from, &number.to_string(), cx)).is_ok()
 }
 
 pub fn on_enrolment(report: EnrolmentReport, cx: &mut Context) {

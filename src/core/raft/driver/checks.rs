@@ -5,7 +5,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::{Driver, DriverError};
 use crate::mutants::{self, Mutant};
-use crate::plausible::{Claim, Disbelieved, INDEX_AHEAD_MAX, TERM_AHEAD_MAX, within};
+use crate::plausible::{Claim, INDEX_AHEAD_MAX, Implausible, TERM_AHEAD_MAX, within};
 
 impl Driver {
     /// Refuses numbers that are further ahead than this node can explain (see the table in `plausible`). An accepted
@@ -25,7 +25,7 @@ impl Driver {
         let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
         if votes && message.log_term >= message.term.max(1) {
             let (theirs, ours) = (message.log_term, message.term);
-            return Err(disbelieved(Disbelieved { what: "term of its last entry", theirs, ours }));
+            return Err(disbelieved(Implausible { what: "term of its last entry", theirs, ours }));
         }
         if mutants::broken(Mutant::FarIndexBelieved) {
             return Ok(());
@@ -81,7 +81,7 @@ impl Driver {
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
                 let (what, theirs, ours) = ("acknowledged index", message.index, last);
-                let number = Disbelieved { what, theirs, ours };
+                let number = Implausible { what, theirs, ours };
                 Err(DriverError::Disbelieved { from, number })
             }
             _ => Ok(()),

@@ -377,7 +377,7 @@ impl Clients {
         let Reply { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.requests.awaits(epoch, id)
-            || !peers::believes_answer(from, &answer, cx)
+            || !peers::is_plausible_answer(from, &answer, cx)
         {
             return;
         }

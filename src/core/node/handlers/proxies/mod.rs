@@ -139,7 +139,7 @@ impl Proxies {
 
     pub fn on_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
         if let Some(follower) = self.follower(reply.boot)
-            && peers::believes_answer(from, &reply.answer, cx)
+            && peers::is_plausible_answer(from, &reply.answer, cx)
         {
             follower.send(Kind::Reply(requests::put_reply(reply)), cx);
         }

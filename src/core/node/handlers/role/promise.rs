@@ -112,7 +112,7 @@ impl Role {
             return Ok(()); // the leader asks again soon
         }
         let epoch = Epoch(request.epoch);
-        if !voter::believes_epoch(from, "epoch of a fence", epoch, cx) {
+        if !voter::is_plausible_epoch(from, "epoch of a fence", epoch, cx) {
             return Ok(());
         }
         if epoch > cx.voter.promise_durable() && epoch >= cx.voter.promised() {

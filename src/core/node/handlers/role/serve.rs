@@ -107,7 +107,7 @@ fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bo
     if let Err(number) = &checked
         && asker.is_of(asker.node)
     {
-        consensus::disbelieve(asker.node, &number.to_string(), cx);
+        consensus::report_implausible(asker.node, &number.to_string(), cx);
     }
     checked.is_ok()
 }
@@ -377,7 +377,7 @@ impl Role {
                     && !mutants::broken(Mutant::FarSeqBelieved)
                 {
                     if asker.is_of(from) {
-                        consensus::disbelieve(from, &number.to_string(), cx);
+                        consensus::report_implausible(from, &number.to_string(), cx);
                     }
                     return Ok(());
                 }

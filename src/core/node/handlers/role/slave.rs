@@ -88,7 +88,7 @@ fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
     if let Err(number) = far
         && !mutants::broken(Mutant::FarSeqBelieved)
     {
-        return consensus::disbelieve(from, &number.to_string(), cx);
+        return consensus::report_implausible(from, &number.to_string(), cx);
     }
     local_file::learn_acknowledged(announced, cx);
 }
@@ -236,7 +236,7 @@ impl Role {
             && !by_chain
             && !mutants::broken(Mutant::FarSeqBelieved)
         {
-            return consensus::disbelieve(from, &number.to_string(), cx);
+            return consensus::report_implausible(from, &number.to_string(), cx);
         }
         if commit.seq >= slave.announced.seq {
             slave.announced = commit;
@@ -349,7 +349,7 @@ impl Role {
     /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
     pub fn on_append(&mut self, from: NodeId, append: pb::Append, cx: &mut Context) -> Handled {
         let append = checked(append).map_err(|error| format!("append: {error}"))?;
-        if !voter::believes_epoch(from, "epoch of an append", append.epoch, cx) {
+        if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx) {
             return Ok(());
         }
         let quarantined =

@@ -13,7 +13,7 @@ use crate::delays::{
 };
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Handled, consensus, local_file, members, peers, voter};
-use crate::plausible::Disbelieved;
+use crate::plausible::Implausible;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
 
@@ -115,11 +115,11 @@ impl Heartbeats {
 
 pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
     // The controller derives the next epoch from the greatest promised one.
-    if !voter::believes_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
+    if !voter::is_plausible_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
         return Ok(());
     }
     if let Err(number) = check_seqs(&beat) {
-        consensus::disbelieve(from, &number.to_string(), cx);
+        consensus::report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
     voter::on_view_of_me(from, &beat, cx);
@@ -301,7 +301,7 @@ pub fn busy_text(cx: &Context) -> Option<String> {
 
 /// Checks that base, durable and committed seq are at most the written one, as in every file. The committed position
 /// becomes part of the replicated state when an epoch opens.
-fn check_seqs(beat: &Beat) -> Result<(), Disbelieved> {
+fn check_seqs(beat: &Beat) -> Result<(), Implausible> {
     let durable = beat.position.as_ref().and_then(|at| at.tip.as_ref()).map_or(0, |tip| tip.seq);
     let ours = beat.written_seq;
     let all = [
@@ -311,7 +311,7 @@ fn check_seqs(beat: &Beat) -> Result<(), Disbelieved> {
         ("seq of its epoch start", beat.ready_seq),
     ];
     match all.into_iter().find(|(_, theirs)| *theirs > ours) {
-        Some((what, theirs)) => Err(Disbelieved { what, theirs, ours }),
+        Some((what, theirs)) => Err(Implausible { what, theirs, ours }),
         None => Ok(()),
     }
 }

@@ -20,7 +20,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Action, Change, Context, Handled, REMEDY, bad, consensus, local_file, peers, voter,
 };
-use crate::plausible::{Claim, Disbelieved};
+use crate::plausible::{Claim, Implausible};
 use crate::raft::{Driver, DriverError, HEARTBEAT, Polled, asks_for_vote};
 use crate::replication::quorum::majority;
 use crate::storage::DiskError;
@@ -51,7 +51,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
         return Ok(());
     }
     if let Err(number) = check_snapshot(&message) {
-        disbelieve(from, &number.to_string(), cx);
+        report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
     if is_replaced_by(&message, cx) {
@@ -66,7 +66,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
             Ok(())
         }
         Err(DriverError::Disbelieved { number, .. }) => {
-            disbelieve(from, &number.to_string(), cx);
+            report_implausible(from, &number.to_string(), cx);
             Ok(())
         }
         Err(DriverError::Claimed { number, claim, .. }) => {
@@ -74,7 +74,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
         }
         Err(error @ DriverError::Contradicts { .. }) => {
             cx.peers.claims_mut().make(from, Claim::OtherLog, cx.now);
-            disbelieve(from, &error.to_string(), cx);
+            report_implausible(from, &error.to_string(), cx);
             Ok(())
         }
         Err(error) => bad(error),
@@ -119,13 +119,13 @@ fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
 fn on_raft_claim(
     from: NodeId,
     message: &RaftMessage,
-    (claim, number): (Claim, &Disbelieved),
+    (claim, number): (Claim, &Implausible),
     cx: &mut Context,
 ) -> Handled {
     if !cx.peers.claims_mut().make(from, claim, cx.now) {
         let what = number.to_string();
         if claim != Claim::RaftLogForgotten {
-            disbelieve(from, &what, cx);
+            report_implausible(from, &what, cx);
         } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
             slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is repeated";
                 "peer" => cx.control.name_of(from), "what" => what);
@@ -150,7 +150,7 @@ fn on_raft_claim(
 }
 
 /// Reports an implausible value from a peer in the log and in the status. The caller ignores the message.
-pub fn disbelieve(from: NodeId, what: &str, cx: &mut Context) {
+pub fn report_implausible(from: NodeId, what: &str, cx: &mut Context) {
     if cx.peers.disbelieved_mut().note(from, OddityKind::Number, what, cx.now) {
         slog::error!(cx.log, "a peer sends what can't be true; the message is ignored"; "node" => cx.control.name_of(from),
             "what" => what);
@@ -394,7 +394,7 @@ pub fn propose(kind: CommandKind, cx: &mut Context) {
 /// A peer asks this node, as the Raft leader, to propose a command.
 pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> Handled {
     let mut command = propose.command.ok_or("propose without a command")?;
-    if !cx.raft.driver.is_leader() || !consensus::believes_proposal(from, &command, cx)? {
+    if !cx.raft.driver.is_leader() || !consensus::is_plausible_proposal(from, &command, cx)? {
         return Ok(());
     }
     // The command is decided here and now, so the leader's time counts: a time far ahead would stay in the state.
@@ -558,7 +558,7 @@ fn changes_members(command: &Command) -> bool {
 
 /// The data of a snapshot contains the Raft index and term at which it was taken. The message must name the same ones,
 /// because they become the end of this node's log. With wrong ones, no leader could ever continue this log.
-pub fn check_snapshot(message: &RaftMessage) -> Result<(), Disbelieved> {
+pub fn check_snapshot(message: &RaftMessage) -> Result<(), Implausible> {
     let Some(snapshot) = &message.snapshot else { return Ok(()) };
     let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
     if place == SnapshotPlace::default() || mutants::broken(Mutant::FarIndexBelieved) {
@@ -569,7 +569,7 @@ pub fn check_snapshot(message: &RaftMessage) -> Result<(), Disbelieved> {
         ("snapshot term", snapshot.term, place.raft_term),
     ];
     match both.into_iter().find(|(_, theirs, ours)| theirs != ours) {
-        Some((what, theirs, ours)) => Err(Disbelieved { what, theirs, ours }),
+        Some((what, theirs, ours)) => Err(Implausible { what, theirs, ours }),
         None => Ok(()),
     }
 }

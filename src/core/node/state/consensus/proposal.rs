@@ -9,12 +9,12 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
 use crate::node::state::{Context, Handled, consensus};
-use crate::plausible::{Disbelieved, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::plausible::{Implausible, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::types::NodeId;
 
 /// Whether to propose the command. If not, its sender will repeat it. `ctl status` names the sender of an
 /// implausible one.
-pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> Handled<bool> {
+pub fn is_plausible_proposal(from: NodeId, command: &Command, cx: &mut Context) -> Handled<bool> {
     let number = match command.kind.as_ref() {
         None => {
             return Err("a command of an unknown kind".into());
@@ -80,7 +80,7 @@ pub fn believes_proposal(from: NodeId, command: &Command, cx: &mut Context) -> H
         Some(Kind::PackStart(_) | Kind::PackCancel(_)) => Ok(()),
     };
     if let Err(number) = &number {
-        consensus::disbelieve(from, &number.to_string(), cx);
+        consensus::report_implausible(from, &number.to_string(), cx);
     }
     Ok(number.is_ok())
 }
@@ -92,16 +92,16 @@ fn is_of_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
     let master = cx.control.master().map(|(master, _)| master);
     let present = command.on_epoch == cx.control.epoch().0;
     if let Some(ours) = master.filter(|master| *master != from && present) {
-        let number = Disbelieved { what: "master of the epoch", theirs: from.0, ours: ours.0 };
-        consensus::disbelieve(from, &number.to_string(), cx);
+        let number = Implausible { what: "master of the epoch", theirs: from.0, ours: ours.0 };
+        consensus::report_implausible(from, &number.to_string(), cx);
     }
     present && master == Some(from)
 }
 
-fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Disbelieved> {
+fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Implausible> {
     match node == from.0 {
         true => Ok(()),
-        false => Err(Disbelieved { what, theirs: node, ours: from.0 }),
+        false => Err(Implausible { what, theirs: node, ours: from.0 }),
     }
 }
 

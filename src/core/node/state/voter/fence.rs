@@ -12,7 +12,7 @@ use crate::control::EPOCH_MAX;
 use crate::failover::election::Report;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, Handled, consensus, voter};
-use crate::plausible::{Disbelieved, EPOCH_AHEAD_MAX, within};
+use crate::plausible::{EPOCH_AHEAD_MAX, Implausible, within};
 use crate::replication::wire::{self, Position};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
 
@@ -48,7 +48,12 @@ impl Voter {
 /// after the greatest promise. So an epoch is accepted only if its fence is in this node's applied log, or if it is
 /// close to the epochs that this node knows. Otherwise the caller ignores the message, and the status names its
 /// sender.
-pub fn believes_epoch(from: NodeId, what: &'static str, epoch: Epoch, cx: &mut Context) -> bool {
+pub fn is_plausible_epoch(
+    from: NodeId,
+    what: &'static str,
+    epoch: Epoch,
+    cx: &mut Context,
+) -> bool {
     let ours = cx.voter.promised.max(cx.control.epoch());
     let ahead = match mutants::broken(Mutant::FarEpochBelieved) {
         true => EPOCH_MAX,
@@ -58,8 +63,8 @@ pub fn believes_epoch(from: NodeId, what: &'static str, epoch: Epoch, cx: &mut C
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;
     }
-    let number = Disbelieved { what, theirs: epoch.0, ours: ours.0 };
-    consensus::disbelieve(from, &number.to_string(), cx);
+    let number = Implausible { what, theirs: epoch.0, ours: ours.0 };
+    consensus::report_implausible(from, &number.to_string(), cx);
     false
 }
 
@@ -107,8 +112,8 @@ fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> boo
     let told = beat.and_then(|beat| beat.position.as_ref()).map(|it| it.generation);
     let theirs = report.position.generation.0;
     if let Some(ours) = told.filter(|told| *told != theirs) {
-        let number = Disbelieved { what: "generation of its file", theirs, ours };
-        consensus::disbelieve(from, &number.to_string(), cx);
+        let number = Implausible { what: "generation of its file", theirs, ours };
+        consensus::report_implausible(from, &number.to_string(), cx);
     }
     told == Some(theirs)
 }

@@ -74,7 +74,7 @@ pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handle
         return Ok(());
     }
     if let Err(number) = check_snapshot(&snapshot) {
-        consensus::disbelieve(from, &number.to_string(), cx);
+        consensus::report_implausible(from, &number.to_string(), cx);
         return Ok(());
     }
     Ok(cx.raft.driver_mut().step_claimed(&snapshot)?)

@@ -177,7 +177,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
         }
         let far = within("epoch that we promised", view.promised, fenced, EPOCH_AHEAD_MAX);
         if let Err(number) = far {
-            consensus::disbelieve(from, &number.to_string(), cx);
+            consensus::report_implausible(from, &number.to_string(), cx);
         }
         return View::Unsettled;
     }
@@ -199,7 +199,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
     {
         let (theirs, ours) = (view.acked_seq, beat.written_seq);
         if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
-            consensus::disbelieve(from, &number.to_string(), cx);
+            consensus::report_implausible(from, &number.to_string(), cx);
         }
         return View::Fine;
     }

@@ -95,7 +95,7 @@ impl Confirmation {
     pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
         let Stage::Syncing { len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
-        if !is_awaited || !peers::believes_answer(from, &reply.answer, cx) {
+        if !is_awaited || !peers::is_plausible_answer(from, &reply.answer, cx) {
             return;
         }
         match reply.answer {
