@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 /// One node that was asked.
-struct Asked {
+struct NodeResult {
     name: String,
     client: Client,
     /// When its file had last been verified before the request.
@@ -52,7 +52,7 @@ type Outcome = Result<String, String>;
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let status = client.status()?;
     let rows = wanted(&status, args.target.as_deref())?;
-    let mut asked: Vec<Asked> = rows.into_iter().map(|row| ask(client, row)).collect();
+    let mut asked: Vec<NodeResult> = rows.into_iter().map(|row| ask(client, row)).collect();
     if args.wait {
         follow(&mut asked, client.timeout());
     }
@@ -78,7 +78,7 @@ pub(super) fn wanted<'a>(
     }
 }
 
-fn ask(client: &Client, row: &NodeStatus) -> Asked {
+fn ask(client: &Client, row: &NodeStatus) -> NodeResult {
     let own = client.only(&row.addresses.peer);
     let before = own.status().ok().and_then(|status| proved_at(&status, &row.name));
     let outcome = match own.change(Verb::Verify(admin::Verify {})) {
@@ -88,7 +88,7 @@ fn ask(client: &Client, row: &NodeStatus) -> Asked {
         }
         Err(failure) => Some(Err(failure.to_string())),
     };
-    Asked { name: row.name.clone(), client: own, before, heard: Instant::now(), outcome }
+    NodeResult { name: row.name.clone(), client: own, before, heard: Instant::now(), outcome }
 }
 
 fn proved_at(status: &Status, name: &str) -> Option<String> {
@@ -97,7 +97,7 @@ fn proved_at(status: &Status, name: &str) -> Option<String> {
 
 /// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
 /// counts as well.
-fn follow(asked: &mut [Asked], patience: Duration) {
+fn follow(asked: &mut [NodeResult], patience: Duration) {
     let every = match std::io::stderr().is_terminal() {
         true => LINE_EVERY_TERMINAL,
         false => LINE_EVERY,
@@ -127,7 +127,7 @@ fn follow(asked: &mut [Asked], patience: Duration) {
 }
 
 /// None while the verification is running.
-fn outcome(node: &Asked, status: &Status) -> Option<Outcome> {
+fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
     let row = status.node(&node.name)?;
     let scrub = row.scrub.as_ref()?;
     if let Some(found) = &scrub.found {
@@ -158,12 +158,12 @@ fn progress(status: &Status, name: &str) -> Option<String> {
     Some(format!("{name} {:.0} %", scrub.percent))
 }
 
-fn answer(asked: &[Asked], waited: bool) -> Answer {
-    let line = |node: &Asked| match &node.outcome {
+fn answer(asked: &[NodeResult], waited: bool) -> Answer {
+    let line = |node: &NodeResult| match &node.outcome {
         Some(Ok(text) | Err(text)) => format!("{}: {text}", node.name),
         None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
     };
-    let good = |node: &Asked| node.outcome.as_ref().is_none_or(Result::is_ok);
+    let good = |node: &NodeResult| node.outcome.as_ref().is_none_or(Result::is_ok);
     let nodes: Vec<serde_json::Value> = asked
         .iter()
         .map(|node| {

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
 use super::node::{SessionAction, View};
-use super::requests::{Ask, CommitAsk};
+use super::requests::{CommitData, RequestKind};
 use super::session::{Commit, Reading, Spent, Unanswered, Waiting};
 use super::sessions::{Sessions, Waiter};
 use super::wire::{self, Command};
@@ -196,7 +196,7 @@ impl Sessions {
             Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
                 let id = self.new_id();
-                out.push(SessionAction::Ask { id, ask: Ask::Pack });
+                out.push(SessionAction::Ask { id, ask: RequestKind::Pack });
                 let session = self.sessions.get_mut(&conn).expect("an open session");
                 session.send(conn, Bytes::from_static(&[wire::OKAY]), out);
             }
@@ -405,7 +405,7 @@ impl Sessions {
         let id = self.new_id();
         self.requests.insert(id, conn);
         self.wait(conn, Waiting::NewOids { id, count }, now);
-        out.push(SessionAction::Ask { id, ask: Ask::NewOids { session: conn.0, count } });
+        out.push(SessionAction::Ask { id, ask: RequestKind::NewOids { session: conn.0, count } });
         Ok(())
     }
 
@@ -497,7 +497,7 @@ impl Sessions {
             unreachable!("session {conn} waits for a commit")
         };
         let touched = session.touched_along(touched_bytes_max.max(commit.bytes as usize));
-        let ask = CommitAsk {
+        let ask = CommitData {
             commit_id: self.commit_id(commit.id),
             session: conn.0,
             base: commit.base,
@@ -506,6 +506,6 @@ impl Sessions {
             touched,
             claimed: Vec::new(),
         };
-        out.push(SessionAction::Ask { id: commit.id, ask: Ask::Commit(Arc::new(ask)) });
+        out.push(SessionAction::Ask { id: commit.id, ask: RequestKind::Commit(Arc::new(ask)) });
     }
 }

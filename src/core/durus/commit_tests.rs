@@ -437,11 +437,11 @@ impl Bank {
         let asking = &mut self.members[member];
         let shown = Shown(&asking.records, asking.applied, &[]);
         match action {
-            SessionAction::Ask { id, ask: Ask::Sync } => {
+            SessionAction::Ask { id, ask: RequestKind::Sync } => {
                 asking.sessions.synced(id, self.committed, now, &shown, &mut out);
             }
-            SessionAction::Ask { id, ask: Ask::Commit(commit) } => {
-                let CommitAsk { commit_id, session, base, ahead, records, touched, .. } =
+            SessionAction::Ask { id, ask: RequestKind::Commit(commit) } => {
+                let CommitData { commit_id, session, base, ahead, records, touched, .. } =
                     (*commit).clone();
                 let request = CommitRequest {
                     commit_id,
@@ -482,7 +482,7 @@ impl Bank {
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.
-            SessionAction::Ask { id, ask: Ask::Reserve { .. } } => {
+            SessionAction::Ask { id, ask: RequestKind::Reserve { .. } } => {
                 let seq = Seq(self.chain.len() as u64);
                 asking.sessions.reserved(id, seq, now, &shown, &mut out);
             }
@@ -508,11 +508,12 @@ impl Bank {
                 }
             }
             for request in requests {
-                let copies = if matches!(request, SessionAction::Ask { ask: Ask::Commit(_), .. }) {
-                    2
-                } else {
-                    1
-                };
+                let copies =
+                    if matches!(request, SessionAction::Ask { ask: RequestKind::Commit(_), .. }) {
+                        2
+                    } else {
+                        1
+                    };
                 for _ in 0..copies {
                     self.serve(member, request.clone());
                 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::node::{SessionAction, View};
 use super::oids::{Holder, SessionKey};
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::session::{Reading, Waiting};
 use super::sessions::Sessions;
 use crate::delays::FIRST_ROOT_WAIT_MS;
@@ -99,7 +99,7 @@ impl Sessions {
         self.wait(conn, Waiting::FirstRoot { id }, now);
         // So that the master is told when this session ends.
         self.sessions.get_mut(&conn).expect("an open session").held_oids = true;
-        out.push(SessionAction::Ask { id, ask: Ask::FirstRoot { session: conn.0 } });
+        out.push(SessionAction::Ask { id, ask: RequestKind::FirstRoot { session: conn.0 } });
     }
 
     /// Answer to a FirstRoot. The root exists at `seq`, and the session reads it when this node shows `seq`. 0: there
@@ -193,7 +193,7 @@ mod tests {
 
     fn ids(node: &mut Node) -> Vec<u64> {
         let id = |action| match action {
-            SessionAction::Ask { id, ask: Ask::FirstRoot { .. } } => id,
+            SessionAction::Ask { id, ask: RequestKind::FirstRoot { .. } } => id,
             other => panic!("{other:?}"),
         };
         node.asked().into_iter().map(id).collect()
@@ -223,7 +223,7 @@ mod tests {
         node.sessions.closed(A, &mut node.out);
         assert!(matches!(
             node.asked()[..],
-            [SessionAction::Ask { ask: Ask::FreeSession { session: 1 }, .. }]
+            [SessionAction::Ask { ask: RequestKind::FreeSession { session: 1 }, .. }]
         ));
         assert!(!node.sessions.outstanding(ids[0]) && node.sessions.outstanding(ids[1]));
     }

@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 use super::invalidations::IDLE_BYTES_MAX;
 use super::node::{Ahead, SessionAction};
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::session::Waiting;
 use super::sessions::Sessions;
 use super::still_cached::Survey;
@@ -206,7 +206,7 @@ impl Sessions {
             self.announced = told;
             self.log.told(told);
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: Ask::Told(told) });
+            out.push(SessionAction::Ask { id, ask: RequestKind::PackSeen(told) });
         }
     }
 }

@@ -81,7 +81,7 @@ pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT
 pub(crate) use node::{Ahead, SessionAction, Unread, View};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};
-pub(crate) use requests::{Answer, Ask, CommitAsk};
+pub(crate) use requests::{Answer, CommitData, RequestKind};
 pub(crate) use reservations::{Requested, Reservation, Reservations};
 pub(crate) use saved::{SavedReferences, SavedSessions};
 pub(crate) use saved_waits::SavedWaits;

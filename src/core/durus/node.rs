@@ -4,7 +4,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::close::CloseReason;
-use super::requests::Ask;
+use super::requests::RequestKind;
 use crate::types::{ConnId, Epoch, Oid, Seq};
 
 /// Why a record cannot be read.
@@ -92,7 +92,7 @@ pub enum SessionAction {
     /// request needs none.
     Ask {
         id: u64,
-        ask: Ask,
+        ask: RequestKind,
     },
     /// The session does not need its reservation any more, whether or not it was granted. There is no answer.
     Release {

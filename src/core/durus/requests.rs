@@ -11,14 +11,14 @@ use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Ask {
+pub enum RequestKind {
     /// Up to which seq is everything committed? Answer: `Synced`.
     Sync,
     /// The same from a node that confirms the master's epoch with this request, so the master need not ask it.
     ConfirmedSync,
     /// Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the same commit is sent again
     /// with `touched`.
-    Commit(Arc<CommitAsk>),
+    Commit(Arc<CommitData>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
     CommitAgain { commit_id: CommitId, copy: u32 },
@@ -36,14 +36,14 @@ pub enum Ask {
     /// A client requests a pack.
     Pack,
     /// Every session of this node has been told which objects the packs up to this generation removed.
-    Told(Generation),
+    PackSeen(Generation),
     /// Some have not, but their clients have only these of the removed objects.
     StillCached(StillCached),
 }
 
 /// A client's commit, as its node sends it to the master.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommitAsk {
+pub struct CommitData {
     pub commit_id: CommitId,
     pub session: u64,
     /// The client was told of all changes up to this seq.
@@ -57,14 +57,14 @@ pub struct CommitAsk {
     pub claimed: Vec<Oid>,
 }
 
-impl CommitAsk {
+impl CommitData {
     /// Length of all records.
     pub fn bytes(&self) -> u64 {
         self.records.iter().map(|(_, record)| record.len() as u64).sum()
     }
 }
 
-/// The master's answer to an `Ask`.
+/// The master's answer to an `RequestKind`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Everything that was committed at the time of the request is in the file up to this seq.

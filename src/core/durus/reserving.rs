@@ -5,7 +5,7 @@
 use super::close::CloseReason;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::{SessionAction, View};
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::session::{Reading, Waiting};
 use super::sessions::Sessions;
 use crate::mutants::{self, Mutant};
@@ -96,7 +96,7 @@ impl Sessions {
         }
         out.push(SessionAction::Ask {
             id,
-            ask: Ask::Reserve { session: conn.0, touched, hold_ms },
+            ask: RequestKind::Reserve { session: conn.0, touched, hold_ms },
         });
     }
 

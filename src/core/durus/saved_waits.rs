@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
 use super::read_ahead;
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::session::{Bulk, Commit, Reading, Waiting};
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
@@ -119,7 +119,7 @@ impl Sessions {
                     self.wait(conn, Waiting::NewOids { id, count }, now);
                     out.push(SessionAction::Ask {
                         id,
-                        ask: Ask::NewOids { session: conn.0, count },
+                        ask: RequestKind::NewOids { session: conn.0, count },
                     });
                 }
                 SavedWait::Commit { id, base, records, closed } => {

@@ -46,7 +46,7 @@ use super::hints::DelayedSync;
 use super::invalidations::ChangeLog;
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::session::{Commit, Session, Waiting};
 use super::still_cached::{StillCached, Survey};
 use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
@@ -418,7 +418,7 @@ impl Sessions {
         if self.can_begin_round() {
             let id = self.new_id();
             self.rounds.insert(id, std::mem::take(&mut self.next_round));
-            out.push(SessionAction::Ask { id, ask: Ask::Sync });
+            out.push(SessionAction::Ask { id, ask: RequestKind::Sync });
         }
     }
 
@@ -570,7 +570,7 @@ impl Sessions {
         assert!(session.closed, "session {conn} is open");
         if session.held_oids {
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: Ask::FreeSession { session: conn.0 } });
+            out.push(SessionAction::Ask { id, ask: RequestKind::FreeSession { session: conn.0 } });
         }
     }
 }

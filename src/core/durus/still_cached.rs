@@ -13,7 +13,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::node::SessionAction;
-use super::requests::Ask;
+use super::requests::RequestKind;
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation};
 
@@ -64,7 +64,7 @@ impl Sessions {
             let cached = StillCached { generation, oids: survey.oids };
             self.still_cached = Some(cached.clone());
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: Ask::StillCached(cached) });
+            out.push(SessionAction::Ask { id, ask: RequestKind::StillCached(cached) });
         }
     }
 }

@@ -17,8 +17,8 @@ use super::maintenance::Planned;
 pub use super::maintenance::may_drain;
 use super::packs::Packs;
 pub use super::packs::preflight;
-pub use super::progress::PromoteAsked;
-use super::progress::{Opening, PromoteStep, Promoting};
+pub use super::progress::PromoteRequest;
+use super::progress::{OpeningProgress, PromoteStep, Promotion};
 pub use super::promote::may_promote;
 use super::stalls::{self, Stalls};
 pub use super::timing::Timing;
@@ -76,9 +76,9 @@ pub struct Controller {
     fence: Option<(Epoch, Now)>,
     asked: BTreeMap<NodeId, Retry>,
     proposed: Option<(Kind, Retry)>,
-    promote: Option<Promoting>,
+    promote: Option<Promotion>,
     /// The present election, until its master opens.
-    election: Option<Opening>,
+    election: Option<OpeningProgress>,
     /// Since when a node has reported that it left this epoch, although the epoch is open.
     broken: Option<(Epoch, Now)>,
     /// When this leader first saw that the present epoch is open.
@@ -106,13 +106,13 @@ impl Controller {
     }
 
     /// Asks for a promote. `epoch` and `now` are those of the request.
-    pub fn ask_promote(&mut self, asked: PromoteAsked, epoch: Epoch, now: Now) {
-        self.promote = Some(Promoting::new(asked, epoch, now));
+    pub fn ask_promote(&mut self, asked: PromoteRequest, epoch: Epoch, now: Now) {
+        self.promote = Some(Promotion::new(asked, epoch, now));
     }
 
     /// The last promote that this leader was asked for, for its heartbeats.
     pub fn promote_progress(&self) -> Option<PromoteProgress> {
-        self.promote.as_ref().map(Promoting::progress)
+        self.promote.as_ref().map(Promotion::progress)
     }
 
     /// Why no master can be elected, for this leader's heartbeats.
@@ -246,7 +246,7 @@ impl Controller {
     fn opening(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
         if self.election.as_ref().is_none_or(|election| election.epoch != epoch) {
-            self.election = Some(Opening::new(epoch, view.now));
+            self.election = Some(OpeningProgress::new(epoch, view.now));
         }
         let (master, boot) = view.state.master().expect("a master was elected");
         let beat = view.beat(master);
@@ -336,11 +336,11 @@ impl Controller {
                 });
             }
             PromoteStep::Cancelled { why } => {
-                let PromoteAsked { target, asked_by, .. } = promote.asked.clone();
+                let PromoteRequest { target, asked_by, .. } = promote.asked.clone();
                 out.push(ControllerAction::PromoteCancelled { target, asked_by, why });
             }
             PromoteStep::Fence => {
-                let PromoteAsked { target, asked_by, why } = promote.asked.clone();
+                let PromoteRequest { target, asked_by, why } = promote.asked.clone();
                 self.fence_now(view, Reason::Promote, Some(target), &asked_by, &why, out);
             }
         }

@@ -37,16 +37,16 @@ impl Progress {
 // ---- an elected master that has not opened yet ----
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Opening {
+pub(super) struct OpeningProgress {
     pub(super) epoch: Epoch,
     /// When this leader first saw the election.
     since: Now,
     moved: Progress,
 }
 
-impl Opening {
-    pub(super) fn new(epoch: Epoch, now: Now) -> Opening {
-        Opening { epoch, since: now, moved: Progress { bytes: 0, at: now } }
+impl OpeningProgress {
+    pub(super) fn new(epoch: Epoch, now: Now) -> OpeningProgress {
+        OpeningProgress { epoch, since: now, moved: Progress { bytes: 0, at: now } }
     }
 
     /// Why another master must be elected; None if this one may continue.
@@ -99,15 +99,15 @@ impl Opening {
 
 /// A request to make this node master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PromoteAsked {
+pub struct PromoteRequest {
     pub target: NodeId,
     pub asked_by: String,
     pub why: String,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Promoting {
-    pub(super) asked: PromoteAsked,
+pub(super) struct Promotion {
+    pub(super) asked: PromoteRequest,
     /// The epoch and the time of the request. It concerns only this epoch's master.
     epoch: Epoch,
     since: Now,
@@ -142,9 +142,9 @@ struct Distance {
     there: u64,
 }
 
-impl Promoting {
-    pub(super) fn new(asked: PromoteAsked, epoch: Epoch, now: Now) -> Promoting {
-        Promoting { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
+impl Promotion {
+    pub(super) fn new(asked: PromoteRequest, epoch: Epoch, now: Now) -> Promotion {
+        Promotion { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
     }
 
     pub(super) fn progress(&self) -> PromoteProgress {

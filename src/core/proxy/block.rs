@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use crate::durus::{Ask, BLOCK_SESSION, CommitAsk};
+use crate::durus::{BLOCK_SESSION, CommitData, RequestKind};
 use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
@@ -42,18 +42,18 @@ impl Block {
     }
 
     /// What must go to the master for a session's request. Only the master knows who may get the oid of a missing root.
-    pub fn on_ask(&mut self, id: u64, mut ask: Ask, has_root: bool) -> Option<Ask> {
+    pub fn on_ask(&mut self, id: u64, mut ask: RequestKind, has_root: bool) -> Option<RequestKind> {
         match &mut ask {
-            Ask::NewOids { session, count } if has_root => {
+            RequestKind::NewOids { session, count } if has_root => {
                 self.waiting.push_back((id, *session, *count));
                 return None;
             }
-            Ask::Commit(commit) => {
+            RequestKind::Commit(commit) => {
                 if let Some(borrower) = self.sessions.get_mut(&commit.session) {
                     Arc::make_mut(commit).claimed = borrower.claim(id, commit);
                 }
             }
-            Ask::FreeSession { session } => {
+            RequestKind::FreeSession { session } => {
                 self.waiting.retain(|(_, of, _)| of != session);
                 let lent = self.sessions.remove(session).unwrap_or_default().lent;
                 lent.iter().rev().for_each(|oid| self.free.push_front(Oid(oid)));
@@ -116,12 +116,12 @@ impl Block {
     }
 
     /// A request for the master, if a session waits for more oids than are free.
-    pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, Ask)> {
+    pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, RequestKind)> {
         let is_due = !self.waiting.is_empty() && !self.can_give() && self.asked.is_none();
         is_due.then(|| {
             (
                 *self.asked.insert(new_id()),
-                Ask::NewOids { session: BLOCK_SESSION, count: self.size },
+                RequestKind::NewOids { session: BLOCK_SESSION, count: self.size },
             )
         })
     }
@@ -150,7 +150,7 @@ impl Block {
 }
 
 impl Borrower {
-    fn claim(&mut self, id: u64, commit: &CommitAsk) -> Vec<Oid> {
+    fn claim(&mut self, id: u64, commit: &CommitData) -> Vec<Oid> {
         if self.claim.0 != id {
             let used = commit
                 .records

@@ -8,7 +8,7 @@ use packmaster_proto::{proxy as pb, replication};
 use super::cache::Position;
 use super::nodes::{Choice, Pending};
 use super::{Enrollment, Proxy, Stage, confirm};
-use crate::durus::{Answer, Ask, BLOCK_SESSION, CloseReason};
+use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestKind};
 use crate::failover::watch::Finding;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
@@ -130,8 +130,9 @@ impl Proxy {
             self.close(link, &LinkError::Silent);
         }
         let Enrollment { requests, loads, sessions, .. } = &self.enrollment;
-        let bytes =
-            |(_, ask): (_, &Ask)| if let Ask::Commit(commit) = ask { commit.bytes() } else { 0 };
+        let bytes = |(_, ask): (_, &RequestKind)| {
+            if let RequestKind::Commit(commit) = ask { commit.bytes() } else { 0 }
+        };
         let forwarded =
             requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
         let pending = Pending {
@@ -234,7 +235,7 @@ impl Proxy {
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
                 let request = Request { epoch, boot, incarnation, id, ask };
-                if request.ask != Ask::Sync || !self.ask_voters(&request) {
+                if request.ask != RequestKind::Sync || !self.ask_voters(&request) {
                     self.forward(link, request);
                 }
             }
@@ -243,7 +244,7 @@ impl Proxy {
 
     /// Sends a request to the master, through the followed node.
     fn forward(&mut self, link: LinkId, request: Request) {
-        self.forwarded_syncs += u64::from(request.ask == Ask::Sync);
+        self.forwarded_syncs += u64::from(request.ask == RequestKind::Sync);
         self.send(link, Kind::Request(requests::put_request(request)));
     }
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::cache::Position;
 use super::{Proxy, Setup, Stage};
 use crate::delays::HANDOVER_PATIENCE_MS;
-use crate::durus::{Access, Ask, SavedReferences, SavedSessions, SavedWaits};
+use crate::durus::{Access, RequestKind, SavedReferences, SavedSessions, SavedWaits};
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
@@ -99,8 +99,8 @@ impl Proxy {
         let Position { seq, generation, has_root, chain, commit_id, proved_from, .. } =
             own.position.unwrap_or_default();
         let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
-            Ask::FreeSession { session } => Some((id, Some(*session))),
-            Ask::Pack => Some((id, None)),
+            RequestKind::FreeSession { session } => Some((id, Some(*session))),
+            RequestKind::Pack => Some((id, None)),
             _ => None,
         });
         let (learned, waits, notices) =
@@ -179,7 +179,10 @@ impl Proxy {
         own.sessions.restore(saved.sessions);
         own.sessions.restore_references(references);
         for (id, ended) in notices {
-            own.requests.add(id, ended.map_or(Ask::Pack, |session| Ask::FreeSession { session }));
+            own.requests.add(
+                id,
+                ended.map_or(RequestKind::Pack, |session| RequestKind::FreeSession { session }),
+            );
         }
         proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));
         Ok(proxy)

@@ -49,11 +49,11 @@ use self::nodes::Nodes;
 pub use self::status::{CacheStatus, FullStatus, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
-use crate::durus::{Ask, CloseReason, Limits, SessionAction, Sessions};
+use crate::durus::{CloseReason, Limits, RequestKind, SessionAction, Sessions};
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::Reply;
-use crate::replication::unanswered::Unanswered;
+use crate::replication::unanswered::OpenRequests;
 use crate::types::{BootId, ConnId, Generation, Now, Seq};
 
 /// What a proxy needs to start.
@@ -115,7 +115,7 @@ struct Enrollment {
     index: u64,
     position: Option<Position>,
     sessions: Sessions,
-    requests: Unanswered,
+    requests: OpenRequests,
     /// Answers that name a transaction after the position, by request. They count when the feed has it, since only that can be proved.
     early: BTreeMap<u64, (Seq, Reply)>,
     loads: Loads,
@@ -140,7 +140,7 @@ impl Enrollment {
             position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0))
                 .with_commit_queue(),
-            requests: Unanswered::default(),
+            requests: OpenRequests::default(),
             early: BTreeMap::new(),
             loads: Loads::default(),
             block: Block::new(setup.block_oids),
@@ -350,8 +350,8 @@ impl Proxy {
                 }
                 Err(SessionAction::Ask { id, ask }) => {
                     match ask {
-                        Ask::Sync => self.local_reads.on_sync_begun(id),
-                        Ask::Commit(_) => self.nodes.on_commit(self.now),
+                        RequestKind::Sync => self.local_reads.on_sync_begun(id),
+                        RequestKind::Commit(_) => self.nodes.on_commit(self.now),
                         _ => {}
                     }
                     if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))
@@ -406,7 +406,7 @@ impl Proxy {
                     self.end("asked to stop");
                 } else if self.enrollment.sessions.is_empty() {
                     self.stage = Stage::Leaving(self.now);
-                    self.enrollment.requests = Unanswered::default();
+                    self.enrollment.requests = OpenRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
                     self.end("asked to stop; some clients were still inside a command");
                 }

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
-use crate::durus::{Answer, Ask, CommitAsk, StillCached};
+use crate::durus::{Answer, CommitData, RequestKind, StillCached};
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
@@ -23,7 +23,7 @@ pub struct Request {
     /// 0 for a node. For a proxy, it counts the nodes that it has used.
     pub incarnation: u64,
     pub id: u64,
-    pub ask: Ask,
+    pub ask: RequestKind,
 }
 
 /// The master's answer to a `Request`, with the same `id`.
@@ -40,15 +40,15 @@ pub struct Reply {
 pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
     let Request { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
-        Ask::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
-        Ask::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
-        Ask::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
-        Ask::CommitAgain { commit_id, copy } => {
+        RequestKind::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
+        RequestKind::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
+        RequestKind::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
+        RequestKind::CommitAgain { commit_id, copy } => {
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
             PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
         }
-        Ask::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
-        Ask::Reserve { session, touched, hold_ms } => {
+        RequestKind::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
+        RequestKind::Reserve { session, touched, hold_ms } => {
             let has_touched = touched.is_some();
             PbAsk::Reserve(pb::Reserve {
                 session,
@@ -57,22 +57,22 @@ pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
                 hold_ms,
             })
         }
-        Ask::Release { session } => PbAsk::Release(pb::Release { session }),
-        Ask::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
-        Ask::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
-        Ask::Pack => PbAsk::Pack(pb::Pack {}),
-        Ask::Told(generation) => {
+        RequestKind::Release { session } => PbAsk::Release(pb::Release { session }),
+        RequestKind::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
+        RequestKind::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
+        RequestKind::Pack => PbAsk::Pack(pb::Pack {}),
+        RequestKind::PackSeen(generation) => {
             PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
         }
         // A master of version 0.2.0 takes this for a report without news.
-        Ask::StillCached(cached) => {
+        RequestKind::StillCached(cached) => {
             PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
         }
     };
     pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
 }
 
-fn put_commit(commit: &CommitAsk) -> pb::Commit {
+fn put_commit(commit: &CommitData) -> pb::Commit {
     let record =
         |(oid, record): &(Oid, Bytes)| pb::ObjectRecord { oid: oid.0, record: record.clone() };
     pb::Commit {
@@ -118,26 +118,29 @@ pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, Wire
 
 pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
-        PbAsk::Sync(pb::Sync { sender_confirms: false }) => Ask::Sync,
-        PbAsk::Sync(pb::Sync { sender_confirms: true }) => Ask::ConfirmedSync,
-        PbAsk::Commit(commit) if commit.again => {
-            Ask::CommitAgain { commit_id: wire::commit_id(&commit.commit_id)?, copy: commit.copy }
+        PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestKind::Sync,
+        PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestKind::ConfirmedSync,
+        PbAsk::Commit(commit) if commit.again => RequestKind::CommitAgain {
+            commit_id: wire::commit_id(&commit.commit_id)?,
+            copy: commit.copy,
+        },
+        PbAsk::Commit(commit) => RequestKind::Commit(Arc::new(get_commit(commit)?)),
+        PbAsk::NewOids(wanted) => {
+            RequestKind::NewOids { session: wanted.session, count: wanted.count }
         }
-        PbAsk::Commit(commit) => Ask::Commit(Arc::new(get_commit(commit)?)),
-        PbAsk::NewOids(wanted) => Ask::NewOids { session: wanted.session, count: wanted.count },
-        PbAsk::Reserve(turn) => Ask::Reserve {
+        PbAsk::Reserve(turn) => RequestKind::Reserve {
             session: turn.session,
             touched: touched(turn.has_touched, &turn.touched)?,
             hold_ms: turn.hold_ms,
         },
-        PbAsk::Release(turn) => Ask::Release { session: turn.session },
-        PbAsk::FirstRoot(wanted) => Ask::FirstRoot { session: wanted.session },
-        PbAsk::FreeSession(gone) => Ask::FreeSession { session: gone.session },
-        PbAsk::Pack(_) => Ask::Pack,
+        PbAsk::Release(turn) => RequestKind::Release { session: turn.session },
+        PbAsk::FirstRoot(wanted) => RequestKind::FirstRoot { session: wanted.session },
+        PbAsk::FreeSession(gone) => RequestKind::FreeSession { session: gone.session },
+        PbAsk::Pack(_) => RequestKind::Pack,
         PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
-            Ask::StillCached(still_cached(&cached)?)
+            RequestKind::StillCached(still_cached(&cached)?)
         }
-        PbAsk::Told(told) => Ask::Told(Generation(told.generation)),
+        PbAsk::Told(told) => RequestKind::PackSeen(Generation(told.generation)),
     };
     Ok(Request {
         epoch: Epoch(request.epoch),
@@ -148,11 +151,11 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
     })
 }
 
-fn get_commit(commit: pb::Commit) -> Result<CommitAsk, WireError> {
+fn get_commit(commit: pb::Commit) -> Result<CommitData, WireError> {
     let records = commit.records.into_iter().map(|it| (Oid(it.oid), it.record)).collect();
     let ahead =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
-    Ok(CommitAsk {
+    Ok(CommitData {
         commit_id: wire::commit_id(&commit.commit_id)?,
         session: commit.session,
         base: Seq(commit.base_seq),
@@ -213,7 +216,7 @@ mod tests {
     #[test]
     fn all_requests_and_replies_survive_both_conversions() {
         let touched = Some(RoaringTreemap::from_iter([1, 1 << 40]));
-        let commit = CommitAsk {
+        let commit = CommitData {
             commit_id: CommitId([3; 16]),
             session: 4,
             base: Seq(5),
@@ -223,20 +226,27 @@ mod tests {
             claimed: vec![Oid(8)],
         };
         let asks = [
-            Ask::Sync,
-            Ask::ConfirmedSync,
-            Ask::Commit(Arc::new(CommitAsk { ahead: None, touched: None, ..commit.clone() })),
-            Ask::Commit(Arc::new(commit)),
-            Ask::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
-            Ask::NewOids { session: 1, count: 2 },
-            Ask::Reserve { session: 1, touched, hold_ms: 0 },
-            Ask::Reserve { session: 1, touched: None, hold_ms: 240 },
-            Ask::Release { session: 1 },
-            Ask::FirstRoot { session: 1 },
-            Ask::FreeSession { session: 1 },
-            Ask::Pack,
-            Ask::Told(Generation(3)),
-            Ask::StillCached(StillCached { generation: Generation(3), oids: [4, 5].into() }),
+            RequestKind::Sync,
+            RequestKind::ConfirmedSync,
+            RequestKind::Commit(Arc::new(CommitData {
+                ahead: None,
+                touched: None,
+                ..commit.clone()
+            })),
+            RequestKind::Commit(Arc::new(commit)),
+            RequestKind::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
+            RequestKind::NewOids { session: 1, count: 2 },
+            RequestKind::Reserve { session: 1, touched, hold_ms: 0 },
+            RequestKind::Reserve { session: 1, touched: None, hold_ms: 240 },
+            RequestKind::Release { session: 1 },
+            RequestKind::FirstRoot { session: 1 },
+            RequestKind::FreeSession { session: 1 },
+            RequestKind::Pack,
+            RequestKind::PackSeen(Generation(3)),
+            RequestKind::StillCached(StillCached {
+                generation: Generation(3),
+                oids: [4, 5].into(),
+            }),
         ];
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {

@@ -189,7 +189,7 @@ enum Block {
 
 /// A request to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ask {
+pub struct FetchRequest {
     pub of: NodeId,
     pub block: u64,
     /// Another source could not provide this block.
@@ -234,7 +234,12 @@ impl Plan {
     }
 
     /// The next block to request, and from which source. `len` returns the length of a block.
-    pub fn next(&mut self, sources: &Sources, now: Now, len: impl Fn(u64) -> u64) -> Option<Ask> {
+    pub fn next(
+        &mut self,
+        sources: &Sources,
+        now: Now,
+        len: impl Fn(u64) -> u64,
+    ) -> Option<FetchRequest> {
         if self.under_way.len() >= UNDER_WAY_MAX || now.mono_us < self.next_at_us {
             return None;
         }
@@ -247,7 +252,7 @@ impl Plan {
             let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
             self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
         }
-        Some(Ask { of, block: block as u64, elsewhere: self.failed.contains_key(&block) })
+        Some(FetchRequest { of, block: block as u64, elsewhere: self.failed.contains_key(&block) })
     }
 
     /// When to call `next` again even if nothing has happened.

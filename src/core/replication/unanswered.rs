@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
-use crate::durus::{Answer, Ask, BLOCK_SESSION, SessionAction, Sessions};
+use crate::durus::{Answer, BLOCK_SESSION, RequestKind, SessionAction, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
 #[derive(Serialize, Deserialize)]
-struct Open {
-    ask: Ask,
+struct OpenRequest {
+    ask: RequestKind,
     /// The epoch in which the request was last sent, and when.
     sent: Option<(Epoch, Now)>,
     /// How often it was sent in full.
@@ -22,20 +22,20 @@ struct Open {
     is_questioned: bool,
 }
 
-impl Open {
+impl OpenRequest {
     /// The request in the form in which it is sent now.
     ///
     /// A commit of more than `again_bytes_max` is not repeated, but replaced by the question whether it has arrived. The master reads
     /// that after the last copy. So if it does not have the commit by then, it will not get it. A new epoch is no exception: its master
     /// is often the same node, and a copy for each epoch would queue on the line to it.
-    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> Ask {
+    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestKind {
         let before = self.sent.replace((epoch, now));
         let is_repeated =
             before.is_some_and(|(to, _)| to == epoch || !mutants::broken(Mutant::SentInEachEpoch));
         match &self.ask {
-            Ask::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
+            RequestKind::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
                 self.is_questioned = true;
-                Ask::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
+                RequestKind::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
             }
             ask => {
                 (self.copies, self.is_questioned) = (self.copies.saturating_add(1), false);
@@ -53,8 +53,8 @@ impl Open {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Unanswered {
-    open: BTreeMap<u64, Open>,
+pub struct OpenRequests {
+    open: BTreeMap<u64, OpenRequest>,
     /// The epoch whose master knows the sessions.
     registered: Option<Epoch>,
     register_sent: Option<(Epoch, Now)>,
@@ -64,30 +64,30 @@ pub struct Unanswered {
     pack: Option<u64>,
 }
 
-impl Unanswered {
-    pub fn add(&mut self, id: u64, ask: Ask) {
-        if matches!(ask, Ask::Pack) {
+impl OpenRequests {
+    pub fn add(&mut self, id: u64, ask: RequestKind) {
+        if matches!(ask, RequestKind::Pack) {
             if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
                 return;
             }
             self.pack = Some(id);
         }
-        self.open.insert(id, Open { ask, sent: None, copies: 0, is_questioned: false });
+        self.open.insert(id, OpenRequest { ask, sent: None, copies: 0, is_questioned: false });
         self.fresh = true;
     }
 
     /// See [`SessionAction::Release`].
     pub fn release(&mut self, id: u64, session: u64, asked: u64) {
         self.open.remove(&asked);
-        self.add(id, Ask::Release { session });
+        self.add(id, RequestKind::Release { session });
     }
 
     /// The answer to a sync is also valid for all earlier ones.
     pub fn drop_syncs_before(&mut self, id: u64) {
-        self.open.extract_if(..id, |_, open| open.ask == Ask::Sync).for_each(drop);
+        self.open.extract_if(..id, |_, open| open.ask == RequestKind::Sync).for_each(drop);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Ask)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &RequestKind)> {
         self.open.iter().map(|(id, open)| (*id, &open.ask))
     }
 
@@ -157,14 +157,14 @@ impl Unanswered {
         again_bytes_max: u64,
         sessions: &Sessions,
         now: Now,
-    ) -> Vec<(u64, Ask)> {
+    ) -> Vec<(u64, RequestKind)> {
         self.fresh = false;
         let mut due = Vec::new();
         self.open.retain(|id, open| {
             let may = match open.sent {
                 None => true,
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
-                Some(_) => earlier_commits || !matches!(open.ask, Ask::Commit(_)),
+                Some(_) => earlier_commits || !matches!(open.ask, RequestKind::Commit(_)),
             };
             if !may || !is_wanted(*id, &open.ask, sessions) {
                 return !may;
@@ -207,7 +207,7 @@ impl Unanswered {
                 }
             }
             Answer::SendTouched => {
-                if matches!(&asked.ask, Ask::Commit(commit) if commit.touched.is_none()) {
+                if matches!(&asked.ask, RequestKind::Commit(commit) if commit.touched.is_none()) {
                     self.open.remove(&id);
                     sessions.send_touched(id, out);
                 }
@@ -221,20 +221,20 @@ impl Unanswered {
 /// Whether a request must still be sent. A question is dropped when its session no longer waits for the answer.
 /// (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs the
 /// master is repeated until the master has answered.
-fn is_wanted(id: u64, ask: &Ask, sessions: &Sessions) -> bool {
+fn is_wanted(id: u64, ask: &RequestKind, sessions: &Sessions) -> bool {
     match ask {
-        Ask::NewOids { session: BLOCK_SESSION, .. } => true,
-        Ask::Sync
-        | Ask::ConfirmedSync
-        | Ask::Commit(_)
-        | Ask::CommitAgain { .. }
-        | Ask::NewOids { .. }
-        | Ask::Reserve { .. }
-        | Ask::FirstRoot { .. } => sessions.outstanding(id),
-        Ask::FreeSession { .. }
-        | Ask::Told(_)
-        | Ask::StillCached(_)
-        | Ask::Release { .. }
-        | Ask::Pack => true,
+        RequestKind::NewOids { session: BLOCK_SESSION, .. } => true,
+        RequestKind::Sync
+        | RequestKind::ConfirmedSync
+        | RequestKind::Commit(_)
+        | RequestKind::CommitAgain { .. }
+        | RequestKind::NewOids { .. }
+        | RequestKind::Reserve { .. }
+        | RequestKind::FirstRoot { .. } => sessions.outstanding(id),
+        RequestKind::FreeSession { .. }
+        | RequestKind::PackSeen(_)
+        | RequestKind::StillCached(_)
+        | RequestKind::Release { .. }
+        | RequestKind::Pack => true,
     }
 }

@@ -31,7 +31,7 @@ const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000)
 static RUNNING: Mutex<Option<String>> = Mutex::new(None);
 
 /// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a request to the core.
-pub(crate) async fn show_readiness(ask: impl http::Ask, mut ends: oneshot::Receiver<()>) {
+pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot::Receiver<()>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }

@@ -37,11 +37,11 @@ const STYLE: &str = include_str!("page.css");
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A function that hands a request to the core, and returns its reply.
-pub(crate) trait Ask: Fn(AdminRequest) -> <Self as Ask>::Reply {
+pub(crate) trait RequestFn: Fn(AdminRequest) -> <Self as RequestFn>::Reply {
     type Reply: Future<Output = AdminReply>;
 }
 
-impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> Ask for A {
+impl<A: Fn(AdminRequest) -> F, F: Future<Output = AdminReply>> RequestFn for A {
     type Reply = F;
 }
 
@@ -55,7 +55,7 @@ where
 {
     let measured = monitor.clone();
     let metrics = move |State(ask): State<A>| metrics_page(ask, measured);
-    let front = move |State(ask): State<A>, Query(shown): Query<Shown>| {
+    let front = move |State(ask): State<A>, Query(shown): Query<PageQuery>| {
         front_page(ask, monitor, shown.minutes)
     };
     Router::new()
@@ -78,7 +78,7 @@ where
         .route("/health", page(async |State(ask): State<A>| answer_probe(ask, is_sound).await))
         .route(
             "/slave",
-            page(async |State(ask): State<A>, Query(wanted): Query<Wanted>| {
+            page(async |State(ask): State<A>, Query(wanted): Query<LagQuery>| {
                 answer_probe(ask, move |status| is_slave(status, wanted.lag_bytes)).await
             }),
         )
@@ -96,13 +96,13 @@ where
 }
 
 #[derive(Deserialize)]
-struct Wanted {
+struct LagQuery {
     /// A slave that is further behind does not count.
     lag_bytes: Option<u64>,
 }
 
 #[derive(Deserialize)]
-struct Shown {
+struct PageQuery {
     /// The length of the time axis.
     minutes: Option<u64>,
 }
@@ -121,7 +121,7 @@ pub enum NoStatus {
 
 /// The answer to a question that sends clients to this node or away from it. It takes `CUT_OFF_MS` at most.
 pub(crate) async fn for_balancers(
-    ask: impl Ask,
+    ask: impl RequestFn,
     question: fn(&Status) -> Judgement,
 ) -> Result<Judgement, NoStatus> {
     let began = Instant::now();
@@ -136,7 +136,7 @@ pub(crate) async fn for_balancers(
     }
 }
 
-async fn answer_probe(ask: impl Ask, judge: impl FnOnce(&Status) -> Judgement) -> Response {
+async fn answer_probe(ask: impl RequestFn, judge: impl FnOnce(&Status) -> Judgement) -> Response {
     yes_or_no(status(ask).await.map(|status| judge(&status)))
 }
 
@@ -152,14 +152,14 @@ fn unavailable(why: impl Display) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response()
 }
 
-async fn raw_status(ask: impl Ask) -> Response {
+async fn raw_status(ask: impl RequestFn) -> Response {
     match reply(ask, Verb::Status(admin::Status {})).await {
         Ok(reply) => ([(header::CONTENT_TYPE, "application/json")], reply.json).into_response(),
         Err(why) => unavailable(why),
     }
 }
 
-async fn metrics_page(ask: impl Ask, monitor: Arc<Monitor>) -> Response {
+async fn metrics_page(ask: impl RequestFn, monitor: Arc<Monitor>) -> Response {
     match status(ask).await {
         Ok(status) => {
             let text = monitor.metrics(Some(&status));
@@ -169,7 +169,7 @@ async fn metrics_page(ask: impl Ask, monitor: Arc<Monitor>) -> Response {
     }
 }
 
-async fn front_page(ask: impl Ask, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response {
+async fn front_page(ask: impl RequestFn, monitor: Arc<Monitor>, minutes: Option<u64>) -> Response {
     let history = read(&ask, Verb::History(admin::History::default()));
     let settings = read(&ask, Verb::ConfigShow(admin::ConfigShow {}));
     match tokio::try_join!(status(&ask), history, settings) {
@@ -184,16 +184,16 @@ async fn front_page(ask: impl Ask, monitor: Arc<Monitor>, minutes: Option<u64>) 
     }
 }
 
-pub(super) async fn status(ask: impl Ask) -> Result<Status, NoStatus> {
+pub(super) async fn status(ask: impl RequestFn) -> Result<Status, NoStatus> {
     read(ask, Verb::Status(admin::Status {})).await
 }
 
-async fn read<T: DeserializeOwned>(ask: impl Ask, verb: Verb) -> Result<T, NoStatus> {
+async fn read<T: DeserializeOwned>(ask: impl RequestFn, verb: Verb) -> Result<T, NoStatus> {
     let json = reply(ask, verb).await?.json;
     serde_json::from_slice(&json).map_err(NoStatus::Unreadable)
 }
 
-async fn reply(ask: impl Ask, verb: Verb) -> Result<AdminReply, NoStatus> {
+async fn reply(ask: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> {
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;

@@ -2,7 +2,7 @@
 
 use crate::delays::RESERVATION_MS;
 use crate::durus::testing::*;
-use crate::durus::{Ask, Holder, Reservation, Reservations, SessionAction, SessionKey};
+use crate::durus::{Holder, RequestKind, Reservation, Reservations, SessionAction, SessionKey};
 use crate::types::{CommitId, ConnId, NodeId, Oid, Seq};
 
 /// What a thread waits for.
@@ -54,7 +54,10 @@ impl Contest {
         self.node.sync_all();
         for action in self.node.asked() {
             match action {
-                SessionAction::Ask { id, ask: Ask::Reserve { session, touched, hold_ms } } => {
+                SessionAction::Ask {
+                    id,
+                    ask: RequestKind::Reserve { session, touched, hold_ms },
+                } => {
                     let (session, hold_ms) = (key(session), hold_ms.max(RESERVATION_MS));
                     let wanted = Reservation { asker: id, request: id, session, hold_ms, touched };
                     self.turns.ask(wanted, self.node.now);

@@ -198,7 +198,7 @@ fn an_implausible_promise_is_ignored() {
 }
 
 fn ask(fixture: &mut Fixture, target: u64) {
-    let asked = PromoteAsked {
+    let asked = PromoteRequest {
         target: NodeId(target),
         asked_by: "ann".into(),
         why: "n2 was asked for".into(),

@@ -5,7 +5,7 @@ use packmaster_proto::control::{Beat, FenceRequest, NodeReport, PackTurn};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::CONTROLLER_EVERY_US;
-use crate::failover::controller::{Controller, ControllerAction, PromoteAsked, preflight};
+use crate::failover::controller::{Controller, ControllerAction, PromoteRequest, preflight};
 use crate::failover::election::Report;
 use crate::node::state::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
@@ -55,7 +55,12 @@ impl Leader {
         self.controller.on_report(from, report);
     }
 
-    pub(in crate::node) fn ask_promote(&mut self, asked: PromoteAsked, epoch: Epoch, cx: &Context) {
+    pub(in crate::node) fn ask_promote(
+        &mut self,
+        asked: PromoteRequest,
+        epoch: Epoch,
+        cx: &Context,
+    ) {
         self.controller.ask_promote(asked, epoch, cx.now);
     }
 

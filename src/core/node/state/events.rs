@@ -4,7 +4,7 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::failover::controller::PromoteAsked;
+use crate::failover::controller::PromoteRequest;
 use crate::failover::election::Report;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
@@ -41,7 +41,7 @@ pub enum Event {
     /// On the Raft leader: a voter has reported its position.
     Reported(NodeId, Box<Report>),
     /// On the Raft leader: an administrator wants another master, and knew of this epoch.
-    PromoteAsked(PromoteAsked, Epoch),
+    PromoteAsked(PromoteRequest, Epoch),
     /// On the master: commits must wait until that node has everything and is elected.
     HoldCommits(NodeId),
     /// The pack for which commits were held has ended.

@@ -1,13 +1,13 @@
 use packmaster_proto::proxy::NodeState;
 
 use super::*;
-use crate::durus::Ask;
+use crate::durus::RequestKind;
 use crate::types::{BootId, Epoch};
 
 const NOW: Now = Now { mono_us: 1_000_000, wall_us: 0 };
 
 fn sync(id: u64) -> Request {
-    Request { epoch: Epoch(4), boot: BootId(2), incarnation: 1, id, ask: Ask::Sync }
+    Request { epoch: Epoch(4), boot: BootId(2), incarnation: 1, id, ask: RequestKind::Sync }
 }
 
 /// Three voters on the links 1 to 3. The first one is the master.

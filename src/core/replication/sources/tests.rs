@@ -63,7 +63,7 @@ fn after_a_wrong_block_its_sender_is_not_asked_for_a_while() {
     assert_eq!(sources.refuse(B, at(2)), 5000);
     plan.bad(B, 0);
     let again = plan.next(&sources, at(2), |_| 10).unwrap();
-    assert_eq!(again, Ask { of: C, block: 0, elsewhere: true });
+    assert_eq!(again, FetchRequest { of: C, block: 0, elsewhere: true });
     assert_eq!(ask_all(&mut plan, &sources, at(2)), [(C, 2)]);
     assert_eq!(sources.usable(at(5001)), [C, A]);
     assert_eq!(sources.usable(at(5002)), [B, C, A]);
@@ -115,7 +115,10 @@ fn after_a_lost_connection_a_node_is_asked_again_for_the_base() {
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1)]);
     sources.on_connection(B, false);
     plan.give_back_all_of(B, true);
-    assert_eq!(plan.next(&sources, at(2), |_| 10), Some(Ask { of: C, block: 0, elsewhere: true }));
+    assert_eq!(
+        plan.next(&sources, at(2), |_| 10),
+        Some(FetchRequest { of: C, block: 0, elsewhere: true })
+    );
     assert_eq!(sources.probe(at(2)), [B]);
     // The connection is open again. The request may have been lost, so it is repeated to the same node.
     sources.on_connection(C, true);

@@ -31,7 +31,7 @@ use tokio::runtime::Handle;
 use self::mount::MountCheck;
 use self::stored::StoredReport;
 use super::admin_gateway::AdminGateway;
-use super::files::{Asker, DataFile, Files};
+use super::files::{CoreClient, DataFile, Files};
 use crate::archive::{self, Current, Health, Keys, Store, Update, WriteError, Writer, Written};
 use crate::disk::last::Last;
 use crate::node::datadir::believed_time::BelievedTime;
@@ -58,7 +58,7 @@ const SEARCH_FOR: Duration = Duration::from_secs(10);
 struct Term {
     orders: ArchiveOrders,
     settings: Settings,
-    asker: Asker,
+    asker: CoreClient,
     directory: PathBuf,
     log: Logger,
     health: Health,
@@ -80,8 +80,11 @@ pub(in crate::node) fn start(
     disk: Arc<dyn Disk>,
     log: Logger,
 ) {
-    let (asker, directory, failed) =
-        (Asker { gateway, runtime: Handle::current(), disk }, directory.to_owned(), log.clone());
+    let (asker, directory, failed) = (
+        CoreClient { gateway, runtime: Handle::current(), disk },
+        directory.to_owned(),
+        log.clone(),
+    );
     if let Err(error) = spawn("archive orders", move || take_turns(&asker, &directory, &log)) {
         warn!(failed, "this node can't write to an archive"; "why" => %error);
     }
@@ -91,7 +94,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()
     std::thread::Builder::new().name(name.into()).spawn(work).map(drop)
 }
 
-fn take_turns(asker: &Asker, directory: &Path, log: &Logger) {
+fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     let backup_file = directory.join(LAST_BACKUP);
     let mut backup_wall_us = std::fs::read_to_string(&backup_file)
         .ok()
@@ -148,7 +151,7 @@ impl Term {
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
         time: ClusterTime,
-        asker: &Asker,
+        asker: &CoreClient,
         directory: &Path,
         log: &Logger,
     ) -> Arc<Term> {

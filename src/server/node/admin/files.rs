@@ -15,14 +15,14 @@ use super::admin_gateway::AdminGateway;
 
 /// Asks the core, and reads its files, from a thread of its own.
 #[derive(Clone)]
-pub(super) struct Asker {
+pub(super) struct CoreClient {
     pub gateway: AdminGateway,
     pub runtime: Handle,
     /// The node's own, which checks each read.
     pub disk: Arc<dyn Disk>,
 }
 
-impl Asker {
+impl CoreClient {
     pub fn ask(&self, verb: Verb) -> Result<AdminReply, ReplicaError> {
         let request = AdminRequest { verb: Some(verb), ..AdminRequest::default() };
         // The runtime may shut down while this waits.
@@ -55,7 +55,7 @@ pub(super) struct Files {
 
 impl Files {
     /// `known`: a file of an earlier list, which need not be opened again.
-    pub fn list(asker: &Asker, known: Option<&DataFile>) -> Result<Files, ReplicaError> {
+    pub fn list(asker: &CoreClient, known: Option<&DataFile>) -> Result<Files, ReplicaError> {
         let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = &asker.disk;

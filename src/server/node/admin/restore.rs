@@ -14,7 +14,7 @@ use packmaster_proto::admin::{AdminReply, PlanRestore, Upload};
 use tokio::runtime::Handle;
 
 use super::admin_gateway::AdminGateway;
-use super::files::Asker;
+use super::files::CoreClient;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
@@ -51,7 +51,7 @@ impl RestoreDesk {
             plans.push((asked.plan, None));
             let (desk, asker) = (
                 self.clone(),
-                Asker {
+                CoreClient {
                     gateway: gateway.clone(),
                     runtime: Handle::current(),
                     disk: self.disk.clone(),

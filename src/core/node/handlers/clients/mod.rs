@@ -12,7 +12,7 @@ use crate::durus::{CloseReason, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::startup_queue::StartupQueue;
 use crate::node::state::{Context, Setup};
-use crate::replication::unanswered::Unanswered;
+use crate::replication::unanswered::OpenRequests;
 use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};
 
@@ -29,7 +29,7 @@ pub struct Clients {
     /// what becomes of that.
     held: bool,
     startup_queue: StartupQueue,
-    requests: Unanswered,
+    requests: OpenRequests,
     counting: Option<top::Counting>,
 }
 
@@ -42,7 +42,7 @@ impl Clients {
             has_served: false,
             held: false,
             startup_queue: StartupQueue::default(),
-            requests: Unanswered::default(),
+            requests: OpenRequests::default(),
             counting: None,
         }
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
-use crate::durus::{Answer, Ask, Limits};
+use crate::durus::{Answer, Limits, RequestKind};
 use crate::node::state::{Action, Context, Handled, bad, peers, voter};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
@@ -200,8 +200,8 @@ impl Follower {
         let request = requests::request(request)?;
         let Request { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {
-            Ask::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
-            Ask::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
+            RequestKind::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
+            RequestKind::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
             _ => true,
         };
         if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
@@ -217,9 +217,9 @@ impl Follower {
         Ok(())
     }
 
-    fn refusal(&self, ask: &Ask, cx: &Context) -> Option<String> {
+    fn refusal(&self, ask: &RequestKind, cx: &Context) -> Option<String> {
         // An earlier copy may be stored, so this is not a conflict.
-        if let Ask::Commit(commit) = ask
+        if let RequestKind::Commit(commit) = ask
             && commit.base < self.proved_from
         {
             let base = commit.base;
@@ -235,8 +235,8 @@ impl Follower {
 }
 
 /// A proxy has limits of its own, which may be higher.
-fn exceeded(ask: &Ask, limits: &Limits) -> Option<&'static str> {
-    let Ask::Commit(commit) = ask else { return None };
+fn exceeded(ask: &RequestKind, limits: &Limits) -> Option<&'static str> {
+    let RequestKind::Commit(commit) = ask else { return None };
     let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();
     [
         (commit.bytes() > limits.transaction_bytes_max, "transaction_bytes_max"),

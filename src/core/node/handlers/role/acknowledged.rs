@@ -8,7 +8,7 @@ use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::{Asker, send_answer};
+use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
 use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
@@ -26,7 +26,7 @@ impl Role {
     }
 
     /// The answer to a sync. It covers everything that clients of the asking node may have been told before.
-    pub fn synced_to(&self, asker: &Asker, cx: &Context) -> Seq {
+    pub fn synced_to(&self, asker: &RequestOrigin, cx: &Context) -> Seq {
         match asker.is_of(cx.setup.id) {
             true => self.visible(cx),
             false => cx.file.committed(),
@@ -35,9 +35,9 @@ impl Role {
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
         let Role::Master(master) = &*self else { return };
-        let done = |(seq, asker): &(&Seq, &Asker)| **seq <= told_to(asker, cx);
+        let done = |(seq, asker): &(&Seq, &RequestOrigin)| **seq <= acknowledged_for(asker, cx);
         let done = master.in_flight.range(..=self.visible(cx)).filter(done);
-        let done: Vec<(Seq, Asker)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
+        let done: Vec<(Seq, RequestOrigin)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
             milestones::reach(Milestone::Acknowledged(seq));
             if let Some(master) = self.master() {
@@ -98,7 +98,7 @@ impl Role {
 }
 
 /// Up to where the client behind this request may be told that a commit is stored.
-pub(super) fn told_to(asker: &Asker, cx: &Context) -> Seq {
+pub(super) fn acknowledged_for(asker: &RequestOrigin, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
     match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
         true => cx.acknowledged.upto().min(cx.file.committed()),

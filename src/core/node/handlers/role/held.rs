@@ -8,9 +8,9 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
-use crate::durus::{Answer, CommitAsk, Requested, Reservation};
+use crate::durus::{Answer, CommitData, Requested, Reservation};
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::{Asker, send_answer, send_sign_of_life};
+use crate::node::handlers::role::serve::{RequestOrigin, send_answer, send_sign_of_life};
 use crate::node::state::Context;
 use crate::types::{Oid, Seq};
 
@@ -18,7 +18,7 @@ impl Role {
     /// A session asks for a reservation. `poll_held` grants it.
     pub(super) fn on_reserve(
         &mut self,
-        asker: Asker,
+        asker: RequestOrigin,
         session: u64,
         touched: Option<RoaringTreemap>,
         hold_ms: u64,
@@ -36,7 +36,7 @@ impl Role {
     }
 
     /// The session does not need the reservation any more that it has asked for before this request.
-    pub fn release(&mut self, asker: &Asker, session: u64) {
+    pub fn release(&mut self, asker: &RequestOrigin, session: u64) {
         if let Some(master) = self.master() {
             master.reservations.end(asker.session(session), asker.id);
         }
@@ -45,10 +45,10 @@ impl Role {
     /// Keeps the commit if it must be delayed. Otherwise returns it.
     pub fn unless_held(
         &mut self,
-        asker: Asker,
-        commit: Arc<CommitAsk>,
+        asker: RequestOrigin,
+        commit: Arc<CommitData>,
         cx: &mut Context,
-    ) -> Option<Arc<CommitAsk>> {
+    ) -> Option<Arc<CommitData>> {
         let (now, handing_over) = (cx.now, self.holds_for(cx).is_some());
         let Some(master) = self.master() else { return Some(commit) };
         let session = asker.session(commit.session);
@@ -63,7 +63,7 @@ impl Role {
     }
 
     /// Whether the commit of this request is delayed, or is being built.
-    pub fn is_held(&self, asker: &Asker) -> bool {
+    pub fn is_held(&self, asker: &RequestOrigin) -> bool {
         let Role::Master(master) = self else { return false };
         master.held.iter().any(|(held, _)| held == asker)
             || master.preparing.as_ref().is_some_and(|it| it.asker == *asker)

@@ -9,28 +9,28 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::durus::CommitAsk;
+use crate::durus::CommitData;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::Asker;
+use crate::node::handlers::role::serve::RequestOrigin;
 use crate::node::state::Context;
 use crate::shelf::Building;
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct Preparing {
-    pub(super) asker: Asker,
-    commit: Arc<CommitAsk>,
+    pub(super) asker: RequestOrigin,
+    commit: Arc<CommitData>,
     building: Building,
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
-pub(super) fn is_large(commit: &CommitAsk, cx: &Context) -> bool {
+pub(super) fn is_large(commit: &CommitData, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 
 impl Role {
     /// Begins to build the commit's transaction. `prepare_on` does the rest.
-    pub fn prepare(&mut self, asker: Asker, commit: Arc<CommitAsk>, cx: &mut Context) {
+    pub fn prepare(&mut self, asker: RequestOrigin, commit: Arc<CommitData>, cx: &mut Context) {
         let building = Building::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");

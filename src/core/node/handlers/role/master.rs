@@ -13,13 +13,13 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::Retry;
-use crate::durus::{Answer, BaseOids, CommitAsk, FirstRoot, Holder, OidPool, Reservations};
+use crate::durus::{Answer, BaseOids, CommitData, FirstRoot, Holder, OidPool, Reservations};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::handover::Handover;
 use crate::node::handlers::role::large_commits::Preparing;
 use crate::node::handlers::role::register::Registered;
-use crate::node::handlers::role::serve::{Asker, WantedOids};
+use crate::node::handlers::role::serve::{OidRequest, RequestOrigin};
 use crate::node::state::{Context, Event, Handled, MasterOf, bad, local_file};
 use crate::replication::confirm::Confirm;
 use crate::replication::follower::{AppendAck, Follower};
@@ -60,17 +60,17 @@ pub struct Master {
     pub(super) followers: BTreeMap<NodeId, Follower>,
     pub(super) missed: missed::Missed,
     /// Reads that wait until a majority has confirmed this mastership.
-    pub(super) confirm: Confirm<Asker>,
+    pub(super) confirm: Confirm<RequestOrigin>,
     pub(super) confirm_sent: Retry,
     /// Commits that are not acknowledged yet, with the requests to answer.
-    pub(super) in_flight: BTreeMap<Seq, Asker>,
+    pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
     pub(super) registered: BTreeMap<Holder, Registered>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
-    pub(super) refused: BTreeMap<Asker, Answer>,
+    pub(super) refused: BTreeMap<RequestOrigin, Answer>,
     pub(super) oids: OidPool,
     /// Requests that wait for the next block of oids.
-    pub(super) oids_wanted: VecDeque<WantedOids>,
+    pub(super) oids_wanted: VecDeque<OidRequest>,
     pub(super) block_asked: Retry,
     /// Blocks of oids that arrived before this master opened.
     pub(super) oid_blocks: Vec<(Oid, Oid)>,
@@ -78,11 +78,11 @@ pub struct Master {
     pub(super) pack_asked: Retry,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: Handover,
-    pub(super) reservations: Reservations<Asker>,
+    pub(super) reservations: Reservations<RequestOrigin>,
     /// Decides which client creates the root of a new, empty database.
-    pub(super) first_root: FirstRoot<Asker>,
+    pub(super) first_root: FirstRoot<RequestOrigin>,
     /// Commits that are checked later: see `held`.
-    pub(super) held: Vec<(Asker, Arc<CommitAsk>)>,
+    pub(super) held: Vec<(RequestOrigin, Arc<CommitData>)>,
     /// Some of them were delayed for another reason than the reservation, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.

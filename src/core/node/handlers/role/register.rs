@@ -17,11 +17,11 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
-use crate::durus::{Answer, BLOCK_SESSION, CommitAsk, Holder, OidUse, SessionKey, StillCached};
+use crate::durus::{Answer, BLOCK_SESSION, CommitData, Holder, OidUse, SessionKey, StillCached};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{Asker, send_answer};
+use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
 use crate::node::state::{Context, Handled, bad, consensus};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
@@ -40,13 +40,13 @@ pub struct Registered {
 
 impl Registered {
     /// Whether the commit would store a new object in place of a restored one. It may have begun before its session learned that.
-    pub(super) fn is_mistaken(&self, commit: &CommitAsk) -> bool {
+    pub(super) fn is_mistaken(&self, commit: &CommitData) -> bool {
         let of = |session| self.revived.get(&session).into_iter().flatten();
         of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
             || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
     }
 
-    fn has_sent(&self, asker: &Asker) -> bool {
+    fn has_sent(&self, asker: &RequestOrigin) -> bool {
         self.boot == asker.boot && self.incarnation == asker.incarnation
     }
 
@@ -59,7 +59,7 @@ impl Registered {
 
 impl Master {
     /// Whether the process that has sent the request has registered its sessions.
-    pub fn has_registered(&self, asker: &Asker) -> bool {
+    pub fn has_registered(&self, asker: &RequestOrigin) -> bool {
         self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
     }
 
@@ -248,7 +248,7 @@ impl Role {
         self.update_usable_holes(cx);
     }
 
-    pub(super) fn on_told(&mut self, asker: Asker, told: Generation, cx: &mut Context) {
+    pub(super) fn on_told(&mut self, asker: RequestOrigin, told: Generation, cx: &mut Context) {
         let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
         if let Some(known) = known {
             known.told = known.told.max(told);
@@ -257,7 +257,12 @@ impl Role {
         send_answer(asker, Answer::Done, cx);
     }
 
-    pub(super) fn on_still_cached(&mut self, asker: Asker, cached: StillCached, cx: &mut Context) {
+    pub(super) fn on_still_cached(
+        &mut self,
+        asker: RequestOrigin,
+        cached: StillCached,
+        cx: &mut Context,
+    ) {
         let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
         if let Some(known) = known.filter(|_| cached.generation == cx.file.generation()) {
             known.still_cached = Some(cached);

@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
 use crate::durus::{
-    Allocation, Answer, Ask, BLOCK_OIDS_MAX, CommitAsk, CommitCheck, CommitRequest, Holder,
-    SessionKey,
+    Allocation, Answer, BLOCK_OIDS_MAX, CommitCheck, CommitData, CommitRequest, Holder,
+    RequestKind, SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::acknowledged::told_to;
+use crate::node::handlers::role::acknowledged::acknowledged_for;
 use crate::node::handlers::role::large_commits::is_large;
 use crate::node::handlers::role::master::next_time_us;
 use crate::node::state::{Context, Handled, consensus, peers};
@@ -37,7 +37,7 @@ const REFUSED_MAX: usize = 10_000;
 /// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
 /// again with number 1, so the answer for one process must never be sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Asker {
+pub struct RequestOrigin {
     /// For a proxy: the node that has passed the request on, and gets the answer.
     pub(super) node: NodeId,
     pub(super) boot: BootId,
@@ -47,13 +47,13 @@ pub struct Asker {
 
 /// A request for oids, which waits if the master has too few left.
 #[derive(Serialize, Deserialize)]
-pub struct WantedOids {
-    asker: Asker,
+pub struct OidRequest {
+    asker: RequestOrigin,
     session: u64,
     count: u32,
 }
 
-impl Asker {
+impl RequestOrigin {
     /// Whether the request is that of a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
         self.holder() == Holder::Node(node)
@@ -71,8 +71,8 @@ impl Asker {
     }
 }
 
-pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
-    let Asker { node, boot, id, .. } = to;
+pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
+    let RequestOrigin { node, boot, id, .. } = to;
     let epoch = cx.voter.promised();
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
     let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
@@ -82,9 +82,9 @@ pub(super) fn send_answer(to: Asker, answer: Answer, cx: &mut Context) {
 
 /// Answers a repeated request that must still wait. A proxy that gets no answers leaves its node, and its sessions lose
 /// their reservations. No request has the number 0, so nothing else happens.
-pub(super) fn send_sign_of_life(to: Asker, cx: &mut Context) {
+pub(super) fn send_sign_of_life(to: RequestOrigin, cx: &mut Context) {
     if matches!(to.holder(), Holder::Proxy(_)) {
-        send_answer(Asker { id: 0, ..to }, Answer::Done, cx);
+        send_answer(RequestOrigin { id: 0, ..to }, Answer::Done, cx);
     }
 }
 
@@ -101,7 +101,7 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
 }
 
 /// Whether this node has the generation of which a request speaks. If not, the request is repeated.
-fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bool {
+fn has_generation(asker: &RequestOrigin, generation: Generation, cx: &mut Context) -> bool {
     let checked = within("told generation", generation.0, cx.file.generation().0, 0);
     // A proxy may be ahead of the master that it asks, and its node is not to blame.
     if let Err(number) = &checked
@@ -114,11 +114,17 @@ fn has_generation(asker: &Asker, generation: Generation, cx: &mut Context) -> bo
 
 impl Role {
     /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
-    fn on_commit_again(&mut self, asker: Asker, commit_id: CommitId, copy: u32, cx: &mut Context) {
+    fn on_commit_again(
+        &mut self,
+        asker: RequestOrigin,
+        commit_id: CommitId,
+        copy: u32,
+        cx: &mut Context,
+    ) {
         if self.answer_refused(&asker, cx) {
             return;
         }
-        let told = told_to(&asker, cx);
+        let told = acknowledged_for(&asker, cx);
         match cx.file.checker().find(commit_id) {
             Some(seq) if seq <= told || mutants::broken(Mutant::AgainIsTold) => {
                 send_answer(asker, Answer::Committed(seq), cx);
@@ -136,7 +142,7 @@ impl Role {
 
     fn append_commit(
         &mut self,
-        asker: Asker,
+        asker: RequestOrigin,
         request: &CommitRequest<'_>,
         made: Option<Building>,
         cx: &mut Context,
@@ -159,8 +165,8 @@ impl Role {
 
     // ---- oids ----
 
-    fn grant_oids(&mut self, wanted: WantedOids, cx: &mut Context) {
-        let WantedOids { asker, session, count } = wanted;
+    fn grant_oids(&mut self, wanted: OidRequest, cx: &mut Context) {
+        let OidRequest { asker, session, count } = wanted;
         let key = asker.session(session);
         let shelf = cx.file.shelf();
         let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
@@ -241,7 +247,12 @@ impl Role {
     // ---- commits ----
 
     /// Checks a commit and appends it, unless it must wait. If it was refused before, the answer is repeated.
-    pub fn on_commit(&mut self, asker: Asker, commit: Arc<CommitAsk>, cx: &mut Context) -> Handled {
+    pub fn on_commit(
+        &mut self,
+        asker: RequestOrigin,
+        commit: Arc<CommitData>,
+        cx: &mut Context,
+    ) -> Handled {
         if self.answer_refused(&asker, cx) {
             return Ok(());
         }
@@ -253,7 +264,7 @@ impl Role {
     }
 
     /// Repeats the answer if the commit was refused before, and returns whether it was.
-    fn answer_refused(&mut self, asker: &Asker, cx: &mut Context) -> bool {
+    fn answer_refused(&mut self, asker: &RequestOrigin, cx: &mut Context) -> bool {
         let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
         let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
         answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
@@ -263,8 +274,8 @@ impl Role {
     /// (`large_commits`).
     pub fn check_and_append(
         &mut self,
-        asker: Asker,
-        commit: Arc<CommitAsk>,
+        asker: RequestOrigin,
+        commit: Arc<CommitData>,
         made: Option<Building>,
         cx: &mut Context,
     ) -> Handled {
@@ -330,11 +341,11 @@ impl Role {
 
     fn decide_commit(
         &mut self,
-        asker: &Asker,
+        asker: &RequestOrigin,
         request: &CommitRequest<'_>,
         cx: &mut Context,
     ) -> Handled<CommitCheck> {
-        let acknowledged = told_to(asker, cx);
+        let acknowledged = acknowledged_for(asker, cx);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
         // This master serves before Raft has its `Opened`.
         let restored =
@@ -361,14 +372,14 @@ impl Role {
         if !master.open || epoch != master.epoch {
             return Ok(());
         }
-        let asker = Asker { node: from, boot, incarnation, id };
+        let asker = RequestOrigin { node: from, boot, incarnation, id };
         if !master.has_registered(&asker) {
             send_answer(asker, Answer::RegisterFirst, cx);
             return Ok(());
         }
         match ask {
-            Ask::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
-            Ask::Commit(commit) => {
+            RequestKind::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            RequestKind::Commit(commit) => {
                 // No client was told of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
                 let ours = cx.file.tip().seq.0;
@@ -383,47 +394,49 @@ impl Role {
                 }
                 return self.on_commit(asker, commit, cx);
             }
-            Ask::CommitAgain { commit_id, copy } => {
+            RequestKind::CommitAgain { commit_id, copy } => {
                 self.on_commit_again(asker, commit_id, copy, cx)
             }
-            Ask::NewOids { session, count } => {
+            RequestKind::NewOids { session, count } => {
                 self.grant_oids(
-                    WantedOids { asker, session, count: count.min(BLOCK_OIDS_MAX) },
+                    OidRequest { asker, session, count: count.min(BLOCK_OIDS_MAX) },
                     cx,
                 );
             }
-            Ask::Sync => self.on_sync(asker, false, cx),
-            Ask::ConfirmedSync => self.on_sync(asker, true, cx),
-            Ask::Pack => {
+            RequestKind::Sync => self.on_sync(asker, false, cx),
+            RequestKind::ConfirmedSync => self.on_sync(asker, true, cx),
+            RequestKind::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, Answer::Done, cx);
             }
-            Ask::Told(told) if has_generation(&asker, told, cx) => self.on_told(asker, told, cx),
-            Ask::StillCached(cached) if has_generation(&asker, cached.generation, cx) => {
+            RequestKind::PackSeen(told) if has_generation(&asker, told, cx) => {
+                self.on_told(asker, told, cx)
+            }
+            RequestKind::StillCached(cached) if has_generation(&asker, cached.generation, cx) => {
                 self.on_still_cached(asker, cached, cx);
             }
-            Ask::Told(_) | Ask::StillCached(_) => {}
-            ask => self.on_session_ask(asker, ask, cx),
+            RequestKind::PackSeen(_) | RequestKind::StillCached(_) => {}
+            ask => self.on_session_request(asker, ask, cx),
         }
         Ok(())
     }
 
     /// Handles requests that concern only the session and nothing in the file.
-    fn on_session_ask(&mut self, asker: Asker, ask: Ask, cx: &mut Context) {
+    fn on_session_request(&mut self, asker: RequestOrigin, ask: RequestKind, cx: &mut Context) {
         let now = cx.now;
         let Some(master) = self.master() else { return };
         match ask {
-            Ask::FirstRoot { session } => {
+            RequestKind::FirstRoot { session } => {
                 master.first_root.ask(asker, asker.session(session), now);
             }
-            Ask::Reserve { session, touched, hold_ms } => {
+            RequestKind::Reserve { session, touched, hold_ms } => {
                 self.on_reserve(asker, session, touched, hold_ms, cx);
             }
-            Ask::Release { session } => {
+            RequestKind::Release { session } => {
                 self.release(&asker, session);
                 send_answer(asker, Answer::Done, cx);
             }
-            Ask::FreeSession { session } => {
+            RequestKind::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);

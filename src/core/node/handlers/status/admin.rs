@@ -20,7 +20,7 @@ use crate::admin::{
 };
 use crate::control::{self, Applied, Member, Refusal, settings};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, Retry};
-use crate::failover::controller::{PromoteAsked, may_promote, preflight};
+use crate::failover::controller::{PromoteRequest, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::status::admin::members::{
@@ -31,16 +31,16 @@ use crate::node::state::{Context, Event, Handled, consensus, time};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
 
-mod declined;
-mod heard;
+mod forwarded;
 mod maintenance;
 mod members;
+mod rejection;
 mod restore;
 
-use declined::Declined;
-use heard::Heard;
+use forwarded::ForwardedRequests;
 use maintenance::{ask_drain, ask_pause, ask_schedule};
 use members::what_was_set;
+use rejection::Rejection;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
 const OPEN_MAX: usize = 1000;
@@ -52,7 +52,7 @@ const OPEN_MAX: usize = 1000;
 /// request learns the result, whichever leader has proposed it. If a request was given to the leader of one term, and
 /// is not applied when the first entry of a later term is, then it never will be. Only then it is given to the next
 /// leader, so that it is carried out only once. Within a term it is repeated under the same number, since the request
-/// or its answer is lost if a connection is not up. The leader recognises it (`heard`).
+/// or its answer is lost if a connection is not up. The leader recognises it (`forwarded`).
 ///
 /// A request also contains what it acts on (`Seen`), as this node knew it when it took the request. If the request is
 /// delayed, or another leader must be found, it must not be applied to something newer: to another pack, to a setting
@@ -62,8 +62,8 @@ const OPEN_MAX: usize = 1000;
 pub struct Admin {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
-    open: BTreeMap<u64, Open>,
-    heard: Heard,
+    open: BTreeMap<u64, OpenRequest>,
+    heard: ForwardedRequests,
 }
 
 impl Admin {
@@ -73,7 +73,7 @@ impl Admin {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Open {
+struct OpenRequest {
     /// The shell's number for the answer.
     request: u64,
     message: AdminRequest,
@@ -85,7 +85,7 @@ struct Open {
     forwarded: Retry,
 }
 
-impl Open {
+impl OpenRequest {
     /// Sends the request to the leader of the present term, if that is due.
     fn forward(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
         if !self.forwarded.take(FORWARD_AGAIN_MS, cx.now) {
@@ -161,15 +161,15 @@ fn ask_setting(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     let ConfigSet { name, value } = set;
     let checked = settings::canonical(&name, &value)?;
     let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
-        return Ok(Asks::Already(format!("{name} is {shown:?} already")));
+        return Ok(Plan::Already(format!("{name} is {shown:?} already")));
     }
     let after = seen.setting_changed;
-    Ok(Asks::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
+    Ok(Plan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
 }
 
 fn lag_of(target: NodeId, cx: &Context) -> String {
@@ -188,9 +188,9 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
 }
 
 impl Admin {
-    fn tell(&mut self, number: u64, done: Result<String, Declined>, cx: &mut Context) {
-        let Some(Open { request, message, .. }) = self.open.remove(&number) else { return };
-        cx.answer_request(request, declined::answer(&message, done));
+    fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
+        let Some(OpenRequest { request, message, .. }) = self.open.remove(&number) else { return };
+        cx.answer_request(request, rejection::answer(&message, done));
     }
 
     /// The Raft leader has answered a request that this node passed on.
@@ -203,7 +203,7 @@ impl Admin {
         let asked = asked.ok_or("an answer without a recipient")?;
         let reply = AdminReply::decode(reply)?;
         // A late answer of an earlier leader says nothing about what the present one does.
-        let fits = |open: &Open| open.given == Some(term) && open.message.id == reply.id;
+        let fits = |open: &OpenRequest| open.given == Some(term) && open.message.id == reply.id;
         if is_ours(&asked, cx)
             && self.open.get(&asked.number).is_some_and(fits)
             && let Some(open) = self.open.remove(&asked.number)
@@ -235,7 +235,7 @@ impl Admin {
             }
             Applied::Refused(why) => {
                 let Some(open) = self.open.get(&asked.number) else { return };
-                let declined = Declined::by_state(why.clone(), &open.seen, cx);
+                let declined = Rejection::by_state(why.clone(), &open.seen, cx);
                 self.tell(asked.number, Err(declined), cx);
             }
         }
@@ -342,7 +342,7 @@ fn answer_as_leader(
     seen: &Seen,
     own: &Beat,
     cx: &mut Context,
-) -> Option<Result<String, Declined>> {
+) -> Option<Result<String, Rejection>> {
     let asked_by = request.asked_by;
     let decided = match request.verb {
         Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
@@ -350,16 +350,16 @@ fn answer_as_leader(
         Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
         Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
         Some(Verb::Promote(promote)) if !promote.accept_loss => {
-            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Declined::from));
+            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Rejection::from));
         }
-        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Declined::from),
+        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
     };
     match decided {
-        Ok(Asks::Already(done)) => Some(Ok(done)),
-        Ok(Asks::For(kind)) => {
+        Ok(Plan::Already(done)) => Some(Ok(done)),
+        Ok(Plan::For(kind)) => {
             let done = what_was_done(&kind, cx);
             let refused =
-                consensus::propose_asked(asked, kind, cx).err().map(Declined::soon).map(Err);
+                consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
             let early = mutants::broken(Mutant::SaidBeforeDone);
             refused.or_else(|| early.then_some(Ok(done)))
         }
@@ -375,7 +375,7 @@ fn ask_other(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     match verb {
         Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
@@ -383,7 +383,7 @@ fn ask_other(
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(it)) => {
             let ran = HookRan { node: asked.node, failed: it.failed, text: it.text, asked_by };
-            Ok(Asks::For(CommandKind::HookRan(ran)))
+            Ok(Plan::For(CommandKind::HookRan(ran)))
         }
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
@@ -421,7 +421,7 @@ fn ask_promote(
         true => format!("{} was asked for", promote.node),
         false => promote.reason,
     };
-    let asked = PromoteAsked { target, asked_by, why };
+    let asked = PromoteRequest { target, asked_by, why };
     cx.tell(Event::PromoteAsked(asked, epoch));
     cx.decide_soon();
     Ok(format!("{} takes over as soon as it lacks little", promote.node))
@@ -434,11 +434,11 @@ fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> 
 }
 
 /// Answers a dry run: whether the command would be refused, and if not, what it would do.
-fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<Asks, Refusal> {
+fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<Plan, Refusal> {
     let mut state = cx.control.clone();
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
-        Applied::Changed => Ok(Asks::Already(what)),
+        Applied::Changed => Ok(Plan::Already(what)),
         Applied::Refused(why) => Err(why),
     }
 }
@@ -449,14 +449,14 @@ fn ask_pack(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     match verb {
         PackVerb::Start => {
             preflight(&consensus::view(own, cx))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let after = seen.packs_changed;
-            Ok(Asks::For(CommandKind::PackStart(PackStart { generation, asked_by, after })))
+            Ok(Plan::For(CommandKind::PackStart(PackStart { generation, asked_by, after })))
         }
         PackVerb::Cancel => {
             if cx.control.cancellable().is_none() {
@@ -468,7 +468,7 @@ fn ask_pack(
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let (pack, generation) = (seen.pack, current.number.next().0);
             let why = "asked for".to_string();
-            Ok(Asks::For(CommandKind::PackCancel(PackCancel { pack, generation, why, asked_by })))
+            Ok(Plan::For(CommandKind::PackCancel(PackCancel { pack, generation, why, asked_by })))
         }
     }
 }
@@ -494,7 +494,7 @@ impl Admin {
         self.count += 1;
         let seen = seen(&message, cx);
         let forwarded = Retry::default();
-        let open = Open { request, message, seen, since: cx.now, given: None, forwarded };
+        let open = OpenRequest { request, message, seen, since: cx.now, given: None, forwarded };
         self.open.insert(self.count, open);
     }
 
@@ -523,7 +523,7 @@ impl Admin {
                 None if free && waited_ms >= LEADER_WAIT_MS => {
                     let why = "the nodes have no Raft leader: fewer than a majority can talk to each other. \
                         Start the missing nodes; `packmaster ctl status` says which";
-                    self.tell(number, Err(Declined::soon(why)), cx);
+                    self.tell(number, Err(Rejection::soon(why)), cx);
                 }
                 _ => {}
             }
@@ -534,7 +534,7 @@ impl Admin {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
         let (number, given) = (self.count, Some(cx.raft.driver().term()));
-        let open = Open { given, forwarded: Retry::default(), ..open };
+        let open = OpenRequest { given, forwarded: Retry::default(), ..open };
         let open = self.open.entry(number).or_insert(open);
         if leader != cx.setup.id {
             return open.forward(number, leader, cx);
@@ -564,7 +564,7 @@ impl Admin {
         }
         let answer = self.heard.once(term, &asked, || {
             let done = answer_as_leader(asked, request.clone(), &seen, own, cx)?;
-            Some(declined::answer(&request, done).encode_to_vec().into())
+            Some(rejection::answer(&request, done).encode_to_vec().into())
         });
         if let Some(reply) = answer {
             let reply = AdminForwardReply { asked: Some(asked), reply, term };
@@ -575,7 +575,7 @@ impl Admin {
 }
 
 /// What a request requires.
-enum Asks {
+enum Plan {
     /// Nothing, since the state is as requested already.
     Already(String),
     For(CommandKind),

@@ -1,7 +1,7 @@
 //! Decides whether this node confirms an epoch for a sync (`role::confirm`).
 
 use super::is_accused;
-use crate::durus::Ask;
+use crate::durus::RequestKind;
 use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::replication::requests::Request;
@@ -21,8 +21,12 @@ pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
 
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
 pub fn ask_master(master: NodeId, mut request: Request, cx: &mut Context) {
-    if let Ask::Sync | Ask::ConfirmedSync = request.ask {
-        request.ask = if confirms(request.epoch, cx) { Ask::ConfirmedSync } else { Ask::Sync };
+    if let RequestKind::Sync | RequestKind::ConfirmedSync = request.ask {
+        request.ask = if confirms(request.epoch, cx) {
+            RequestKind::ConfirmedSync
+        } else {
+            RequestKind::Sync
+        };
     }
     cx.ask(master, request);
 }

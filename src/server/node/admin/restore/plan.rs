@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::{Point, words};
 use crate::disk::last::Last;
 use crate::false_times;
-use crate::node::admin::files::{Asker, DataFile, Files};
+use crate::node::admin::files::{CoreClient, DataFile, Files};
 
 /// So many commits are listed, and classes for each.
 const LISTED_MAX: usize = 1000;
@@ -85,7 +85,7 @@ pub struct Commit {
     pub is_given_up: bool,
 }
 
-pub(in crate::node::admin) fn make(state: Option<State>, asker: &Asker) -> Result<Plan> {
+pub(in crate::node::admin) fn make(state: Option<State>, asker: &CoreClient) -> Result<Plan> {
     let files = Files::list(asker, None)?;
     let (mut plan, current) = (Plan::default(), &files.all[0]);
     let (mut earlier, is_current) = match state.context("the request names no state")? {

@@ -4,7 +4,7 @@ use packmaster_proto::admin::{Drain, SchedulePromote, SetPause};
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
-use super::{Asks, member_named, try_out};
+use super::{Plan, member_named, try_out};
 use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
@@ -20,7 +20,7 @@ pub(super) fn ask_pause(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     let until_wall_us = match set.for_ms {
         0 => 0,
         ms => cx.now.wall_us.saturating_add(ms.saturating_mul(1000)),
@@ -31,14 +31,14 @@ pub(super) fn ask_pause(
         let node = member_named(&set.node, cx)?.id.0;
         let state = if set.paused { "paused" } else { "resumed" };
         return Ok(match wanted == maintenance.paused.get(&node).copied() {
-            true => Asks::Already(format!("{} is {state} already", set.node)),
-            false => Asks::For(Kind::NodePause(NodePause { node, pause: Some(pause) })),
+            true => Plan::Already(format!("{} is {state} already", set.node)),
+            false => Plan::For(Kind::NodePause(NodePause { node, pause: Some(pause) })),
         });
     }
     if wanted != cx.control.paused().then_some(maintenance.pause_until_wall_us) {
-        return Ok(Asks::For(Kind::Pause(pause)));
+        return Ok(Plan::For(Kind::Pause(pause)));
     }
-    Ok(Asks::Already(
+    Ok(Plan::Already(
         match maintenance.paused.keys().next().map(|id| cx.control.name_of(NodeId(*id))) {
             _ if set.paused => {
                 "automatic elections are paused already; `packmaster ctl resume` ends that".into()
@@ -57,17 +57,17 @@ pub(super) fn ask_drain(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     let (node, drained) = (member_named(&drain.node, cx)?.id, !drain.undo);
     if drained == cx.control.maintenance().is_drained(node) {
         let state = if drained { "drained" } else { "in service" };
-        return Ok(Asks::Already(format!("{} is {state} already", drain.node)));
+        return Ok(Plan::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
         may_drain(&consensus::view(own, cx), node)?;
     }
     let (reason, after) = (drain.reason, seen.pause_changed);
-    Ok(Asks::For(Kind::NodeDrain(NodeDrain { node: node.0, drained, asked_by, reason, after })))
+    Ok(Plan::For(Kind::NodeDrain(NodeDrain { node: node.0, drained, asked_by, reason, after })))
 }
 
 pub(super) fn ask_schedule(
@@ -75,7 +75,7 @@ pub(super) fn ask_schedule(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
     let id = member_named(&node, cx)?.id.0;
     if cancel && cx.control.maintenance().promote.as_ref().is_none_or(|it| it.target != id) {
@@ -96,7 +96,7 @@ pub(super) fn ask_schedule(
         Kind::PromoteSchedule(PromoteSchedule { target, at_wall_us, asked_by, reason, after });
     match dry_run {
         true => try_out(kind, format!("{node} would take over {}", when(at_wall_us)), cx),
-        false => Ok(Asks::For(kind)),
+        false => Ok(Plan::For(kind)),
     }
 }
 

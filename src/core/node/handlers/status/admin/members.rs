@@ -7,8 +7,8 @@ use packmaster_proto::control::{
     MemberLeaves, MemberSet, Seen,
 };
 
-use super::Asks;
-use super::declined::Declined;
+use super::Plan;
+use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerStatus;
@@ -25,7 +25,7 @@ pub(super) fn ask_replace_disk(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Declined> {
+) -> Result<Plan, Rejection> {
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
@@ -40,19 +40,19 @@ pub(super) fn ask_replace_disk(
         return Err(if runs {
             why.into()
         } else if seen.other_disk.is_empty() {
-            Declined::until_it_runs(why)
+            Rejection::until_it_runs(why)
         } else {
-            Declined::soon(why) // the node that was asked hears it already
+            Rejection::soon(why) // the node that was asked hears it already
         });
     };
     if !disk.can_replace {
-        return Err(Declined::soon(format!(
+        return Err(Rejection::soon(format!(
             "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
              command in a few seconds"
         )));
     }
     if seen.other_disk[..] != disk.uuid {
-        return Err(Declined::soon(format!(
+        return Err(Rejection::soon(format!(
             "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the request"
         )));
     }
@@ -64,7 +64,7 @@ pub(super) fn ask_replace_disk(
         ).into());
     }
     if !behind.is_empty() && !replace.force {
-        return Err(Declined::soon(format!(
+        return Err(Rejection::soon(format!(
             "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
              ctl status` shows all others in step. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
@@ -75,7 +75,7 @@ pub(super) fn ask_replace_disk(
     let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
     let kind = CommandKind::DiskReplaced(replaced);
     match replace.dry_run {
-        false => Ok(Asks::For(kind)),
+        false => Ok(Plan::For(kind)),
         true => try_change(
             kind,
             format!(
@@ -95,7 +95,7 @@ pub(super) fn ask_accept_loss(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Refusal> {
+) -> Result<Plan, Refusal> {
     let (name, id, view) =
         (&promote.node, member_named(&promote.node, cx)?.id, consensus::view(own, cx));
     let sound =
@@ -149,7 +149,7 @@ pub(super) fn ask_accept_loss(
         reason,
     });
     if !promote.dry_run {
-        return Ok(Asks::For(kind));
+        return Ok(Plan::For(kind));
     }
     let what = format!(
         "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. Make sure that the \
@@ -164,16 +164,16 @@ pub(super) fn ask_add_member(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Declined> {
+) -> Result<Plan, Rejection> {
     let name = &add.node;
     if cx.control.member_by_name(name).is_some() {
-        return Ok(Asks::Already(format!("{name} is a member already")));
+        return Ok(Plan::Already(format!("{name} is a member already")));
     }
     let asks = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
     };
     let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
-        return Err(Declined::until_it_runs(format!(
+        return Err(Rejection::until_it_runs(format!(
             "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
              empty data directory. Then repeat this command"
         )));
@@ -193,7 +193,7 @@ pub(super) fn ask_add_member(
     let (member, reason) = (Some(member), add.reason.clone());
     let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
     match add.dry_run {
-        false => Ok(Asks::For(kind)),
+        false => Ok(Plan::For(kind)),
         true => try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx),
     }
 }
@@ -204,7 +204,7 @@ pub(super) fn ask_remove_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Declined> {
+) -> Result<Plan, Rejection> {
     let member = member_named(&remove.node, cx)?;
     let (name, id) = (&member.name, member.id);
     if !remove.force {
@@ -213,7 +213,7 @@ pub(super) fn ask_remove_member(
     let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
     let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
     match remove.dry_run {
-        false => Ok(Asks::For(kind)),
+        false => Ok(Plan::For(kind)),
         true => {
             try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
         }
@@ -226,7 +226,7 @@ pub(super) fn ask_set_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Asks, Declined> {
+) -> Result<Plan, Rejection> {
     let member = member_named(&set.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let change = set.change.clone().unwrap_or_default();
@@ -235,7 +235,7 @@ pub(super) fn ask_set_member(
     }
     let changes = cx.control.changes_of(id, &change)?;
     if changes.is_empty() {
-        return Ok(Asks::Already(format!("{name} is like that already")));
+        return Ok(Plan::Already(format!("{name} is like that already")));
     }
     let steps_down = change.role.as_deref() == Some(Role::Learner.name())
         && (cx.control.voters().contains(&id) || cx.control.raft_voters().contains(&id));
@@ -266,13 +266,13 @@ pub(super) fn ask_set_member(
     let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
     let kind = CommandKind::MemberSet(set_to);
     match set.dry_run {
-        false => Ok(Asks::For(kind)),
+        false => Ok(Plan::For(kind)),
         true => try_change(kind, format!("{name} would be changed: {changes}"), seen, cx),
     }
 }
 
 /// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
-fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Declined> {
+fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
     let view = consensus::view(own, cx);
     let in_step = |id: &NodeId| {
         view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.in_step || beat.open)
@@ -311,7 +311,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             told(now),
             told(then)
         );
-        return Err(if is_changing(own, cx) { Declined::soon(why) } else { why.into() });
+        return Err(if is_changing(own, cx) { Rejection::soon(why) } else { why.into() });
     }
     Ok(())
 }
@@ -336,8 +336,8 @@ fn try_change(
     what: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Asks, Declined> {
-    try_out(kind, what, cx).map_err(|why| Declined::by_state(why, seen, cx))
+) -> Result<Plan, Rejection> {
+    try_out(kind, what, cx).map_err(|why| Rejection::by_state(why, seen, cx))
 }
 
 const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";

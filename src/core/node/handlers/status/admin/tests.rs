@@ -7,7 +7,7 @@ use packmaster_proto::admin::{
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Seen};
 
-use super::{declined, members};
+use super::{members, rejection};
 use crate::node::{Action, Input, testing};
 use crate::storage::mem::MemDisk;
 use crate::types::Now;
@@ -57,7 +57,7 @@ fn remove_during_an_election(name: &str, running: &[u64]) -> AdminReply {
     let asks =
         members::ask_remove_member(&remove, String::new(), &Seen::default(), &beat, &node.cx);
     let request = AdminRequest { verb: Some(Verb::RemoveMember(remove)), ..Default::default() };
-    declined::answer(&request, asks.map(|_| "accepted".to_owned()))
+    rejection::answer(&request, asks.map(|_| "accepted".to_owned()))
 }
 
 #[test]

@@ -12,7 +12,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, Retry};
-use crate::durus::{Answer, Ask};
+use crate::durus::{Answer, RequestKind};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, local_file, peers};
 use crate::replication::requests::{Reply, Request};
@@ -78,7 +78,10 @@ impl Confirmation {
             }
             Stage::Syncing { .. } => {
                 let boot = cx.setup.boot;
-                cx.ask(self.master, Request { epoch, boot, incarnation: 0, id, ask: Ask::Sync });
+                cx.ask(
+                    self.master,
+                    Request { epoch, boot, incarnation: 0, id, ask: RequestKind::Sync },
+                );
             }
         }
         false

@@ -16,7 +16,7 @@ type Key = (u64, u64, u64);
 
 /// The requests of one term. No other process leads in that term, so they need not be durable.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Heard {
+pub struct ForwardedRequests {
     term: u64,
     /// The encoded answers. None: a command was proposed, and the log shows the result.
     answers: BTreeMap<Key, Option<Bytes>>,
@@ -24,7 +24,7 @@ pub struct Heard {
     order: VecDeque<Key>,
 }
 
-impl Heard {
+impl ForwardedRequests {
     /// Calls `carry_out` if the request is new. Returns its answer, which is the same each time.
     pub fn once(
         &mut self,
@@ -33,7 +33,7 @@ impl Heard {
         carry_out: impl FnOnce() -> Option<Bytes>,
     ) -> Option<Bytes> {
         if self.term != term {
-            *self = Heard { term, ..Heard::default() };
+            *self = ForwardedRequests { term, ..ForwardedRequests::default() };
         }
         let key = (asked.node, asked.boot, asked.number);
         match self.answers.get(&key) {
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn a_repeated_request_gets_the_first_answer_also_when_the_memory_is_full() {
-        let mut heard = Heard::default();
+        let mut heard = ForwardedRequests::default();
         for number in 0..HEARD_MAX as u64 {
             heard.once(1, &Asked { node: 3, boot: 1, number }, || None);
         }

@@ -8,41 +8,41 @@ use super::reply;
 use crate::control::Refusal;
 use crate::node::state::Context;
 
-pub(super) struct Declined {
+pub(super) struct Rejection {
     why: Refusal,
     try_again: TryAgain,
 }
 
-impl Declined {
+impl Rejection {
     /// The reason usually passes by itself.
-    pub(super) fn soon(why: impl Into<Refusal>) -> Declined {
-        Declined { why: why.into(), try_again: TryAgain::Soon }
+    pub(super) fn soon(why: impl Into<Refusal>) -> Rejection {
+        Rejection { why: why.into(), try_again: TryAgain::Soon }
     }
 
     /// The node that the request names has not been heard.
-    pub(super) fn until_it_runs(why: String) -> Declined {
-        Declined { why: why.into(), try_again: TryAgain::WhenItRuns }
+    pub(super) fn until_it_runs(why: String) -> Rejection {
+        Rejection { why: why.into(), try_again: TryAgain::WhenItRuns }
     }
 
     /// The replicated state has refused the command. The automatic steps of an earlier change of the members overtake a request, too.
-    pub(super) fn by_state(why: Refusal, seen: &Seen, cx: &Context) -> Declined {
+    pub(super) fn by_state(why: Refusal, seen: &Seen, cx: &Context) -> Rejection {
         let is_overtaken = seen.members_changed != cx.control.members_changed();
         if is_overtaken || cx.control.mastership().is_none() {
-            Declined::soon(why)
+            Rejection::soon(why)
         } else {
             why.into()
         }
     }
 }
 
-impl<T: Into<Refusal>> From<T> for Declined {
-    fn from(why: T) -> Declined {
-        Declined { why: why.into(), try_again: TryAgain::NoUse }
+impl<T: Into<Refusal>> From<T> for Rejection {
+    fn from(why: T) -> Rejection {
+        Rejection { why: why.into(), try_again: TryAgain::NoUse }
     }
 }
 
 /// Only the refusals of changes of the members are told apart, so only these say whether to try again.
-pub(super) fn answer(request: &AdminRequest, done: Result<String, Declined>) -> AdminReply {
+pub(super) fn answer(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
     let changes_members = matches!(
         request.verb,
         Some(
