@@ -35,8 +35,8 @@ use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
-    Action, BadMessage, Context, Event, FromUs, Ignored, Input, JobPurpose, Poll, Purpose, archive,
-    consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
+    Action, BadMessage, Context, Event, Ignored, Input, JobPurpose, Loopback, Poll, Purpose,
+    archive, consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -366,7 +366,7 @@ impl Core {
             Purpose::Append { generation, tip } => cx.file.on_appended(generation, tip),
             Purpose::AppendNext { generation, tip } => cx.file.on_next_appended(generation, tip),
             Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
-            Purpose::CutBack => cx.tell(Event::CutDone),
+            Purpose::CutBack => cx.emit(Event::CutDone),
             Purpose::Flip => cx.heartbeat_soon(),
             Purpose::BaseNamed => self.generations.on_base_named(task, cx),
             Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
@@ -483,16 +483,16 @@ impl Core {
 
     fn poll_loopback(&mut self) -> bool {
         let mut any = false;
-        while let Some(message) = self.cx.next_from_us() {
+        while let Some(message) = self.cx.next_loopback() {
             any = true;
             let me = self.cx.setup.id;
             match message {
-                FromUs::Message(message) => self.route(me, message),
-                FromUs::Request(request) => {
+                Loopback::Message(message) => self.route(me, message),
+                Loopback::Request(request) => {
                     let done = self.role.on_client_request(me, request, &mut self.cx);
                     self.cx.note_refused(me, done);
                 }
-                FromUs::Reply(reply) => self.on_reply(me, reply),
+                Loopback::Reply(reply) => self.on_reply(me, reply),
             }
             self.on_events();
         }

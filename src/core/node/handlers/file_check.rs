@@ -146,7 +146,7 @@ impl FileChecker {
         let FileCheck { restored, failed, nameless } = looked;
         restored.iter().for_each(|name| self.on_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
-            cx.tell(Event::VerifyAgain);
+            cx.emit(Event::VerifyAgain);
         }
         self.note_failed(failed, cx);
         on_nameless(nameless, cx);

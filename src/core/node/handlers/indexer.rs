@@ -196,7 +196,7 @@ impl Indexer {
         if std::mem::take(&mut self.is_replacing) {
             self.hand_over(cx);
             match cx.file.shelf().lost_index() {
-                None => cx.tell(Event::Repaired),
+                None => cx.emit(Event::Repaired),
                 Some(_) => cx.start_again("its saved index can neither be read nor made again"),
             }
         }

@@ -385,7 +385,7 @@ impl Reconstruction {
         cx.damage.count_repaired(blocks.len() as u64);
         cx.damage.made_right(damaged.generation(), blocks.iter().copied(), cx.now);
         cx.damage.retry_now(cx.now);
-        cx.tell(Event::Repaired);
+        cx.emit(Event::Repaired);
         self.rest(cx);
     }
 }

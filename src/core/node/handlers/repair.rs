@@ -70,7 +70,7 @@ impl BlockRepair {
 
 /// Continues everything that waited for the repair, and also what waits for a repair that is impossible.
 fn after_repair(cx: &mut Context) {
-    cx.tell(Event::Repaired);
+    cx.emit(Event::Repaired);
 }
 
 impl BlockRepair {

@@ -72,14 +72,14 @@ pub struct Context {
     pub archive: super::archive::Archive,
     pub releases: super::way_back::Releases,
     pub stopping: Stopping,
-    pub own: Own,
+    pub own: Queues,
 }
 
 /// State that only `Context` itself uses.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Own {
+pub struct Queues {
     /// Messages from this node to itself.
-    loopback: VecDeque<FromUs>,
+    loopback: VecDeque<Loopback>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
     heartbeat_soon: bool,
     /// The controller must run again, if this node is the Raft leader.
@@ -92,7 +92,7 @@ pub struct Own {
 
 /// A message from this node to itself. Requests of its own clients to the master, and the answers, are not encoded.
 #[derive(Serialize, Deserialize)]
-pub enum FromUs {
+pub enum Loopback {
     Message(PeerMessage),
     Request(Request),
     Reply(Reply),
@@ -109,7 +109,7 @@ impl Context {
     pub fn send(&mut self, to: NodeId, kind: Kind) {
         let message = PeerMessage { kind: Some(kind) };
         if to == self.setup.id {
-            self.own.loopback.push_back(FromUs::Message(message));
+            self.own.loopback.push_back(Loopback::Message(message));
         } else {
             self.out.push(Action::Send { to, message });
         }
@@ -119,14 +119,14 @@ impl Context {
     pub fn ask(&mut self, master: NodeId, request: Request) {
         self.peers.flow_mut().on_request(self.now);
         match master == self.setup.id {
-            true => self.own.loopback.push_back(FromUs::Request(request)),
+            true => self.own.loopback.push_back(Loopback::Request(request)),
             false => self.send(master, Kind::ClientRequest(requests::put_request(request))),
         }
     }
 
     pub fn reply(&mut self, to: NodeId, reply: Reply) {
         match to == self.setup.id {
-            true => self.own.loopback.push_back(FromUs::Reply(reply)),
+            true => self.own.loopback.push_back(Loopback::Reply(reply)),
             false => self.send(to, Kind::ClientReply(requests::put_reply(reply))),
         }
     }
@@ -138,7 +138,7 @@ impl Context {
         }
     }
 
-    pub fn next_from_us(&mut self) -> Option<FromUs> {
+    pub fn next_loopback(&mut self) -> Option<Loopback> {
         self.own.loopback.pop_front()
     }
 
@@ -177,7 +177,7 @@ impl Context {
     }
 
     /// Emits an event for other machines (see `events`).
-    pub fn tell(&mut self, event: Event) {
+    pub fn emit(&mut self, event: Event) {
         self.own.events.push_back(event);
     }
 

@@ -33,7 +33,7 @@ pub mod voter;
 pub mod way_back;
 
 pub use consensus::Consensus;
-pub use context::{BadMessage, Context, FromUs, Handled, bad};
+pub use context::{BadMessage, Context, Handled, Loopback, bad};
 pub use events::{Event, MasterOf, Rebased};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, Poll};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};

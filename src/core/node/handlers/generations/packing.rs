@@ -334,7 +334,7 @@ impl Generations {
         self.pack = PackRun::default();
         cx.file.note_revived(None);
         cx.file.note_dropped(None);
-        cx.tell(Event::EndHold);
+        cx.emit(Event::EndHold);
     }
 
     /// The Raft leader lets this node build, or lets this master hold its commits for the node that takes over.
@@ -344,7 +344,7 @@ impl Generations {
             match turn.hold_for {
                 0 => self.pack.may_build = true,
                 _ if self.pack.foreign.was_done() => {}
-                transfer_target => cx.tell(Event::HoldCommits(NodeId(transfer_target))),
+                transfer_target => cx.emit(Event::HoldCommits(NodeId(transfer_target))),
             }
         }
         Ok(())

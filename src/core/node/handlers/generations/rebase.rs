@@ -245,7 +245,7 @@ impl Generations {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
             // known (simulator: rot, seed 48).
             cx.file.commit_to(record.cut_seq);
-            cx.tell(Event::Committed);
+            cx.emit(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
             let Some(base) = self.build_elected(&record, cx) else {
                 let current = cx.control.generation().expect("checked by the caller").clone();
@@ -350,7 +350,7 @@ impl Generations {
                 // switch.
                 cx.file.begin_next(Next::new(base, removed, cx.now));
                 // The sessions must learn what is committed before the new file shows it.
-                return cx.tell(Event::Committed);
+                return cx.emit(Event::Committed);
             }
             let tail = rechain_onto(cx.file.shelf(), &mut base, &mut None, u64::MAX, u64::MAX);
             if base.tip().seq < cx.file.tip().seq {
@@ -373,7 +373,7 @@ impl Generations {
             }
         }
         let rebased = Rebased { shelf: base, durable, removed, built, shares_cut };
-        cx.tell(Event::Rebased(Box::new(rebased)));
+        cx.emit(Event::Rebased(Box::new(rebased)));
     }
 }
 
@@ -388,7 +388,7 @@ impl Generations {
             return self.drop_next(cx);
         }
         if cx.file.next_complete().is_some() {
-            cx.tell(Event::NextComplete);
+            cx.emit(Event::NextComplete);
         }
     }
 }

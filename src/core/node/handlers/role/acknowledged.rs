@@ -92,7 +92,7 @@ impl Role {
         let mark = master.quorum.acknowledged(durability, me).unwrap_or_default();
         cx.acknowledged.advance(mark, cx.now);
         local_file::note_alone(cx);
-        cx.tell(Event::Committed);
+        cx.emit(Event::Committed);
         self.answer_acknowledged(cx);
     }
 }

@@ -328,7 +328,7 @@ impl Role {
         }
         let lacking = cx.file.tip().order() < floor.tip.order();
         if lacking && !mutants::broken(Mutant::FloorNotFetched) {
-            cx.tell(Event::LacksFloor(floor, holder));
+            cx.emit(Event::LacksFloor(floor, holder));
             return false;
         }
         !is_fetching
@@ -455,7 +455,7 @@ impl Role {
         cx.file.commit_to(committed);
         self.advance_acknowledged(cx);
         if !self.is_open_master() {
-            cx.tell(Event::Open);
+            cx.emit(Event::Open);
         }
     }
 }

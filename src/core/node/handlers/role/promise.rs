@@ -89,7 +89,7 @@ impl Role {
         };
         if !goes_on {
             *self = Role::None;
-            cx.tell(Event::Fenced);
+            cx.emit(Event::Fenced);
         }
         if mutants::broken(Mutant::TransferForgotten) {
             cx.file.forget_incoming();
@@ -140,7 +140,7 @@ impl Role {
             // There was no election yet, so nothing was ever promised or acknowledged.
             cx.voter.change(Change::PromiseReplaced);
             cx.disk(Purpose::Housekeeping, DiskTask::Promise { epoch });
-            cx.tell(Event::TakesPart);
+            cx.emit(Event::TakesPart);
             return;
         }
         let me = cx.setup.id;

@@ -429,8 +429,8 @@ impl Role {
         } else if append.want_reply && outcome.is_ok() && !forks {
             self.acknowledge(cx);
         }
-        cx.tell(Event::Committed);
-        cx.tell(Event::Grown);
+        cx.emit(Event::Committed);
+        cx.emit(Event::Grown);
         outcome
     }
 
@@ -454,7 +454,7 @@ impl Role {
             self.refuse_append(from, append, cx);
             self.matched(from, append.commit, append.prev.seq, true, tip.seq, cx);
             learn_announced(from, append.acknowledged, cx);
-            cx.tell(Event::Committed);
+            cx.emit(Event::Committed);
             return Ok(());
         }
         let known = append.prev.seq < tip.seq;
@@ -484,8 +484,8 @@ impl Role {
         learn_announced(from, append.acknowledged, cx);
         // This is sent even if the transaction was wrong: the master must know that nothing of it is here.
         self.acknowledge(cx);
-        cx.tell(Event::Committed);
-        cx.tell(Event::Grown);
+        cx.emit(Event::Committed);
+        cx.emit(Event::Grown);
         outcome
     }
 }

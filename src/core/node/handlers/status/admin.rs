@@ -422,7 +422,7 @@ fn ask_promote(
         false => promote.reason,
     };
     let asked = PromoteRequest { target, asked_by, why };
-    cx.tell(Event::PromoteAsked(asked, epoch));
+    cx.emit(Event::PromoteAsked(asked, epoch));
     cx.decide_soon();
     Ok(format!("{} takes over as soon as it lacks little", promote.node))
 }

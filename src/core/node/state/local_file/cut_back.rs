@@ -76,7 +76,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     if let Some(next) = cx.file.next.take() {
         local_file::remove(vec![next.shelf.name().to_string()], cx);
     }
-    cx.tell(Event::Cut(point.seq));
+    cx.emit(Event::Cut(point.seq));
     cx.file.cutting = true;
     let file = cx.file.shelf.file();
     let work = DiskTask::CutBack { file, offset: point.offset, keep_as, header };

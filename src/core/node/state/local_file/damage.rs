@@ -271,7 +271,7 @@ pub fn forget_gone(cx: &mut Context) {
     });
     if cx.damage.bad.len() < before {
         // What has waited for these blocks finds its data in the current file.
-        cx.tell(Event::Repaired);
+        cx.emit(Event::Repaired);
     }
 }
 

@@ -226,7 +226,7 @@ pub fn note_synced_at_once(cx: &mut Context) {
 /// Tells the machines once about all appends that the disk has finished in this round.
 pub fn poll_durable(cx: &mut Context) {
     if std::mem::take(&mut cx.file.durable_is_new) {
-        cx.tell(Event::Durable);
+        cx.emit(Event::Durable);
     }
 }
 

@@ -147,7 +147,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
     if !agrees_with_heartbeat(from, &report, cx) {
         return Ok(());
     }
-    cx.tell(Event::Reported(from, Box::new(report)));
+    cx.emit(Event::Reported(from, Box::new(report)));
     cx.decide_soon();
     Ok(())
 }

@@ -132,7 +132,7 @@ pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
     cx.voter.promise_durable = epoch;
     if matches!(cx.voter.lost_promise, Some(LostPromise::Written)) {
         cx.voter.change(Change::PromiseReplaced);
-        cx.tell(Event::TakesPart);
+        cx.emit(Event::TakesPart);
     }
     cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
 }
@@ -141,5 +141,5 @@ pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
 fn take_part(change: Change, cx: &mut Context) {
     cx.voter.change(change);
     cx.raft.tick_now(cx.now);
-    cx.tell(Event::TakesPart);
+    cx.emit(Event::TakesPart);
 }

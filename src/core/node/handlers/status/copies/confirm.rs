@@ -103,7 +103,7 @@ impl Confirmation {
         }
         match reply.answer {
             Answer::Synced(seq) => self.stage = Stage::CatchingUp { len, seq },
-            Answer::RegisterFirst => cx.tell(Event::NotRegistered(self.epoch)),
+            Answer::RegisterFirst => cx.emit(Event::NotRegistered(self.epoch)),
             _ => {}
         }
     }
