@@ -163,10 +163,10 @@ impl Sessions {
             }
             other => unreachable!("session {conn} waited for a transaction, now for {other:?}"),
         };
-        self.go_on(conn, done, now, view, out);
+        self.continue_session(conn, done, now, view, out);
     }
 
-    pub(super) fn go_on(
+    pub(super) fn continue_session(
         &mut self,
         conn: ConnId,
         done: Result<(), CloseReason>,
@@ -282,7 +282,7 @@ impl Sessions {
         self.settle(conn, commit, wire::INVALID, now, out);
         self.close_if_revoked(conn, out);
         self.resume_delayed_syncs(now, out);
-        self.go_on(conn, Ok(()), now, view, out);
+        self.continue_session(conn, Ok(()), now, view, out);
     }
 
     /// Answer to a Commit: others have committed since its base, and the master needs to know what the client may have
@@ -319,7 +319,7 @@ impl Sessions {
         } else {
             Err(CloseReason::Answer(format!("{} oids instead of {count}", oids.len())))
         };
-        self.go_on(conn, done, now, view, out);
+        self.continue_session(conn, done, now, view, out);
     }
 
     /// Answer to any request of a session: a rule was broken, or the outcome cannot be known. The connection is closed.

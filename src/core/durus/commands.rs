@@ -284,7 +284,7 @@ impl Sessions {
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
-    pub fn read_on(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
+    pub fn run_queued_work(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         let Some(conn) = self.sharing.pop_front() else { return };
         let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
             return;
@@ -334,15 +334,15 @@ impl Sessions {
         }
         session.restart_clock(now);
         let done = match session.waiting.take() {
-            Some(Waiting::Bulk(bulk)) => self.bulk_on(conn, bulk, now, view, out),
+            Some(Waiting::Bulk(bulk)) => self.continue_bulk(conn, bulk, now, view, out),
             Some(Waiting::Told(rest)) => {
-                self.tell_on(conn, rest, now, out);
+                self.continue_invalidations(conn, rest, now, out);
                 Ok(())
             }
             Some(Waiting::Commands) => Ok(()),
             other => unreachable!("session {conn} waited for its share, now for {other:?}"),
         };
-        self.go_on(conn, done, now, view, out);
+        self.continue_session(conn, done, now, view, out);
     }
 
     /// The command needs data that is damaged on this node's disk.
@@ -361,7 +361,7 @@ impl Sessions {
                     self.answer_reading(conn, reading, now, view, out)
                 }
                 Some(Waiting::Mended(Unanswered::Rest(bulk))) => {
-                    self.bulk_on(conn, bulk, now, view, out)
+                    self.continue_bulk(conn, bulk, now, view, out)
                 }
                 other => unreachable!("session {conn} waited for a repair, now for {other:?}"),
             };
@@ -370,7 +370,7 @@ impl Sessions {
             {
                 session.waiting_since = since;
             }
-            self.go_on(conn, done, now, view, out);
+            self.continue_session(conn, done, now, view, out);
         }
     }
 

@@ -99,7 +99,7 @@ impl Sessions {
             queue.current = queue.current.or(session.prompt.then_some((conn, now)));
             session.waiting = None;
             let done = self.prepare_commit(conn, now, view, out);
-            self.go_on(conn, done, now, view, out);
+            self.continue_session(conn, done, now, view, out);
         }
     }
 }

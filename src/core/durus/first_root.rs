@@ -120,7 +120,7 @@ impl Sessions {
         self.requests.remove(&id);
         if seq == Seq(0) {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
-            return self.go_on(conn, done, now, view, out);
+            return self.continue_session(conn, done, now, view, out);
         }
         self.wait(conn, Waiting::Visible(seq, Reading::FirstRoot), now);
         self.visible.insert((seq, conn));

@@ -85,7 +85,7 @@ fn after_a_refusal_the_second_commit_waits_for_the_data_of_the_first() {
     node.send(B, b"C");
     assert_eq!((node.sent(A), node.sent(B)), (told(&[]), vec![]));
     node.send(A, &commit_data(&[(1, record(1, b"new"))]));
-    assert!(node.sessions.goes_on());
+    assert!(node.sessions.needs_wake());
     wake(&mut node);
     assert_eq!(node.sent(B), told(&[1]));
 }

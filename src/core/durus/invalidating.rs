@@ -106,7 +106,7 @@ impl Sessions {
         self.log.remove(generation, oids);
         self.announce(out);
         self.survey = Some(Survey::default());
-        self.survey_on(out);
+        self.continue_survey(out);
     }
 
     /// All sessions of this node have been told what the packs up to this generation removed.
@@ -175,7 +175,7 @@ impl Sessions {
     }
 
     /// Sends the next part of the invalid oids. Changes since the first part are reported at the next sync.
-    pub(super) fn tell_on(
+    pub(super) fn continue_invalidations(
         &mut self,
         conn: ConnId,
         mut rest: RoaringTreemap,

@@ -89,7 +89,7 @@ impl Sessions {
 
     /// Continues a load. Objects that have changed since it began are answered in their earlier state, and the client
     /// is told of the change at its next sync.
-    pub(super) fn bulk_on(
+    pub(super) fn continue_bulk(
         &mut self,
         conn: ConnId,
         mut bulk: Bulk,

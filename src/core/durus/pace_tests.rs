@@ -36,25 +36,25 @@ fn commands_sent_ahead_alternate_with_those_of_other_clients() {
     let mut node = Node::with_two();
     node.send(A, &loads((0..600).map(|n| n % 5)));
     is_sent(&node.sent(A), &answers((0..256).map(|n| n % 5)));
-    assert!(node.sessions.reads_on());
+    assert!(node.sessions.has_queued_work());
     node.send(B, &loads((0..300).map(|n| n % 5)));
     is_sent(&node.sent(B), &answers((0..256).map(|n| n % 5)));
     // Sending more does not give the session another share.
     node.send(A, &load(4));
     assert_eq!(node.sent(A), b"");
-    node.read_on();
+    node.run_queued_work();
     is_sent(&node.sent(A), &answers((256..512).map(|n| n % 5)));
     is_sent(&node.sent(B), b"");
-    node.read_on();
+    node.run_queued_work();
     is_sent(&node.sent(A), b"");
     is_sent(&node.sent(B), &answers((256..300).map(|n| n % 5)));
     node.others_change(&[3]);
-    node.read_on();
+    node.run_queued_work();
     // These are separate loads: each is answered as of its own time.
     let changed = |oid| if oid == 3 { b"I".to_vec() } else { found(&record(oid, b"old")) };
     let rest: Vec<u8> = (512..600).map(|n| n % 5).chain([4]).flat_map(changed).collect();
     is_sent(&node.sent(A), &rest);
-    assert!(!node.sessions.reads_on());
+    assert!(!node.sessions.has_queued_work());
     assert_eq!((reads(&mut node), node.sessions.deadline()), (None, None));
 }
 
@@ -80,9 +80,9 @@ fn a_share_of_work_is_bounded_for_all_commands() {
         node.send(A, &bytes);
         assert_eq!(node.sent(A).len(), first, "{:?}", bytes[0] as char);
         node.drain(A);
-        assert!(node.sessions.reads_on());
-        while node.sessions.reads_on() {
-            node.read_on();
+        assert!(node.sessions.has_queued_work());
+        while node.sessions.has_queued_work() {
+            node.run_queued_work();
             assert!(!node.sent(A).is_empty());
             node.drain(A);
         }
@@ -95,14 +95,14 @@ fn a_client_that_waits_for_its_share_still_counts_as_a_stock_client() {
     let mut node = Node::with_two();
     node.send(A, b"V\0\0\0\x01");
     node.send(A, &bulk(&[1; 600]));
-    (0..2).for_each(|_| node.read_on());
+    (0..2).for_each(|_| node.run_queued_work());
     node.sent(A);
     node.send(A, &bulk(&[1, 77, 3]));
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     // Only a client that sends a command before it has the whole answer does not wait.
     node.send(A, &bulk(&[1; 300]));
     node.send(A, &bulk(&[1, 77, 3]));
-    node.read_on();
+    node.run_queued_work();
     node.sent(A);
     node.send(A, &bulk(&[77, 77]));
     assert_eq!(node.sent(A), b"KK");
@@ -126,8 +126,8 @@ fn a_client_that_waits_for_its_share_is_not_closed_and_not_read() {
     // An incomplete command at the end.
     node.send(A, b"L\0\0");
     let mut sent = node.sent(A);
-    while node.sessions.reads_on() {
-        node.read_on();
+    while node.sessions.has_queued_work() {
+        node.run_queued_work();
         sent.extend(node.sent(A));
     }
     is_sent(&sent, &answers((0..600).chain(0..10_000).map(|n| n % 5)));
@@ -140,8 +140,8 @@ fn a_client_that_waits_for_its_share_is_not_closed_and_not_read() {
     node.send(A, &loads((0..600).map(|n| n % 5)));
     node.sessions.closed(A, &mut node.out);
     node.sent(A);
-    node.read_on();
-    assert_eq!((node.sent(A), node.sessions.reads_on()), (vec![], false));
+    node.run_queued_work();
+    assert_eq!((node.sent(A), node.sessions.has_queued_work()), (vec![], false));
 }
 
 /// One bulk load may be longer than the limit for one session. It must not end the session if the client takes
@@ -159,8 +159,8 @@ fn a_client_that_takes_its_answers_may_load_more_than_session_bytes_max() {
         node.sent(A);
         node.send(A, &bytes);
         let mut count = 0;
-        while node.drain(A) || node.sessions.reads_on() {
-            node.read_on();
+        while node.drain(A) || node.sessions.has_queued_work() {
+            node.run_queued_work();
             let sent = node.sent(A).len();
             assert!(sent <= 2000, "{sent} bytes at once");
             count += sent / found(&long).len();
@@ -186,14 +186,14 @@ fn a_client_that_does_not_take_its_answers_is_sent_4_mib() {
             let said = node.out.iter().filter(|action| **action != drain).cloned();
             let expected = read.map(|on| SessionAction::Read { conn: A, on });
             assert_eq!(said.collect::<Vec<_>>(), Vec::from_iter(expected));
-            assert!(!node.sessions.reads_on());
+            assert!(!node.sessions.has_queued_work());
         }
         // Other sessions do not wait.
         node.send(B, &load(1));
         is_sent(&node.sent(B), &found(&record(1, b"old")));
         for count in [4, 2] {
             assert!(node.drain(A) && !node.drain(A));
-            node.read_on();
+            node.run_queued_work();
             let sent = node.sent(A);
             is_sent(&sent[..count * long.len()], &long.repeat(count));
             assert!(sent.len() < (count + 1) * long.len());
@@ -201,15 +201,15 @@ fn a_client_that_does_not_take_its_answers_is_sent_4_mib() {
         // If the client leaves, nothing remains.
         node.sessions.closed(A, &mut node.out);
         node.sessions.drained(A, node.now, &mut node.out);
-        (0..2).for_each(|_| node.read_on());
-        assert!(!node.sessions.reads_on() && node.sent(A).is_empty());
+        (0..2).for_each(|_| node.run_queued_work());
+        assert!(!node.sessions.has_queued_work() && node.sent(A).is_empty());
     }
 }
 
 /// All that a client is sent until its session waits for the shell.
 fn told_on(node: &mut Node, conn: ConnId) -> Vec<u8> {
-    while node.sessions.reads_on() {
-        node.read_on();
+    while node.sessions.has_queued_work() {
+        node.run_queued_work();
     }
     node.sent(conn)
 }
@@ -227,7 +227,7 @@ fn a_client_that_must_first_take_its_answer_still_counts_as_a_stock_client() {
     node.send(A, &next[7..]);
     assert_eq!(node.sent(A), b"");
     assert!(node.drain(A));
-    node.read_on();
+    node.run_queued_work();
     assert_eq!(node.sent(A), [found(&record(1, b"old")), b"K".to_vec()].concat());
     // The client has time to take the answer to `C`, and then the full time for its data.
     let mut node = Node::with_two();
@@ -318,13 +318,13 @@ fn long_lists_of_invalid_oids_are_sent_in_shares() {
             assert_eq!(sent.len() as u64, 4 + 8 * share * SHARE);
             node.send(B, &load(1));
             is_sent(&node.sent(B), &answers([1].into_iter()));
-            node.read_on();
+            node.run_queued_work();
             sent.extend(node.sent(A));
         }
         let all: Vec<u64> = removed.iter().collect();
         let then = if command == b"S" { found(&record(1, b"old")) } else { vec![] };
         is_sent(&sent, &[told(&all), then].concat());
-        assert!(!node.sessions.reads_on());
+        assert!(!node.sessions.has_queued_work());
         if command == b"C" {
             node.send(A, &[0; 4]);
         }
@@ -346,14 +346,14 @@ fn a_long_list_waits_until_the_client_takes_it() {
     node.send(A, b"S");
     node.sync_all();
     for _ in 0..2 {
-        while node.sessions.reads_on() {
-            node.read_on();
+        while node.sessions.has_queued_work() {
+            node.run_queued_work();
         }
         let held = node.sent(A).len();
         assert!((4 << 20..5 << 20).contains(&held), "{held} bytes are held for it");
         assert!(node.drain(A));
     }
     node.sessions.closed(A, &mut node.out);
-    node.read_on();
-    assert!(!node.sessions.reads_on());
+    node.run_queued_work();
+    assert!(!node.sessions.has_queued_work());
 }

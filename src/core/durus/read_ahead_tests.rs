@@ -53,7 +53,7 @@ fn the_limit_holds_across_a_read_from_the_disk() {
     let mut node = Node::with_two();
     node.store.evicted.insert(Oid(2));
     node.send(A, &limited(&[0, 1, 2, 3], 2 * RECORD_BYTES));
-    node.read_on();
+    node.run_queued_work();
     let oids = vec![Oid(2), Oid(3)];
     let wanted = SessionAction::Prefetch { conn: A, oids, as_of: Seq(10), are_optional: true };
     assert_eq!(node.asked_one(), wanted);

@@ -170,7 +170,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         session.waiting = None;
         let done = self.answer_reading(conn, Reading::Commit, now, view, out);
-        self.go_on(conn, done, now, view, out);
+        self.continue_session(conn, done, now, view, out);
     }
 
     /// The reservation, or the transactions that the client must be told of, did not arrive in time: the session

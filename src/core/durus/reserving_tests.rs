@@ -108,14 +108,14 @@ fn a_session_that_waits_too_long_continues_without_a_reservation() {
             node.turn(id, 1000);
         }
         node.later(99);
-        assert!(!node.sessions.goes_on());
+        assert!(!node.sessions.needs_wake());
         node.later(1);
         ended(&mut node, id);
-        assert!(node.sessions.goes_on());
+        assert!(node.sessions.needs_wake());
         node.sessions.wake(node.now, &node.store, &mut node.out);
         assert_eq!(node.sent(A), told(&[]));
         node.turn(id, 10);
-        assert_eq!((node.sent(A), node.sessions.goes_on()), (vec![], false));
+        assert_eq!((node.sent(A), node.sessions.needs_wake()), (vec![], false));
         // The commit is then handled like any other.
         let mine = [(1, record(1, b"mine"))];
         node.send(A, &commit_data(&mine));
@@ -241,7 +241,7 @@ fn after_a_conflict_the_next_sync_waits_for_the_conflicting_transaction() {
             true => node.sessions.on_new_master(),
             false => node.later(10_000),
         }
-        assert!(node.sessions.goes_on());
+        assert!(node.sessions.needs_wake());
         node.sessions.wake(node.now, &node.store, &mut node.out);
         assert_eq!(node.sent(A), told(&[]));
     }

@@ -45,13 +45,13 @@ fn long_bulk_loads_of_several_clients_alternate() {
     node.send(B, &bulk(&oids[..300]));
     assert_eq!(node.sent(A), answers(&oids[..256]));
     assert_eq!(node.sent(B), answers(&oids[..256]));
-    assert!(node.sessions.reads_on());
-    node.read_on();
+    assert!(node.sessions.has_queued_work());
+    node.run_queued_work();
     assert_eq!((node.sent(A), node.sent(B)), (answers(&oids[256..512]), Vec::new()));
     node.others_change(&[3]);
     node.send(A, b"S");
-    node.read_on();
-    node.read_on();
+    node.run_queued_work();
+    node.run_queued_work();
     // No commit changes the result of the load.
     assert_eq!(node.sent(B), answers(&oids[256..300]));
     assert_eq!(node.sent(A), answers(&oids[512..]));
@@ -65,8 +65,8 @@ fn long_bulk_loads_of_several_clients_alternate() {
     // If the client leaves, the load does not continue.
     node.send(A, &bulk(&oids));
     node.sessions.closed(A, &mut node.out);
-    node.read_on();
-    assert!(!node.sessions.reads_on());
+    node.run_queued_work();
+    assert!(!node.sessions.has_queued_work());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
     };
     let (invalid, old) = (b"I".to_vec(), |oid| found(&record(oid, b"old")));
     let mut node = begun();
-    node.read_on();
+    node.run_queued_work();
     assert_eq!(node.sent(A), [invalid.clone(), old(2), old(3), old(4), b"K".to_vec()].concat());
     assert!(node.sessions.reads_before().is_none());
     node.send(A, &[load(2), b"S".to_vec(), load(2)].concat());
@@ -97,12 +97,12 @@ fn a_long_bulk_load_is_answered_as_of_its_beginning_or_as_invalid() {
     let refused = [invalid.repeat(2), old(3), old(4), invalid.clone()].concat();
     let mut node = begun();
     node.store.before.clear();
-    node.read_on();
+    node.run_queued_work();
     assert_eq!(node.sent(A), refused);
     // After a switch to the next generation, removed objects are in no file.
     let mut node = begun();
     node.sessions.removed(Generation(2), &[4].into_iter().collect(), &mut node.out);
-    node.read_on();
+    node.run_queued_work();
     assert_eq!(node.sent(A), [invalid.repeat(2), old(3), invalid.repeat(2)].concat());
     // A session that has ended reads nothing more.
     let mut node = begun();
@@ -592,8 +592,8 @@ fn complete_commands_are_answered_after_the_client_stops_sending() {
     let mut node = Node::with_two();
     node.send(A, &bulk(&[1; 600]));
     finishes(&mut node);
-    while node.sessions.reads_on() {
-        node.read_on();
+    while node.sessions.has_queued_work() {
+        node.run_queued_work();
     }
     assert_eq!(node.sent(A), found(&record(1, b"old")).repeat(600));
     assert_eq!(node.closed_for(), CloseReason::Finished);
@@ -861,7 +861,7 @@ fn a_bulk_load_with_damage_is_answered_as_of_its_beginning() {
     node.store.damaged.insert(Oid(3));
     node.send(A, &bulk(&[1, 2, 3, 4]));
     assert_eq!(node.sent(A), [old(1), old(2)].concat(), "the objects before it");
-    node.read_on();
+    node.run_queued_work();
     assert!(node.sessions.waits_for_repair() && node.sessions.reads_before() == Some(Seq(10)));
     node.others_change(&[4]);
     node.store.damaged.clear();
@@ -937,12 +937,12 @@ fn a_bulk_load_prefetches_a_whole_share_and_is_answered_as_of_its_beginning() {
     node.send(A, &bulk(&[1, 2, 3, 4]));
     assert_eq!(node.sent(A), old(1), "the objects before it");
     node.others_change(&[4]);
-    node.read_on();
+    node.run_queued_work();
     assert_eq!(node.asked(), [wants(A, &[2, 3, 4], 10)]);
     // When the objects are in memory, no session may continue; later they are not in memory any more.
     node.sessions.prefetched_for_later(A, &mut node.out);
-    assert!(node.sent(A).is_empty() && node.sessions.reads_on());
-    node.read_on();
+    assert!(node.sent(A).is_empty() && node.sessions.has_queued_work());
+    node.run_queued_work();
     assert_eq!(node.asked(), [wants(A, &[2, 3, 4], 10)]);
     node.prefetched(A);
     assert_eq!(node.sent(A), [old(2), old(3), old(4)].concat(), "unaffected by the commit");

@@ -277,20 +277,20 @@ impl Sessions {
     }
 
     /// Whether [`Sessions::read_on`] has something to do.
-    pub fn reads_on(&self) -> bool {
+    pub fn has_queued_work(&self) -> bool {
         !self.sharing.is_empty()
     }
 
     /// Whether [`Sessions::wake`] has something to do although nothing new is visible: a session has waited long enough
     /// and continues without its reservation or without the transaction it waited for, or it is its turn to commit.
-    pub fn goes_on(&self) -> bool {
+    pub fn needs_wake(&self) -> bool {
         self.visible.first().is_some_and(|(seq, _)| *seq == Seq(0))
             || self.commit_queue.due_us() == Some(0)
     }
 
     /// Closes clients that stalled and sessions that waited too long, and continues the survey after a pack.
     pub fn tick(&mut self, now: Now, out: &mut Vec<SessionAction>) {
-        self.survey_on(out);
+        self.continue_survey(out);
         self.resume_delayed_syncs(now, out);
         self.ask_round(out);
         self.commit_queue.expire(now);

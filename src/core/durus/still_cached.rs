@@ -44,7 +44,7 @@ impl Sessions {
     }
 
     /// Looks at the next sessions. After the last one, the master is informed.
-    pub(super) fn survey_on(&mut self, out: &mut Vec<SessionAction>) {
+    pub(super) fn continue_survey(&mut self, out: &mut Vec<SessionAction>) {
         let Some(mut survey) = self.survey.take() else { return };
         let generation = self.log.generation();
         if self.told_generation() >= generation {

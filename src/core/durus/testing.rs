@@ -163,8 +163,8 @@ impl Node {
         self.sessions.data(conn, bytes, self.now, &self.store, &mut self.out);
     }
 
-    pub fn read_on(&mut self) {
-        self.sessions.read_on(self.now, &self.store, &mut self.out);
+    pub fn run_queued_work(&mut self) {
+        self.sessions.run_queued_work(self.now, &self.store, &mut self.out);
     }
 
     /// Something was repaired.

@@ -312,12 +312,12 @@ impl Controller {
         {
             return;
         }
-        self.go_on_with_promote(view, master, out);
+        self.continue_promote(view, master, out);
         self.hand_over_as_planned(view, master, out);
     }
 
     /// Fences for a promote when its target lacks little. Until then the present master continues.
-    fn go_on_with_promote(
+    fn continue_promote(
         &mut self,
         view: &View<'_>,
         master: NodeId,

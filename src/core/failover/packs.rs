@@ -86,7 +86,7 @@ impl Running {
     }
 
     /// Whether the node has made progress lately, or has not started yet.
-    fn goes_on(&self, view: &View<'_>, node: NodeId) -> bool {
+    fn makes_progress(&self, view: &View<'_>, node: NodeId) -> bool {
         let stands = |turn: &Turn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
         !self.turns.get(&node).is_some_and(stands)
     }
@@ -212,7 +212,7 @@ impl Controller {
                 || (transfer_target.is_some() && *id == master)
         };
         let late: Vec<NodeId> = voters.iter().copied().filter(|id| !done(id)).collect();
-        let goes_on = late.iter().any(|id| self.packs.running.goes_on(view, *id));
+        let goes_on = late.iter().any(|id| self.packs.running.makes_progress(view, *id));
         let patience_ms = if goes_on { BUILDER_PATIENCE_MS } else { view.timing.straggler_ms };
         if !late.is_empty() && waited_ms < patience_ms {
             return false;
@@ -302,7 +302,7 @@ impl Controller {
             let (pack, generation) = (pack.id, pack.generation);
             out.push(ControllerAction::PackTurn { node, pack, generation, transfer_target: None });
         }
-        self.packs.running.goes_on(view, node)
+        self.packs.running.makes_progress(view, node)
     }
 
     // ---- the next pack ----

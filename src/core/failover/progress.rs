@@ -26,7 +26,7 @@ struct Progress {
 
 impl Progress {
     /// Notes progress of at least `bytes_min`. Returns whether there was some in the last `patience_ms`.
-    fn goes_on(&mut self, bytes: u64, bytes_min: u64, patience_ms: u64, now: Now) -> bool {
+    fn note_progress(&mut self, bytes: u64, bytes_min: u64, patience_ms: u64, now: Now) -> bool {
         if bytes >= self.bytes.saturating_add(bytes_min.max(1)) {
             *self = Progress { bytes, at: now };
         }
@@ -57,7 +57,7 @@ impl OpeningProgress {
         let bytes = beat.map_or(0, |beat| beat.opening_moved_bytes);
         let by_clock = mutants::broken(Mutant::OpenTimeoutByClock);
         let bytes_seen = if by_clock { 0 } else { bytes };
-        if !self.moved.goes_on(bytes_seen, bytes_min, patience_ms, view.now) {
+        if !self.moved.note_progress(bytes_seen, bytes_min, patience_ms, view.now) {
             return Some(format!(
                 "is not open, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
             ));
@@ -180,7 +180,7 @@ impl Promotion {
         let near = self.near.get_or_insert(Progress { bytes: there, at: now });
         let patience_ms = view.timing.promote_patience_ms;
         let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
-        if !near.goes_on(there, bytes_min, patience_ms, now) {
+        if !near.note_progress(there, bytes_min, patience_ms, now) {
             let lacks_bytes = self.lacks_bytes;
             let why = format!(
                 "{name} lacks {lacks_bytes} bytes of the master's file and has made no progress for {patience_ms} ms"

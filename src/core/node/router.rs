@@ -54,7 +54,7 @@ const PASSES_MAX: usize = 8;
 pub struct Core {
     pub(super) cx: Context,
     /// The last step has left something over.
-    pub(super) goes_on: bool,
+    pub(super) has_more_work: bool,
     /// The work of the last step.
     pub(super) work: Work,
     pub(super) role: Role,
@@ -106,8 +106,8 @@ impl Core {
         let cx = &mut self.cx;
         match input {
             Input::Tick => {
-                self.clients.read_on(cx);
-                self.role.prepare_on(cx);
+                self.clients.run_queued_work(cx);
+                self.role.continue_large_commit(cx);
             }
             Input::Peer { from, from_disk, message } => self.on_peer(from, from_disk, message),
             Input::PeerUp { peer } => self.on_peer_up(peer),
@@ -159,7 +159,7 @@ impl Core {
         self.on_events();
         match poll {
             Poll::Now => self.poll(),
-            Poll::Later => self.goes_on = true,
+            Poll::Later => self.has_more_work = true,
         }
         self.cx.file.shelf().keep_reads(false);
         if let Some(end) = self.cx.ends() {
@@ -259,7 +259,7 @@ impl Core {
             },
         ];
         // Each pass can make the next one possible.
-        self.goes_on = (0..PASSES_MAX).all(|_| {
+        self.has_more_work = (0..PASSES_MAX).all(|_| {
             for poll in POLLS {
                 poll(self);
                 self.on_events();
@@ -298,7 +298,7 @@ impl Core {
                 Event::Durable => {
                     self.role.on_durable(cx);
                     local_file::note_synced(cx);
-                    self.generations.go_on_with_tail(cx);
+                    self.generations.continue_tail(cx);
                 }
                 Event::Committed => self.apply_committed(),
                 Event::Grown => self.clients.wake_file(cx),
@@ -311,13 +311,13 @@ impl Core {
                 }
                 Event::CutDone => {
                     self.role.on_cut_back(cx);
-                    self.generations.go_on_with_tail(cx);
+                    self.generations.continue_tail(cx);
                 }
                 Event::Rebased(rebased) => self.on_rebased(*rebased),
                 Event::NextComplete => self.on_next_complete(),
                 Event::Repaired => {
                     self.clients.resume_repaired_sessions(cx);
-                    self.generations.go_on_with_tail(cx);
+                    self.generations.continue_tail(cx);
                     self.role.report_to_leader(cx);
                     cx.heartbeat_soon();
                 }

@@ -311,7 +311,7 @@ pub fn start_with(
         scrub,
         indexer: indexer::Indexer::new(&shelf),
         file_checker: file_check::FileChecker::begin_at(now),
-        goes_on: false,
+        has_more_work: false,
         leader: Leader::default(),
         heartbeats: heartbeats::Heartbeats::default(),
         admin: admin::Admin::default(),

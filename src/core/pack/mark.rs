@@ -123,7 +123,7 @@ impl Mark {
             }
             MarkStage::Read(history) => self.read(history)?,
             MarkStage::Reach(history, walk, records) => self.reach(history, walk, records)?,
-            MarkStage::ReadOn(history, reached) => self.read_on(history, reached)?,
+            MarkStage::ReadOn(history, reached) => self.continue_reading(history, reached)?,
             MarkStage::Close(history, reached, walk, records) => {
                 match self.close(history, reached, walk, records)? {
                     Some(marked) => return Ok(Step::Done(JobOutcome::Marked(marked))),
@@ -171,7 +171,7 @@ impl Mark {
         Ok(between(400, 800, part, whole))
     }
 
-    fn read_on(
+    fn continue_reading(
         &mut self,
         mut history: Box<History>,
         reached: RoaringTreemap,

@@ -191,7 +191,7 @@ impl BlockVerifier {
             }
             Item::End(chain) => seen(self.chain == *chain),
             Item::Whole { from, to } => {
-                if !self.hash_on(*from, *to, file)? {
+                if !self.continue_hashing(*from, *to, file)? {
                     return Ok(HashProgress::Part);
                 }
                 self.chain = self.hashed();
@@ -207,7 +207,7 @@ impl BlockVerifier {
                     }
                     self.hash.update(self.chain.0);
                 }
-                if !self.hash_on(begin, end, file)? {
+                if !self.continue_hashing(begin, end, file)? {
                     return Ok(HashProgress::Part);
                 }
                 let stored = self.read(end, Chain::LEN as u64, file)?;
@@ -234,7 +234,12 @@ impl BlockVerifier {
     }
 
     /// Hashes the next bytes of the range. True when all are hashed.
-    fn hash_on(&mut self, from: u64, to: u64, file: &dyn DiskFile) -> Result<bool, DiskError> {
+    fn continue_hashing(
+        &mut self,
+        from: u64,
+        to: u64,
+        file: &dyn DiskFile,
+    ) -> Result<bool, DiskError> {
         let at = *self.at.get_or_insert(from);
         let piece = self.read(at, READ.min(to - at), file)?;
         self.hash.update(&piece);

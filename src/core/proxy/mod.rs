@@ -247,8 +247,8 @@ impl Proxy {
     /// When the proxy needs a `Tick`, in microseconds of the monotonic clock.
     pub fn deadline(&self) -> u64 {
         let sessions = &self.enrollment.sessions;
-        let at_once =
-            (sessions.reads_on() || sessions.goes_on() || self.is_hold_over()).then_some(0);
+        let at_once = (sessions.has_queued_work() || sessions.needs_wake() || self.is_hold_over())
+            .then_some(0);
         let due = [
             at_once,
             sessions.deadline(),
@@ -265,7 +265,7 @@ impl Proxy {
         self.with_view(None, |sessions, now, view, actions| {
             sessions.tick(now, actions);
             sessions.wake(now, view, actions);
-            sessions.read_on(now, view, actions);
+            sessions.run_queued_work(now, view, actions);
         });
         if self.now.mono_us
             >= self.nodes.due_us().map_or(self.check_due_us, |it| it.min(self.check_due_us))

@@ -87,7 +87,7 @@ pub(super) fn parting(
     let Some(last) = common.checked_sub(1).map(|last| &ends[last]) else {
         return Ok(Parting { ours, ..Parting::default() });
     };
-    let is_source_whole = !goes_on(source, offer, last.offset)?;
+    let is_source_whole = !has_transaction_at(source, offer, last.offset)?;
     let common = Some((last.offset, last.tip.map(|tip| tip.seq)));
     Ok(Parting { common, ours, is_source_whole })
 }
@@ -142,7 +142,7 @@ fn common_chain(source: &Shared, offer: &Offered, ends: &[End]) -> Result<usize,
 }
 
 /// Whether the source has a complete transaction at `from`.
-fn goes_on(source: &Shared, offer: &Offered, from: u64) -> Result<bool, ReplicaError> {
+fn has_transaction_at(source: &Shared, offer: &Offered, from: u64) -> Result<bool, ReplicaError> {
     if offer.len < from + 8 {
         return Ok(false);
     }

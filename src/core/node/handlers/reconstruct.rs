@@ -172,7 +172,7 @@ impl Reconstruction {
         pause.asked = running;
         let (copies, stage) = (BTreeMap::new(), Stage::Summing { job: 0 });
         self.attempt = Some(Attempt { damaged, peers, offset: 0, copies, stage });
-        self.compare_on(cx);
+        self.continue_comparison(cx);
     }
 
     /// Whether a rebase must wait for the first attempt. It would leave out the transactions that were put aside.
@@ -225,11 +225,11 @@ impl Reconstruction {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.peers.pop();
         attempt.offset = 0;
-        self.compare_on(cx);
+        self.continue_comparison(cx);
     }
 
     /// Compares the next bytes. When all nodes are compared, the merge begins.
-    fn compare_on(&mut self, cx: &mut Context) {
+    fn continue_comparison(&mut self, cx: &mut Context) {
         let Some(attempt) = &mut self.attempt else { return };
         let damaged = attempt.damaged.clone();
         if !attempt.peers.is_empty() {
@@ -287,7 +287,7 @@ impl Reconstruction {
         if upto <= offset || upto == attempt.damaged.end() || is_full {
             self.next_peer(cx);
         } else if upto == until {
-            self.compare_on(cx);
+            self.continue_comparison(cx);
         } else {
             let rest = sums.slice(4 * ((upto - offset) / CHECK_BLOCK) as usize..);
             attempt.ask(rest, 0, cx);

@@ -9,7 +9,7 @@ type Due = fn(&Core) -> Option<u64>;
 /// All timers. The number is the shortest time until the next call, in microseconds: what is due but cannot be done yet
 /// is not tried again at once.
 const TIMERS: [(Due, u64); 18] = [
-    (|core| core.goes_on.then_some(0), 0),
+    (|core| core.has_more_work.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
     (|core| core.cx.raft.campaign_due_us().filter(|_| !voter::is_silent(&core.cx)), 0),
     (|core| Some(core.heartbeats.due_us(&core.cx)), 0),

@@ -83,7 +83,7 @@ impl Merge {
     }
 
     pub(super) fn step(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
-        let Some(scan) = &mut self.scan else { return self.search_on() };
+        let Some(scan) = &mut self.scan else { return self.continue_search() };
         let verified = &mut self.verified;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             *verified = reached(&found, verified.as_ref()).or(*verified);
@@ -124,7 +124,7 @@ impl Merge {
         }
     }
 
-    fn search_on(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
+    fn continue_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         // The first step of a trial reads a single transaction.
         let (mixture, mut scan, budget) = match self.search.trial.take() {
             Some((mixture, scan)) => (mixture, scan, STEP_BYTES),

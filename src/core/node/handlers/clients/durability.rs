@@ -74,7 +74,7 @@ impl Clients {
 
 impl Clients {
     /// Lets the held clients continue if everything that they were shown is committed.
-    pub fn go_on_if_committed(&mut self, cx: &mut Context) {
+    pub fn continue_if_committed(&mut self, cx: &mut Context) {
         let shows_more = cx.file.committed() < cx.file.shelf().indexed();
         if shows_more && !mutants::broken(Mutant::HeldGoOnEarly) {
             return;

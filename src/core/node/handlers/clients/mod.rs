@@ -70,7 +70,7 @@ impl Clients {
             self.sessions.applied(tx.seq, &tx.oids, tx.meta.commit_id);
         }
         match self.is_holding() {
-            true => self.go_on_if_committed(cx),
+            true => self.continue_if_committed(cx),
             false => self.wake_sessions(cx),
         }
     }
@@ -111,8 +111,8 @@ impl Clients {
     }
 
     /// Whether a session waits for its next share of work.
-    pub fn reads_on(&self) -> bool {
-        self.serving && self.sessions.reads_on()
+    pub fn has_queued_work(&self) -> bool {
+        self.serving && self.sessions.has_queued_work()
     }
 
     /// The current file was replaced by one with another history, which ends at `end`.
@@ -133,7 +133,10 @@ impl Clients {
     /// When a client must be served or closed, in microseconds of the monotonic clock.
     pub fn due_us(&self, cx: &Context) -> Option<u64> {
         let queued = self.startup_queue.deadline_us(&cx.setup.limits);
-        [self.sessions.deadline(), self.reads_on().then_some(0), queued].into_iter().flatten().min()
+        [self.sessions.deadline(), self.has_queued_work().then_some(0), queued]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// The same for the requests to the master.

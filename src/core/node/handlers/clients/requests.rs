@@ -337,9 +337,11 @@ impl Clients {
     }
 
     /// Gives the next waiting session its share of work. The node does other work between two calls.
-    pub fn read_on(&mut self, cx: &mut Context) {
+    pub fn run_queued_work(&mut self, cx: &mut Context) {
         if self.serving {
-            self.with_view(cx, |sessions, now, view, actions| sessions.read_on(now, view, actions));
+            self.with_view(cx, |sessions, now, view, actions| {
+                sessions.run_queued_work(now, view, actions)
+            });
         }
     }
 
@@ -359,7 +361,7 @@ impl Clients {
             self.sessions.send_away(&durus::CloseReason::Drained, &mut actions);
         }
         self.on_session_actions(actions, cx);
-        if self.sessions.goes_on() {
+        if self.sessions.needs_wake() {
             self.wake_sessions(cx);
         }
         let Some((epoch, master)) = self.master_to_ask(cx) else { return };

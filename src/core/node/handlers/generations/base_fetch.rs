@@ -335,7 +335,7 @@ impl Generations {
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(Checked { file, have })) => {
-                self.go_on(list, file, have, cx);
+                self.continue_fetch(list, file, have, cx);
                 self.poll_fetch(cx);
             }
             Ok(_) => {}
@@ -356,14 +356,20 @@ impl Generations {
         match (stage, done) {
             (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
-                self.go_on(list, file, none, cx);
+                self.continue_fetch(list, file, none, cx);
                 self.poll_fetch(cx);
             }
             (stage, _) => fetch.stage = stage,
         }
     }
 
-    fn go_on(&mut self, list: List, file: Arc<dyn DiskFile>, have: Vec<bool>, cx: &mut Context) {
+    fn continue_fetch(
+        &mut self,
+        list: List,
+        file: Arc<dyn DiskFile>,
+        have: Vec<bool>,
+        cx: &mut Context,
+    ) {
         let blocks = &list.blocks;
         let here = have.iter().enumerate().filter(|(_, have)| **have);
         let done: u64 = here.map(|(block, _)| blocks.len(block as u64)).sum();

@@ -218,7 +218,7 @@ impl Generations {
     }
 
     /// Continues after the disk has finished a task.
-    pub fn go_on_with_tail(&mut self, cx: &mut Context) {
+    pub fn continue_tail(&mut self, cx: &mut Context) {
         if let Some(fetch) = &mut self.tail_fetch
             && matches!(fetch.stage, TailFetchStage::Writing)
             && cx.file.durable().seq == cx.file.tip().seq

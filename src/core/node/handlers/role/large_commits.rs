@@ -29,7 +29,7 @@ pub(super) fn is_large(commit: &CommitData, cx: &Context) -> bool {
 }
 
 impl Role {
-    /// Begins to build the commit's transaction. `prepare_on` does the rest.
+    /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
     pub fn prepare(&mut self, asker: RequestOrigin, commit: Arc<CommitData>, cx: &mut Context) {
         let building = Building::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
@@ -44,7 +44,7 @@ impl Role {
 
 impl Role {
     /// Builds the next piece. After the last one the commit is appended.
-    pub fn prepare_on(&mut self, cx: &mut Context) {
+    pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
         let Some(master) = self.master() else { return };
         let is_made = |it: &mut Preparing| it.building.go_on(&it.commit.records, bytes_max);

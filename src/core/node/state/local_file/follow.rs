@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
 use crate::delays::{FOLLOW_BATCH_US, FOLLOW_EVERY_US};
-use crate::node::state::local_file::Long;
+use crate::node::state::local_file::LongTransaction;
 use crate::node::state::{Context, Purpose, rechain_onto};
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
@@ -34,7 +34,7 @@ pub struct Next {
     /// When the last step was made.
     pub followed: Now,
     /// A transaction that takes several steps.
-    pub long: Option<Long>,
+    pub long: Option<LongTransaction>,
     /// The last step made no progress, because the current file cannot be read.
     pub stuck: bool,
 }
@@ -48,7 +48,7 @@ impl Next {
 
     /// Progress: the last transaction, and how many bytes of the next one are done.
     fn at(&self) -> (Seq, usize) {
-        (self.shelf.tip().seq, self.long.as_ref().map_or(0, Long::done))
+        (self.shelf.tip().seq, self.long.as_ref().map_or(0, LongTransaction::done))
     }
 }
 

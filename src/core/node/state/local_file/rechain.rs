@@ -12,7 +12,7 @@ const READ_BYTES: u64 = 1 << 20;
 
 /// A long transaction. It is read and hashed in pieces, so that no step takes too long.
 #[derive(Serialize, Deserialize)]
-pub struct Long {
+pub struct LongTransaction {
     /// The end of the transaction before it in the current file, and its own length in bytes.
     from: Tip,
     len: usize,
@@ -24,9 +24,9 @@ pub struct Long {
     new: ChainSoFar,
 }
 
-impl Long {
-    fn new(from: Tip, len: u64, onto: &Chain) -> Long {
-        Long {
+impl LongTransaction {
+    fn new(from: Tip, len: u64, onto: &Chain) -> LongTransaction {
+        LongTransaction {
             from,
             len: len as usize,
             bytes: Vec::with_capacity(len as usize),
@@ -41,7 +41,7 @@ impl Long {
     }
 
     /// Reads and hashes the next piece. None if it cannot be read now.
-    fn go_on(&mut self, shelf: &Shelf, bytes_max: u64) -> Option<()> {
+    fn hash_next_piece(&mut self, shelf: &Shelf, bytes_max: u64) -> Option<()> {
         let at = self.from.offset + self.bytes.len() as u64;
         let more = shelf.read_part(at, bytes_max.min((self.len - self.bytes.len()) as u64)).ok()?;
         self.bytes.extend_from_slice(&more);
@@ -67,7 +67,7 @@ impl Long {
 pub fn rechain_onto(
     shelf: &Shelf,
     next: &mut Shelf,
-    long: &mut Option<Long>,
+    long: &mut Option<LongTransaction>,
     bytes_max: u64,
     long_min: u64,
 ) -> Option<(Tip, u64, Bytes)> {
@@ -122,15 +122,15 @@ fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip,
 fn rechain_long(
     shelf: &Shelf,
     next: &mut Shelf,
-    long: &mut Option<Long>,
+    long: &mut Option<LongTransaction>,
     (from, len): (Tip, u64),
     bytes_max: u64,
 ) -> Option<(Tip, u64, Bytes)> {
     // After a cut, the file may have another transaction at this place.
     long.take_if(|it| it.from != from || it.len as u64 != len);
-    let it = long.get_or_insert_with(|| Long::new(from, len, &next.tip().chain));
+    let it = long.get_or_insert_with(|| LongTransaction::new(from, len, &next.tip().chain));
     // If this fails, `long` keeps what was read. A caller that sees no progress knows that the file cannot be read.
-    it.go_on(shelf, bytes_max)?;
+    it.hash_next_piece(shelf, bytes_max)?;
     let (parsed, bytes) = long.take_if(|it| it.done() == it.len)?.finish()?;
     let begin = next.tip().offset;
     next.append(&parsed, bytes.clone());
@@ -196,7 +196,7 @@ mod tests {
         rechain_onto(&shelf, &mut next, &mut long, u64::MAX, 5000);
         let place = shelf.end_of(Seq(1)).unwrap() + 30_000;
         disk.open(FIRST).unwrap().write_at(place, b"x").unwrap();
-        let go_on = |next: &mut Shelf, long: &mut Option<Long>| {
+        let go_on = |next: &mut Shelf, long: &mut Option<LongTransaction>| {
             (0..25).for_each(|_| _ = rechain_onto(&shelf, next, long, u64::MAX, 5000));
             next.tip().seq
         };

@@ -143,10 +143,10 @@ fn a_bulk_load_continues_at_once_and_its_deadline_is_not_in_the_past() {
         };
         out.iter().map(of).sum()
     };
-    assert!(core.clients.sessions.reads_on() && answered(&out) < 300);
+    assert!(core.clients.sessions.has_queued_work() && answered(&out) < 300);
     assert_eq!(core.deadline(), now.mono_us);
     core.step(now, Input::Tick, &mut out);
-    assert!(!core.clients.sessions.reads_on());
+    assert!(!core.clients.sessions.has_queued_work());
     assert_eq!(answered(&out), 300, "a byte for each object that is not there");
 }
 
