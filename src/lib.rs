@@ -24,7 +24,7 @@ pub mod node {
         client_names, connections as clients, limits, proxy_link,
     };
     pub use packmaster_server::node::datadir::{identity, prepare};
-    pub use packmaster_server::node::peers::{book, hello, links, listener};
+    pub use packmaster_server::node::peers::{address_book as book, hello, links, listener};
     pub use packmaster_server::node::{Args, init, run, server};
     pub use packmaster_server::runtime::{reactor, run_loop, systemd, threads};
 }

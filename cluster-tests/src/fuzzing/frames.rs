@@ -11,10 +11,10 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 use packmaster::config::{Config, EXAMPLE};
 use packmaster::control::State;
-use packmaster::node::book::Book;
+use packmaster::node::book::AddressBook;
 use packmaster::node::core::io::{LANES, SMALL_COMMIT_BYTES_MAX, lane};
 use packmaster::node::frame::{self, FrameError, FrameReader};
-use packmaster::node::hello::{Me, Visitor};
+use packmaster::node::hello::{OwnIdentity, PeerKind};
 use packmaster::proto::admin::{AdminReply, AdminRequest};
 use packmaster::proto::control::peer_message::Kind;
 use packmaster::proto::control::{Command, Hello, PeerMessage, RaftMessage};
@@ -110,10 +110,10 @@ fn split(mut stream: &[u8]) -> (Vec<&[u8]>, &[u8]) {
     (frames, stream)
 }
 
-pub(super) fn first_node(config: &Config) -> Me {
+pub(super) fn first_node(config: &Config) -> OwnIdentity {
     let (node, boot) = (NodeId(1), BootId(7));
     let (cluster, agreed) = (config.cluster.clone(), Arc::default());
-    Me {
+    OwnIdentity {
         cluster,
         node,
         name: String::new(),
@@ -134,15 +134,15 @@ fn check_hello(frame: &Bytes) {
     let config =
         CONFIG.get_or_init(|| Config::parse(EXAMPLE, "example", &[]).expect("the example"));
     let me = first_node(config);
-    match me.admit(&hello, &Book::new(config)) {
-        Ok(Visitor::Peer { node, disk_uuid, .. }) => {
+    match me.admit(&hello, &AddressBook::new(config)) {
+        Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
             assert!(node.0 == 2 || node.0 == 3, "node {node} was admitted");
             assert_eq!((hello.cluster.as_str(), hello.node), (me.cluster.as_str(), node.0));
             assert_eq!(hello.disk_uuid[..], disk_uuid);
             assert_ne!(hello.boot, 0);
         }
-        Ok(Visitor::Admin | Visitor::Proxy) => assert_eq!(hello.node, 0),
-        Ok(Visitor::Newcomer(member)) => {
+        Ok(PeerKind::Admin | PeerKind::Proxy) => assert_eq!(hello.node, 0),
+        Ok(PeerKind::Newcomer(member)) => {
             assert!(member.id == hello.node && member.id > 3 && member.disk_uuid.len() == 16);
         }
         Err(why) => assert!(

@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 
 use packmaster::config::{Config, EXAMPLE};
-use packmaster::node::book::Book;
-use packmaster::node::hello::Visitor;
+use packmaster::node::book::AddressBook;
+use packmaster::node::hello::PeerKind;
 use packmaster::proto::control::{Hello, Lane, Member};
 use prost::Message;
 
@@ -19,15 +19,15 @@ pub fn run(bytes: &[u8]) {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return };
     let Some(shown) = certificate::read(&certificate::with_names(&bytes[..end])) else { return };
     let Ok(hello) = Hello::decode(&bytes[end + 1..]) else { return };
-    let (me, book) = (frames::first_node(&CONFIG), Book::new(&CONFIG));
+    let (me, book) = (frames::first_node(&CONFIG), AddressBook::new(&CONFIG));
     let uri = String::from_utf8_lossy(&bytes[..end]);
     let is_administrator = |role| uri.starts_with(&format!("spiffe://shop/{role}/"));
     let judged = me.admit(&hello, &book).and_then(|visitor| {
         let belongs = match &visitor {
-            Visitor::Admin => ["viewer", "operator", "admin"].into_iter().any(is_administrator),
-            Visitor::Proxy => uri.starts_with("spiffe://shop/proxy/"),
-            Visitor::Peer { .. } => uri == format!("spiffe://shop/node/n{}", hello.node),
-            Visitor::Newcomer(it) => uri == format!("spiffe://shop/node/{}", it.name),
+            PeerKind::Admin => ["viewer", "operator", "admin"].into_iter().any(is_administrator),
+            PeerKind::Proxy => uri.starts_with("spiffe://shop/proxy/"),
+            PeerKind::Peer { .. } => uri == format!("spiffe://shop/node/n{}", hello.node),
+            PeerKind::Newcomer(it) => uri == format!("spiffe://shop/node/{}", it.name),
         };
         let certified = me.certify(&visitor, &shown, &book);
         assert_eq!(certified.is_ok(), belongs, "{uri} as {visitor:?}");

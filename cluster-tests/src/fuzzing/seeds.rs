@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use packmaster::config::EXAMPLE;
 use packmaster::node::frame;
-use packmaster::node::hello::Me;
+use packmaster::node::hello::OwnIdentity;
 use packmaster::proto::control::Lane;
 use packmaster::shelf::{self, Kind, TxMeta};
 use packmaster::types::{BootId, Chain, CommitId, Epoch, NodeId, Oid, Seq};
@@ -207,7 +207,7 @@ fn frames() -> Vec<Seed> {
         (name, bytes)
     };
     let (cluster, node, boot) = ("shop".into(), NodeId(2), BootId(5));
-    let me = Me {
+    let me = OwnIdentity {
         cluster,
         node,
         boot,

@@ -38,8 +38,8 @@ use super::datadir::prepare::{PrepareError, Prepared, lock, prepare_locked};
 use super::datadir::salvage::{Checksums, Desk};
 use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::peers::agreed::timing;
-use super::peers::hello::Me;
-use super::peers::{book, join};
+use super::peers::hello::OwnIdentity;
+use super::peers::{address_book, join};
 use super::server::{
     Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
 };
@@ -397,7 +397,7 @@ fn run_core(
     }
     let mut recorded_core = RecordedCore::new(core, &config, &process, log.clone());
 
-    let me = Me::new(&config, boot, prepared.known.disk_uuid)?;
+    let me = OwnIdentity::new(&config, boot, prepared.known.disk_uuid)?;
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
     let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
     let inlet = Inlet::new()?;
@@ -523,7 +523,7 @@ fn setup(
 ) -> Setup {
     // The configuration may list other members by now. What it says about the first ones only matters until they have started.
     let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
-        Some(member) => book::message(member),
+        Some(member) => address_book::message(member),
         None => control::Member {
             id: id.0,
             name: format!("node {id}"),
@@ -541,7 +541,7 @@ fn setup(
         command_level: packmaster_core::control::COMMAND_LEVEL,
         process: control::Process { imported: imported.clone(), ..process.clone() },
         members: founders.iter().map(member).collect(),
-        me: book::message(config.me()),
+        me: address_book::message(config.me()),
         timing: timing(&config.timing),
         limits: config.limits.clients.clone(),
         found_after_ms: match forming {

@@ -22,16 +22,16 @@ use tokio::time::timeout;
 
 use super::admin::admin_gateway::AdminGateway;
 use super::admin::http_port::HttpPort;
-use super::clients::connections::{Closing, DurusPort, Replies};
+use super::clients::connections::{CloseCause, DurusPort, Replies};
 use super::clients::durus_listener;
 use super::clients::durus_listener::Rules;
 use super::clients::limits::Limits;
 use super::clients::proxy_link::{Outbox, ProxyLinks};
-use super::peers::book::{Book, has_moved};
-use super::peers::hello::Me;
+use super::peers::address_book::{AddressBook, has_moved};
+use super::peers::hello::OwnIdentity;
 use super::peers::host_socket::HostListener;
 use super::peers::links::{Links, Wiring};
-use super::peers::listener::{Current, PeerPort};
+use super::peers::listener::{LatestConnections, PeerPort};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::disk::release::drop_behind;
@@ -83,7 +83,7 @@ pub struct Parts {
     pub admission: Arc<Admission>,
     /// Sockets for Durus clients that replace those of the configuration.
     pub passed: Vec<Passed>,
-    pub me: Me,
+    pub me: OwnIdentity,
     pub guard: Guard,
     pub disk: Arc<dyn Disk>,
     pub raft_log: Box<dyn RaftStore>,
@@ -244,7 +244,7 @@ pub fn stop_with_stdin(
 /// Receives the core's actions.
 struct Outlets {
     config: Arc<Config>,
-    book: Book,
+    book: AddressBook,
     links: Links,
     clients: Replies,
     proxies: Outbox,
@@ -278,7 +278,7 @@ impl Outlets {
         let raft = threads::raft(raft_log, to_core.clone()).map_err(threads)?;
         let gateway = AdminGateway::new(to_core.clone());
         let pages = pages(gateway.clone());
-        let book = Book::new(&config);
+        let book = AddressBook::new(&config);
         let wiring = Wiring {
             me: me.clone(),
             guard: guard.clone(),
@@ -321,7 +321,7 @@ impl Outlets {
             bells: links.bells(),
             log: log.clone(),
             stop: stop.clone(),
-            current: Current::default(),
+            current: LatestConnections::default(),
             refusals: Default::default(),
             handshakes: Default::default(),
             proxies: proxies.clone(),
@@ -388,7 +388,7 @@ impl Outlet<Exit> for Outlets {
             Action::ClientRead { conn, on } => self.clients.read(conn, on),
             Action::ClientDrain { conn } => self.clients.drain(conn),
             Action::ClientClose { conn, reason, limit } => {
-                self.clients.close(conn, Closing { reason, limit });
+                self.clients.close(conn, CloseCause { reason, limit });
             }
             Action::Prefetch { conn, read } => {
                 self.readers

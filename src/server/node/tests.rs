@@ -20,8 +20,8 @@ use prost::Message;
 use slog::Logger;
 
 use super::clients::limits::Limits;
-use super::peers::book;
-use super::peers::hello::Me;
+use super::peers::address_book;
+use super::peers::hello::OwnIdentity;
 use super::peers::tokens::Tokens;
 use super::server::{Exit, Inlet, Parts, runtime, serve};
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
@@ -187,7 +187,7 @@ impl Node {
             observer: Default::default(),
             log: log.logger(),
         };
-        let members = config.members.iter().map(book::message).collect();
+        let members = config.members.iter().map(address_book::message).collect();
         to_core.put(Input::Tick);
         let thread = std::thread::spawn(move || {
             let runtime = runtime().unwrap();
@@ -250,14 +250,14 @@ fn connect(address: &str) -> TcpStream {
     }
 }
 
-fn me(node: u64) -> Me {
+fn me(node: u64) -> OwnIdentity {
     let disk_uuid = [node as u8; 16];
     let (cluster, node, boot) = ("test".into(), NodeId(node), BootId(node));
     let tokens = Tokens::new((1..=3).map(NodeId)).unwrap();
     let name = format!("n{node}");
     let (member, agreed, last_node) = (Arc::default(), Arc::default(), Arc::default());
     let moved = Arc::default();
-    Me {
+    OwnIdentity {
         cluster,
         node,
         name,

@@ -31,7 +31,7 @@ use crate::net::sockets::{Stop, StopSeen};
 use crate::net::{ServeError, activation, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::http_port::HttpPort;
-use crate::node::clients::connections::{Closing, DurusPort, Replies};
+use crate::node::clients::connections::{CloseCause, DurusPort, Replies};
 use crate::node::clients::durus_listener;
 use crate::node::clients::durus_listener::Rules;
 use crate::node::clients::limits::{Limits, provide_files};
@@ -423,7 +423,7 @@ impl Outlet<Pause> for Outlets {
             Action::ClientRead { conn, on } => self.clients.read(conn, on),
             Action::ClientDrain { conn } => self.clients.drain(conn),
             Action::ClientClose { conn, reason, limit } => {
-                self.clients.close(conn, Closing { reason, limit })
+                self.clients.close(conn, CloseCause { reason, limit })
             }
             Action::LinkSend { link, message } => self.links.send(link, &message),
             Action::LinkClose { link, reason } => self.links.close(link, reason),

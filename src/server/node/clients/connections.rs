@@ -47,7 +47,7 @@ struct Client {
     /// The name of its listener.
     listener: Arc<str>,
     queue: UnboundedSender<Outgoing>,
-    unsent: Arc<Unsent>,
+    unsent: Arc<SendQueue>,
     stream: Arc<Stream>,
     source: SourceId,
     /// The core wants no more input from this client at present.
@@ -56,7 +56,7 @@ struct Client {
 
 /// Data that waits to be sent to one client.
 #[derive(Default)]
-struct Unsent {
+struct SendQueue {
     bytes: AtomicUsize,
     bytes_max: usize,
     /// The core has asked to be told when no data is left.
@@ -67,7 +67,7 @@ struct Unsent {
     full_why: OnceLock<String>,
 }
 
-impl Unsent {
+impl SendQueue {
     /// Whether the core must be told now. Called after data was sent, and after the core has asked. Returns true once
     /// for each question.
     fn is_drained(&self) -> bool {
@@ -84,11 +84,11 @@ impl Unsent {
 enum Outgoing {
     Data(Bytes),
     /// Closes the connection after all earlier data was sent.
-    Close(Closing),
+    Close(CloseCause),
 }
 
 /// Why the core closes a connection.
-pub struct Closing {
+pub struct CloseCause {
     pub reason: String,
     /// The key of the limit that was exceeded, if there was one.
     pub limit: Option<&'static str>,
@@ -193,7 +193,7 @@ impl Replies {
     }
 
     /// Closes the connection after everything was sent; or at once if too much is waiting.
-    pub fn close(&mut self, conn: ConnId, closing: Closing) {
+    pub fn close(&mut self, conn: ConnId, closing: CloseCause) {
         self.flush();
         self.clients.close(conn, closing);
     }
@@ -221,7 +221,7 @@ impl Clients {
         lock(&self.0).get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
     }
 
-    fn close(&self, conn: ConnId, closing: Closing) {
+    fn close(&self, conn: ConnId, closing: CloseCause) {
         if let Some(client) = lock(&self.0).get(&conn) {
             if closing.limit == Some(limits::SESSION_BYTES_MAX) {
                 return client.unsent.overflow(closing.reason);
@@ -321,18 +321,20 @@ pub(in crate::node) async fn serve(
     let listener = &**listener;
     let limit = |key, why: &str| port.limits.bit(key, &format!("{from} at {listener}"), why);
     match ended {
-        End::Left => {
+        ConnectionEnd::Left => {
             debug!(port.log, "client left"; "from" => from, "listener" => listener, "conn" => conn.0)
         }
-        End::Lost(why) => {
+        ConnectionEnd::Lost(why) => {
             debug!(port.log, "client lost"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => why)
         }
-        End::Closed(Closing { reason, limit: Some(key) }) => limit(key, &reason),
-        End::Closed(Closing { reason, limit: None }) => {
+        ConnectionEnd::Closed(CloseCause { reason, limit: Some(key) }) => limit(key, &reason),
+        ConnectionEnd::Closed(CloseCause { reason, limit: None }) => {
             info!(port.log, "client closed"; "from" => from, "listener" => listener, "conn" => conn.0, "why" => reason)
         }
-        End::Stalled => limit(limits::COMMAND_MAX, "it does not read the data that waits for it"),
-        End::Full(why) => limit(limits::SESSION_BYTES_MAX, &why),
+        ConnectionEnd::Stalled => {
+            limit(limits::COMMAND_MAX, "it does not read the data that waits for it")
+        }
+        ConnectionEnd::Full(why) => limit(limits::SESSION_BYTES_MAX, &why),
     }
 }
 
@@ -342,9 +344,9 @@ async fn converse(
     access: Access,
     stream: Stream,
     listener: Arc<str>,
-) -> End {
+) -> ConnectionEnd {
     let (queue, queued) = unbounded_channel();
-    let unsent = Arc::new(Unsent { bytes_max: port.session_bytes_max, ..Unsent::default() });
+    let unsent = Arc::new(SendQueue { bytes_max: port.session_bytes_max, ..SendQueue::default() });
     let stream = Arc::new(stream);
     let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
     let finished = Arc::new(AtomicBool::new(false));
@@ -363,7 +365,7 @@ async fn converse(
         port.to_core.put(Input::ClientOpened { conn, access });
     }
     let (says_end, end_said) = oneshot::channel();
-    let heard = Hearing {
+    let heard = ReadHalf {
         conn,
         stream: stream.clone(),
         unread,
@@ -371,11 +373,11 @@ async fn converse(
         says_end: Some(says_end),
     };
     let attached = port.to_core.attach_as(source, Box::new(heard));
-    let writing = Writing { port, conn, stream: &stream, unsent: &unsent };
+    let writing = WriteHalf { port, conn, stream: &stream, unsent: &unsent };
     let ended = tokio::select! {
         ended = writing.write_all(queued, &finished) => ended,
         Ok(ended) = end_said => ended,
-        () = unsent.full.notified() => End::Full(unsent.full_why.get().cloned().unwrap_or_default()),
+        () = unsent.full.notified() => ConnectionEnd::Full(unsent.full_why.get().cloned().unwrap_or_default()),
     };
     lock(&port.clients.0).remove(&conn);
     drop(attached);
@@ -384,17 +386,17 @@ async fn converse(
 }
 
 /// The part of a connection that the core's thread reads.
-struct Hearing {
+struct ReadHalf {
     conn: ConnId,
     stream: Arc<Stream>,
     unread: Arc<AtomicBool>,
     /// The client has closed its sending side.
     finished: Arc<AtomicBool>,
     /// Taken when the connection is lost.
-    says_end: Option<oneshot::Sender<End>>,
+    says_end: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
-impl Source for Hearing {
+impl Source for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }
@@ -416,7 +418,7 @@ impl Source for Hearing {
                 let more = ending || len == buf.len();
                 return if more { ReadStatus::More } else { ReadStatus::Enough };
             }
-            Err(error) => End::Lost(error.to_string()),
+            Err(error) => ConnectionEnd::Lost(error.to_string()),
         };
         if let Some(says_end) = self.says_end.take() {
             // Fails if the task has ended for another reason.
@@ -426,30 +428,36 @@ impl Source for Hearing {
     }
 }
 
-enum End {
+enum ConnectionEnd {
     /// The client has closed its side and got all answers, or the node is stopping.
     Left,
     Lost(String),
     /// The core has closed it.
-    Closed(Closing),
+    Closed(CloseCause),
     Stalled,
     /// Too much data waits for it.
     Full(String),
 }
 
 /// The sending side of one client's connection.
-struct Writing<'a> {
+struct WriteHalf<'a> {
     port: &'a DurusPort,
     conn: ConnId,
     stream: &'a Stream,
-    unsent: &'a Unsent,
+    unsent: &'a SendQueue,
 }
 
-impl Writing<'_> {
-    async fn write_all(&self, queued: UnboundedReceiver<Outgoing>, finished: &AtomicBool) -> End {
+impl WriteHalf<'_> {
+    async fn write_all(
+        &self,
+        queued: UnboundedReceiver<Outgoing>,
+        finished: &AtomicBool,
+    ) -> ConnectionEnd {
         let end = match self.write_queued(queued).await {
-            Ok(End::Closed(Closing { limit: None, .. })) if finished.load(Ordering::Relaxed) => {
-                End::Left
+            Ok(ConnectionEnd::Closed(CloseCause { limit: None, .. }))
+                if finished.load(Ordering::Relaxed) =>
+            {
+                ConnectionEnd::Left
             }
             Ok(end) => end,
             Err(end) => return end,
@@ -460,7 +468,10 @@ impl Writing<'_> {
     }
 
     /// Returns `Ok` if everything was sent.
-    async fn write_queued(&self, mut queued: UnboundedReceiver<Outgoing>) -> Result<End, End> {
+    async fn write_queued(
+        &self,
+        mut queued: UnboundedReceiver<Outgoing>,
+    ) -> Result<ConnectionEnd, ConnectionEnd> {
         let mut collected = BytesMut::new();
         while let Some(first) = queued.recv().await {
             let mut next = Some(first);
@@ -475,7 +486,7 @@ impl Writing<'_> {
                     Outgoing::Data(bytes) => collected.extend_from_slice(&bytes),
                     Outgoing::Close(closing) => {
                         self.push(&collected).await?;
-                        return Ok(End::Closed(closing));
+                        return Ok(ConnectionEnd::Closed(closing));
                     }
                 }
                 next = queued.try_recv().ok();
@@ -484,15 +495,16 @@ impl Writing<'_> {
             // An idle client uses no buffer.
             collected = BytesMut::new();
         }
-        Ok(End::Left)
+        Ok(ConnectionEnd::Left)
     }
 
-    async fn push(&self, mut bytes: &[u8]) -> Result<(), End> {
-        let Writing { port, conn, stream, unsent } = *self;
+    async fn push(&self, mut bytes: &[u8]) -> Result<(), ConnectionEnd> {
+        let WriteHalf { port, conn, stream, unsent } = *self;
         while !bytes.is_empty() {
-            let written =
-                timeout(port.stalled, stream.write(bytes)).await.map_err(|_| End::Stalled)?;
-            let written = written.map_err(|error| End::Lost(error.to_string()))?;
+            let written = timeout(port.stalled, stream.write(bytes))
+                .await
+                .map_err(|_| ConnectionEnd::Stalled)?;
+            let written = written.map_err(|error| ConnectionEnd::Lost(error.to_string()))?;
             bytes = &bytes[written..];
             unsent.bytes.fetch_sub(written, Ordering::SeqCst);
             if unsent.is_drained() {
@@ -502,6 +514,10 @@ impl Writing<'_> {
         Ok(())
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::CloseCause as Closing;
 
 #[cfg(test)]
 mod tests {

@@ -172,7 +172,7 @@ struct Gate {
 }
 
 /// A client's part of the quotas of its listener and of the node.
-type Counted = Vec<OwnedSemaphorePermit>;
+type QuotaShare = Vec<OwnedSemaphorePermit>;
 
 impl Gate {
     fn admits(&self, from: IpAddr) -> bool {
@@ -188,7 +188,7 @@ impl Gate {
         }
     }
 
-    fn count(&self, from: &str) -> Option<Counted> {
+    fn count(&self, from: &str) -> Option<QuotaShare> {
         let take = |(quota, place): (&Quota, &str)| {
             let taken = quota.take();
             if taken.is_none() {
@@ -209,7 +209,7 @@ impl Gate {
         self: Arc<Self>,
         conn: ConnId,
         stream: io::Result<Stream>,
-        _counted: Counted,
+        _counted: QuotaShare,
         from: String,
     ) -> io::Result<()> {
         clients::serve(&self.port, conn, stream?, self.rules.access, &from, &self.name).await;

@@ -54,22 +54,22 @@ struct Link {
     records: Option<Mutex<Records>>,
     unsent_bytes: AtomicUsize,
     /// Locked while a message is sent.
-    unsent: Mutex<UnboundedSender<Unsent>>,
+    unsent: Mutex<UnboundedSender<QueuedBytes>>,
     /// As the last `Pong` has announced.
     sends_busy: watch::Sender<bool>,
     /// Ends the link, with the reason.
     end: UnboundedSender<String>,
 }
 
-struct Unsent {
+struct QueuedBytes {
     bytes: Bytes,
     is_sealed: bool,
 }
 
 /// Tells the core of the end also if the task is cancelled.
-struct Entered<'a>(&'a ProxyLinks, LinkId);
+struct CloseGuard<'a>(&'a ProxyLinks, LinkId);
 
-impl Drop for Entered<'_> {
+impl Drop for CloseGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.open).remove(&self.1);
         self.0.to_core.put(Input::LinkClosed { link: self.1 });
@@ -105,9 +105,9 @@ impl ProxyLinks {
         let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });
         let id = LinkId(1 + self.made.fetch_add(1, Ordering::Relaxed));
         lock(&self.open).insert(id, link.clone());
-        let _entered = Entered(self, id);
+        let _entered = CloseGuard(self, id);
         self.to_core.put(Input::LinkOpened { link: id, peer: peer.to_owned(), is_local });
-        let _attached = self.to_core.attach(Box::new(Reading { id, link: link.clone(), begun }));
+        let _attached = self.to_core.attach(Box::new(ReadHalf { id, link: link.clone(), begun }));
         tokio::select! {
             Some(why) = ended.recv() => Ok(why),
             Err(error) = link.write_queued(queued) => Err(error),
@@ -159,13 +159,13 @@ impl Link {
         if !bytes.is_empty() {
             self.unsent_bytes.fetch_add(bytes.len(), Ordering::AcqRel);
             // Fails only if the task is ending.
-            let _ = unsent.send(Unsent { bytes, is_sealed });
+            let _ = unsent.send(QueuedBytes { bytes, is_sealed });
         }
         Ok(())
     }
 
-    async fn write_queued(&self, mut queued: UnboundedReceiver<Unsent>) -> io::Result<()> {
-        while let Some(Unsent { mut bytes, is_sealed }) = queued.recv().await {
+    async fn write_queued(&self, mut queued: UnboundedReceiver<QueuedBytes>) -> io::Result<()> {
+        while let Some(QueuedBytes { mut bytes, is_sealed }) = queued.recv().await {
             while !bytes.is_empty() {
                 let len = bytes.len().min(PIECE_BYTES);
                 let piece = bytes.split_to(len);
@@ -222,14 +222,14 @@ impl Outbox {
 }
 
 /// The part of a link that the core's thread reads.
-struct Reading {
+struct ReadHalf {
     id: LinkId,
     link: Arc<Link>,
     /// The beginning of an incomplete message.
     begun: BytesMut,
 }
 
-impl Reading {
+impl ReadHalf {
     fn read(&mut self, buf: &mut [u8], out: &mut Vec<Input>) -> Result<Option<usize>, FrameError> {
         let read = reactor::read(self.fd(), buf)?;
         let (bytes, link, before) = (&buf[..read.unwrap_or(0)], self.id, out.len());
@@ -253,7 +253,7 @@ impl Reading {
     }
 }
 
-impl Source for Reading {
+impl Source for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.link.stream.as_fd()
     }

@@ -15,8 +15,8 @@ use packmaster_core::versions::NoSharedProtocol;
 use packmaster_proto::control;
 use packmaster_proto::control::{Hello, Lane};
 
+use super::address_book::{self, AddressBook};
 use super::agreed;
-use super::book::{self, Book};
 use super::tokens::Tokens;
 use crate::config::{Config, Member, host_and_port};
 use crate::node::datadir::identity::IdentityError;
@@ -24,7 +24,7 @@ use crate::security::{Identity, Role};
 
 /// The identity of this process.
 #[derive(Clone)]
-pub struct Me {
+pub struct OwnIdentity {
     pub cluster: String,
     pub node: NodeId,
     pub name: String,
@@ -45,7 +45,7 @@ pub struct Me {
 
 /// The origin of a connection.
 #[derive(Debug, PartialEq)]
-pub enum Visitor {
+pub enum PeerKind {
     /// ctl or another administrative tool.
     Admin,
     Proxy,
@@ -97,14 +97,14 @@ pub enum HelloError {
     NotProxy(Identity),
 }
 
-impl Me {
+impl OwnIdentity {
     pub(in crate::node) fn new(
         config: &Config,
         boot: BootId,
         disk_uuid: [u8; 16],
-    ) -> Result<Me, IdentityError> {
+    ) -> Result<OwnIdentity, IdentityError> {
         let others = config.members.iter().map(|member| member.id).filter(|id| *id != config.node);
-        Ok(Me {
+        Ok(OwnIdentity {
             cluster: config.cluster.clone(),
             node: config.node,
             name: config.me().name.clone(),
@@ -115,7 +115,7 @@ impl Me {
             last_node: Arc::default(),
             origin: Arc::default(),
             moved: Arc::default(),
-            member: Arc::new(book::message(config.me())),
+            member: Arc::new(address_book::message(config.me())),
         })
     }
 
@@ -140,12 +140,12 @@ impl Me {
     }
 
     /// Judges the hello of an accepted connection.
-    pub fn admit(&self, hello: &Hello, book: &Book) -> Result<Visitor, HelloError> {
+    pub fn admit(&self, hello: &Hello, book: &AddressBook) -> Result<PeerKind, HelloError> {
         // A tool may leave the cluster's name empty, to accept any cluster.
         let tool = hello.node == 0;
         self.check_version_and_cluster(hello, tool)?;
         if tool {
-            return Ok(if hello.proxy { Visitor::Proxy } else { Visitor::Admin });
+            return Ok(if hello.proxy { PeerKind::Proxy } else { PeerKind::Admin });
         }
         let node = NodeId(hello.node);
         if node == self.node {
@@ -162,11 +162,11 @@ impl Me {
             let told = told.filter(|it| host_and_port(&it.peer).is_some());
             let disk_uuid = hello.disk_uuid.clone();
             return match told {
-                Some(member) => Ok(Visitor::Newcomer(control::Member { disk_uuid, ..member })),
+                Some(member) => Ok(PeerKind::Newcomer(control::Member { disk_uuid, ..member })),
                 None => Err(HelloError::NotMember(node)),
             };
         }
-        Ok(Visitor::Peer { node, lane, disk_uuid })
+        Ok(PeerKind::Peer { node, lane, disk_uuid })
     }
 
     /// Checks that the answer at the peer's address comes from the peer.
@@ -199,25 +199,25 @@ impl Me {
     /// Checks that the certificate of an accepted connection allows what its hello claims.
     pub fn certify(
         &self,
-        visitor: &Visitor,
+        visitor: &PeerKind,
         shown: &Identity,
-        book: &Book,
+        book: &AddressBook,
     ) -> Result<(), HelloError> {
         match visitor {
-            Visitor::Peer { node, .. } => {
+            PeerKind::Peer { node, .. } => {
                 self.check_certificate(shown, &book.certified_name(*node, &shown.name))
             }
-            Visitor::Newcomer(member) => self.check_certificate(shown, &member.name),
-            Visitor::Admin if !shown.role.is_administrator() || shown.cluster != self.cluster => {
+            PeerKind::Newcomer(member) => self.check_certificate(shown, &member.name),
+            PeerKind::Admin if !shown.role.is_administrator() || shown.cluster != self.cluster => {
                 Err(HelloError::NotAdministrator {
                     shown: shown.clone(),
                     cluster: self.cluster.clone(),
                 })
             }
-            Visitor::Proxy if shown.role != Role::Proxy || shown.cluster != self.cluster => {
+            PeerKind::Proxy if shown.role != Role::Proxy || shown.cluster != self.cluster => {
                 Err(HelloError::NotProxy(shown.clone()))
             }
-            Visitor::Admin | Visitor::Proxy => Ok(()),
+            PeerKind::Admin | PeerKind::Proxy => Ok(()),
         }
     }
 
@@ -238,6 +238,10 @@ impl Me {
     }
 }
 
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{OwnIdentity as Me, PeerKind as Visitor};
+
 #[cfg(test)]
 mod tests {
     use packmaster_core::node::io::LANES;
@@ -245,9 +249,9 @@ mod tests {
     use super::*;
     use crate::config::{Config, EXAMPLE};
 
-    fn me(node: u64) -> Me {
+    fn me(node: u64) -> OwnIdentity {
         let (node, boot) = (NodeId(node), BootId(77));
-        Me {
+        OwnIdentity {
             cluster: "shop".into(),
             node,
             boot,
@@ -269,15 +273,15 @@ mod tests {
     #[test]
     fn a_certificate_counts_for_its_own_name_only() {
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
-        let (me, book) = (me(1), Book::new(&config));
+        let (me, book) = (me(1), AddressBook::new(&config));
         let shown = |cluster: &str, role, name: &str| Identity {
             cluster: cluster.into(),
             role,
             name: name.into(),
         };
-        let peer = Visitor::Peer { node: NodeId(2), lane: Lane::Live, disk_uuid: [7; 16] };
+        let peer = PeerKind::Peer { node: NodeId(2), lane: Lane::Live, disk_uuid: [7; 16] };
         let new = control::Member { id: 9, name: "n9".into(), ..Default::default() };
-        let new = Visitor::Newcomer(new);
+        let new = PeerKind::Newcomer(new);
         let cases = [
             (&peer, shown("shop", Role::Node, "n2"), true),
             (&peer, shown("shop", Role::Node, "n3"), false),
@@ -285,9 +289,9 @@ mod tests {
             (&peer, shown("shop", Role::Admin, "n2"), false),
             (&new, shown("shop", Role::Node, "n9"), true),
             (&new, shown("shop", Role::Node, "n2"), false),
-            (&Visitor::Admin, shown("shop", Role::Viewer, "ann"), true),
-            (&Visitor::Admin, shown("other", Role::Admin, "ann"), false),
-            (&Visitor::Admin, shown("shop", Role::Node, "n2"), false),
+            (&PeerKind::Admin, shown("shop", Role::Viewer, "ann"), true),
+            (&PeerKind::Admin, shown("other", Role::Admin, "ann"), false),
+            (&PeerKind::Admin, shown("shop", Role::Node, "n2"), false),
         ];
         for (visitor, shown, counts) in cases {
             let judged = me.certify(visitor, &shown, &book);
@@ -299,12 +303,12 @@ mod tests {
     fn only_members_and_tools_are_admitted() {
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
         let (one, two) = (me(1), me(2));
-        let book = Book::new(&config);
+        let book = AddressBook::new(&config);
         let hello = two.hello(Lane::Live);
-        let peer = Visitor::Peer { node: NodeId(2), lane: Lane::Live, disk_uuid: [7; 16] };
+        let peer = PeerKind::Peer { node: NodeId(2), lane: Lane::Live, disk_uuid: [7; 16] };
         assert_eq!(one.admit(&hello, &book), Ok(peer));
         let tool = Hello { protocol_version: 1, ..Hello::default() };
-        assert_eq!(one.admit(&tool, &book), Ok(Visitor::Admin));
+        assert_eq!(one.admit(&tool, &book), Ok(PeerKind::Admin));
 
         let wrong = [
             (Hello { protocol_version: 9, ..hello.clone() }, "with protocol version 9"),
@@ -322,7 +326,7 @@ mod tests {
             assert!(why.contains(wanted), "{why}");
         }
         let newcomer = one.admit(&me(9).hello(Lane::Control), &book);
-        assert!(matches!(newcomer, Ok(Visitor::Newcomer(member)) if member.id == 9));
+        assert!(matches!(newcomer, Ok(PeerKind::Newcomer(member)) if member.id == 9));
         two.check_answer(&one.hello(Lane::Live), &config.members[0]).unwrap();
         let why =
             two.check_answer(&one.hello(Lane::Live), &config.members[2]).unwrap_err().to_string();

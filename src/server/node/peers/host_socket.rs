@@ -16,7 +16,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::hello::{HelloError, Visitor};
+use super::hello::{HelloError, PeerKind};
 use super::listener::{PeerPort, ProtocolError, answer_admin};
 use super::loopback_user;
 use super::relay::{self, Route};
@@ -141,7 +141,7 @@ async fn converse(
     let Some(first) = first.map_err(|_| ProtocolError::Mute)?? else { return Ok(()) };
     let hello: Hello = frame::decode("hello", first)?;
     let shown = match port.me.admit(&hello, &port.book) {
-        Ok(Visitor::Admin) => identify(user, rules, &port.me.cluster),
+        Ok(PeerKind::Admin) => identify(user, rules, &port.me.cluster),
         Ok(_) => Err(AccessError::Node),
         Err(why) => Err(why.into()),
     };

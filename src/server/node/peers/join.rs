@@ -24,8 +24,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::book;
-use super::hello::{HelloError, Me};
+use super::address_book;
+use super::hello::{HelloError, OwnIdentity};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
 use crate::enrolment::CANNOT_JOIN;
@@ -95,7 +95,7 @@ pub async fn complete(
         true => listed,
         false => wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?,
     };
-    let mut members: Vec<Member> = members.into_iter().map(book::of_message).collect();
+    let mut members: Vec<Member> = members.into_iter().map(address_book::of_message).collect();
     let mut me = config.me().clone();
     // Another name at the same address is a new name. At another address, this may be a copy of another node's directory.
     let was_named =
@@ -218,16 +218,16 @@ pub async fn find_cluster(
     Ok(members.ok().and_then(|mut members| members.pop()))
 }
 
-fn newcomer(config: &Config, disk: [u8; 16]) -> Result<Me, IdentityError> {
+fn newcomer(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityError> {
     let boot = identity::new_boot()?;
     let me = Member { id: NodeId(boot.0 | PROVISIONAL_ID_MIN), ..config.me().clone() };
-    Me::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
+    OwnIdentity::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
 }
 
 /// The members as the node with the newest state knows them, that node last; or what went wrong at each address.
 async fn ask_all(
     addresses: impl Iterator<Item = &String>,
-    me: &Me,
+    me: &OwnIdentity,
     guard: &Guard,
 ) -> Result<Vec<control::Member>, Vec<String>> {
     let mut asked = JoinSet::new();
@@ -263,7 +263,7 @@ async fn ask_all(
         .collect())
 }
 
-async fn ask(address: &str, me: &Me, guard: &Guard) -> Result<Hello, NoAnswer> {
+async fn ask(address: &str, me: &OwnIdentity, guard: &Guard) -> Result<Hello, NoAnswer> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     // A refused certificate shows only now.

@@ -40,8 +40,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::book::Book;
-use super::hello::Me;
+use super::address_book::AddressBook;
+use super::hello::OwnIdentity;
 use crate::config::Member;
 use crate::net::frame;
 use crate::net::line::{Line, Unsent};
@@ -70,7 +70,7 @@ const ROUND_BYTES: usize = 64 << 10;
 /// All links. The core's thread sends through this. When it is dropped, every link sends what waits and closes.
 pub struct Links {
     links: BTreeMap<NodeId, Lanes>,
-    bells: Bells,
+    bells: PeerSignals,
     wiring: Wiring,
     tasks: JoinSet<()>,
 }
@@ -82,7 +82,7 @@ struct Lanes {
 
 /// What every link needs.
 pub struct Wiring {
-    pub me: Me,
+    pub me: OwnIdentity,
     pub guard: Guard,
     pub to_core: InputSender,
     pub limits: Arc<Limits>,
@@ -97,7 +97,7 @@ pub struct Wiring {
 type Addresses = (String, Option<String>);
 
 struct Link {
-    queue: UnboundedSender<Queued>,
+    queue: UnboundedSender<QueuedMessage>,
     gate: Arc<Gate>,
     peer: NodeId,
     lane: Lane,
@@ -133,13 +133,13 @@ struct Gate {
 }
 
 /// A waiting message. Its length counts towards the queue until this is dropped.
-struct Queued {
-    waits: Waits,
+struct QueuedMessage {
+    waits: QueuedPayload,
     era: u64,
-    charge: Charge,
+    charge: QueueShare,
 }
 
-enum Waits {
+enum QueuedPayload {
     Message(Box<PeerMessage>),
     /// Encoded messages.
     Frames(Bytes),
@@ -148,12 +148,12 @@ enum Waits {
     Rest(Weak<Line>, Bytes),
 }
 
-struct Charge {
+struct QueueShare {
     bytes: usize,
     gate: Arc<Gate>,
 }
 
-impl Drop for Charge {
+impl Drop for QueueShare {
     fn drop(&mut self) {
         self.gate.queued_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }
@@ -161,9 +161,9 @@ impl Drop for Charge {
 
 /// The listener uses this to report what it sees of the peers' own connections.
 #[derive(Clone, Default)]
-pub struct Bells(Arc<Mutex<BTreeMap<NodeId, Arc<Gate>>>>);
+pub struct PeerSignals(Arc<Mutex<BTreeMap<NodeId, Arc<Gate>>>>);
 
-impl Bells {
+impl PeerSignals {
     /// The peer has opened its control connection, so it is running.
     pub fn opened(&self, peer: NodeId) {
         if let Some(gate) = lock(&self.0).get(&peer) {
@@ -188,15 +188,15 @@ impl Links {
     /// There are no links before the first `connect`. The core asks for that at its start, when it knows who has moved.
     pub fn new(wiring: Wiring) -> Links {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
-        Links { links, bells: Bells::default(), wiring, tasks }
+        Links { links, bells: PeerSignals::default(), wiring, tasks }
     }
 
-    pub fn bells(&self) -> Bells {
+    pub fn bells(&self) -> PeerSignals {
         self.bells.clone()
     }
 
     /// The members have changed: opens links to new ones, and closes those to others.
-    pub fn connect(&mut self, book: &Book) {
+    pub fn connect(&mut self, book: &AddressBook) {
         let members = book.members();
         for peer in &members {
             let addresses = (peer.peer.clone(), book.configured(peer.id));
@@ -225,7 +225,7 @@ impl Links {
         self.wiring.me.moved.store(moved, Ordering::Release);
     }
 
-    fn open(&mut self, peer: &Member, addresses: Addresses, book: &Book) {
+    fn open(&mut self, peer: &Member, addresses: Addresses, book: &AddressBook) {
         let Wiring { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
             &self.wiring;
         me.tokens.add(peer.id);
@@ -294,7 +294,7 @@ impl Link {
         let era = self.gate.era.load(Ordering::Acquire);
         if self.lane == Lane::Bulk || bytes > ROUND_BYTES {
             self.flush();
-            return self.enqueue(Waits::Message(Box::new(message)), bytes, era);
+            return self.enqueue(QueuedPayload::Message(Box::new(message)), bytes, era);
         }
         if era != self.round_era || self.round.len() + bytes > ROUND_BYTES {
             self.flush();
@@ -317,23 +317,23 @@ impl Link {
         {
             match line.try_send(frames) {
                 Unsent::Nothing => return,
-                Unsent::All(frames) => (Waits::Frames(frames.clone()), frames.len()),
+                Unsent::All(frames) => (QueuedPayload::Frames(frames.clone()), frames.len()),
                 Unsent::Rest(rest) => {
                     let bytes = rest.len();
-                    (Waits::Rest(Arc::downgrade(line), rest), bytes)
+                    (QueuedPayload::Rest(Arc::downgrade(line), rest), bytes)
                 }
             }
         } else {
             let bytes = frames.len();
-            (Waits::Frames(frames), bytes)
+            (QueuedPayload::Frames(frames), bytes)
         };
         self.enqueue(waits, bytes, self.round_era);
     }
 
-    fn enqueue(&self, waits: Waits, bytes: usize, era: u64) {
+    fn enqueue(&self, waits: QueuedPayload, bytes: usize, era: u64) {
         let gate = &self.gate;
         let before = gate.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let queued = Queued { waits, era, charge: Charge { bytes, gate: gate.clone() } };
+        let queued = QueuedMessage { waits, era, charge: QueueShare { bytes, gate: gate.clone() } };
         // A message longer than the limit may enter an empty queue.
         if before > 0 && before + bytes > gate.queued_bytes_max {
             if !gate.overflowed.swap(true, Ordering::AcqRel) {
@@ -369,8 +369,8 @@ impl Gate {
 /// The task of one link. It ends when the queue is closed and everything is sent, or at shutdown if it has no
 /// connection.
 struct Dialler {
-    book: Book,
-    me: Me,
+    book: AddressBook,
+    me: OwnIdentity,
     guard: Guard,
     /// While the cluster changes to TLS: this peer does not use it yet.
     is_plain: AtomicBool,
@@ -378,7 +378,7 @@ struct Dialler {
     routes: Routes,
     lane: Lane,
     gate: Arc<Gate>,
-    queued: UnboundedReceiver<Queued>,
+    queued: UnboundedReceiver<QueuedMessage>,
     control: Arc<Gate>,
     /// On the control link: the other lanes.
     others: Vec<Arc<Gate>>,
@@ -393,7 +393,7 @@ struct Dialler {
     turned_away: Option<(Instant, bool)>,
 }
 
-enum End {
+enum LinkEnd {
     /// This node has closed the queue, and everything was sent.
     Finished,
     Lost(String),
@@ -402,8 +402,8 @@ enum End {
 
 /// Sends pulses, if this link does that, until messages wait. Puts those into `batch`, which stays empty if the queue is closed.
 async fn next_batch(
-    queued: &mut UnboundedReceiver<Queued>,
-    batch: &mut Vec<Queued>,
+    queued: &mut UnboundedReceiver<QueuedMessage>,
+    batch: &mut Vec<QueuedMessage>,
     gate: &Gate,
     line: &Line,
 ) -> std::io::Result<()> {
@@ -427,36 +427,36 @@ async fn next_batch(
 }
 
 async fn write_queued(
-    queued: &mut UnboundedReceiver<Queued>,
+    queued: &mut UnboundedReceiver<QueuedMessage>,
     gate: &Gate,
     line: &Arc<Line>,
-) -> End {
+) -> LinkEnd {
     let mut batch = Vec::with_capacity(BATCH_MAX);
     let mut out = BytesMut::new();
     let mut charges = Vec::new();
     loop {
         if let Err(error) = next_batch(queued, &mut batch, gate, line).await {
-            return End::Lost(error.to_string());
+            return LinkEnd::Lost(error.to_string());
         }
         if batch.is_empty() {
             line.close();
-            return End::Finished;
+            return LinkEnd::Finished;
         }
         let mut rest = batch.drain(..).peekable();
         while let Some(next) = rest.next() {
             let is_due = match &next.waits {
-                Waits::Rest(begun, _) => begun.as_ptr() == Arc::as_ptr(line),
+                QueuedPayload::Rest(begun, _) => begun.as_ptr() == Arc::as_ptr(line),
                 _ => next.era == gate.era.load(Ordering::Acquire),
             };
             if is_due {
                 match next.waits {
-                    Waits::Message(message) => frame::encode(&*message, &mut out),
-                    Waits::Frames(frames) => out.extend_from_slice(&frames),
-                    Waits::Rest(_, rest) => {
+                    QueuedPayload::Message(message) => frame::encode(&*message, &mut out),
+                    QueuedPayload::Frames(frames) => out.extend_from_slice(&frames),
+                    QueuedPayload::Rest(_, rest) => {
                         // Nothing waited when it was left over, so it comes first.
                         debug_assert!(out.is_empty(), "the rest of a message follows another one");
                         if let Err(error) = line.send_rest(&rest).await {
-                            return End::Lost(error.to_string());
+                            return LinkEnd::Lost(error.to_string());
                         }
                     }
                 }
@@ -466,7 +466,7 @@ async fn write_queued(
                 continue;
             }
             if let Err(error) = line.send(&out).await {
-                return End::Lost(error.to_string());
+                return LinkEnd::Lost(error.to_string());
             }
             charges.clear();
             out.clear();
@@ -496,6 +496,10 @@ async fn refused(gate: &Gate, route: &Route) {
         }
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::PeerSignals as Bells;
 
 #[cfg(test)]
 mod tests;

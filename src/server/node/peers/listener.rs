@@ -28,11 +28,11 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::hearing::{Speaker, take_messages};
-use super::book::Book;
-use super::hello::{Me, Visitor};
+use self::read_half::{MessageSource, take_messages};
+use super::address_book::AddressBook;
+use super::hello::{OwnIdentity, PeerKind};
 use super::host_socket::identify_on_loopback;
-use super::links::Bells;
+use super::links::PeerSignals;
 use super::relay;
 use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
@@ -52,21 +52,21 @@ use crate::security::{Guard, HandshakeError, Identity, Role, Shown, Socket};
 use crate::system::lock;
 use crate::telemetry::log::Seldom;
 
-mod hearing;
+mod read_half;
 
 const TOOL_IDLE: Duration = Duration::from_secs(120);
 
 /// What all connections share.
 pub struct PeerPort {
-    pub book: Book,
-    pub me: Me,
+    pub book: AddressBook,
+    pub me: OwnIdentity,
     pub guard: Guard,
     pub to_core: InputSender,
     pub gateway: AdminGateway,
-    pub bells: Bells,
+    pub bells: PeerSignals,
     pub log: Logger,
     pub stop: StopSeen,
-    pub current: Current,
+    pub current: LatestConnections,
     pub refusals: Refusals,
     pub handshakes: Handshakes,
     pub admission: Arc<Admission>,
@@ -113,15 +113,15 @@ impl Refusals {
 
 /// The newest connection of each peer and lane. It replaces the previous one, whose other end is gone.
 #[derive(Default)]
-pub struct Current {
+pub struct LatestConnections {
     next: AtomicU64,
-    of: Mutex<Newest>,
+    of: Mutex<ConnectionTable>,
 }
 
 /// By node and lane: the connection's number, and the signal that it was replaced.
-type Newest = HashMap<(NodeId, i32), (u64, Arc<Notify>)>;
+type ConnectionTable = HashMap<(NodeId, i32), (u64, Arc<Notify>)>;
 
-impl Current {
+impl LatestConnections {
     /// Registers a connection. Returns its number, and the signal that a newer one has replaced it.
     fn enter(&self, node: NodeId, lane: Lane) -> (u64, Arc<Notify>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
@@ -296,16 +296,16 @@ async fn converse(
             .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
         Ok(visitor)
     });
-    let counted = matches!(admitted, Ok(Visitor::Proxy)).then(|| port.quota.take()).flatten();
+    let counted = matches!(admitted, Ok(PeerKind::Proxy)).then(|| port.quota.take()).flatten();
     let refused = match &admitted {
-        Ok(Visitor::Proxy) if counted.is_none() => {
+        Ok(PeerKind::Proxy) if counted.is_none() => {
             Some("this node has reached limits.clients_max".to_owned())
         }
-        Ok(Visitor::Admin | Visitor::Proxy) => None,
-        Ok(Visitor::Peer { node, disk_uuid, .. }) => {
+        Ok(PeerKind::Admin | PeerKind::Proxy) => None,
+        Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
             turned_away(port, (*node, *disk_uuid), &hello, from, shown.is_some())
         }
-        Ok(Visitor::Newcomer(it)) => Some(format!(
+        Ok(PeerKind::Newcomer(it)) => Some(format!(
             "{} is no member of this cluster. To add it: packmaster ctl member add {}",
             printable(&it.name),
             quoted(&it.name)
@@ -329,26 +329,26 @@ async fn converse(
     let shown =
         user.or(shown.map(|it| Shown::Certificate(it, address))).unwrap_or(Shown::Address(address));
     match admitted? {
-        Visitor::Newcomer(member) => {
+        PeerKind::Newcomer(member) => {
             // Its ids say something about this cluster only if it belongs to it.
             let is_ours = port.me.origin.get().is_none_or(|origin| hello.origin == origin);
             let last_node = if is_ours { hello.last_node } else { 0 };
             port.to_core.put(Input::Newcomer { member, last_node });
             Ok(())
         }
-        Visitor::Peer { .. } | Visitor::Proxy if refused.is_some() => Ok(()),
-        Visitor::Proxy => {
+        PeerKind::Peer { .. } | PeerKind::Proxy if refused.is_some() => Ok(()),
+        PeerKind::Proxy => {
             drop(place);
             serve_proxy(port, frames, &shown).await
         }
-        Visitor::Admin => tokio::select! {
+        PeerKind::Admin => tokio::select! {
             ended = answer_admin(port, frames, shown) => ended,
             why = port.guard.until_refused(&certificate, false) => {
                 Err(ProtocolError::WrongCertificate(why))
             }
             _ = place => Err(ProtocolError::Crowded),
         },
-        Visitor::Peer { node, lane, disk_uuid } => {
+        PeerKind::Peer { node, lane, disk_uuid } => {
             // Members do not use the limited places for unknown connections.
             drop(place);
             debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
@@ -357,7 +357,7 @@ async fn converse(
                 port.bells.opened(node);
             }
             let ended = tokio::select! {
-                ended = take_messages(port, frames, Speaker { node, disk_uuid, lane }) => ended,
+                ended = take_messages(port, frames, MessageSource { node, disk_uuid, lane }) => ended,
                 () = replaced.notified() => Ok(()),
                 // It was only listed in the configuration, or taken for a newer member. It asks to join when it connects again.
                 () = port.book.until_unlisted(node) => Ok(()),
@@ -550,3 +550,7 @@ fn make_printable(request: &mut AdminRequest) {
     };
     *reason = printable(reason);
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LatestConnections as Current;

@@ -13,7 +13,7 @@ use slog::{debug, info};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{Dialler, End, overflow, refused, write_queued};
+use super::{Dialler, LinkEnd, overflow, refused, write_queued};
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::line::Line;
@@ -56,9 +56,9 @@ impl Dialler {
                     let end = self.carry(socket).await;
                     self.gate.connected.store(false, Ordering::Release);
                     match end {
-                        End::Finished => return,
-                        End::Refused => Failure::Refused,
-                        End::Lost(why) => {
+                        LinkEnd::Finished => return,
+                        LinkEnd::Refused => Failure::Refused,
+                        LinkEnd::Lost(why) => {
                             self.tell("connection lost", &why);
                             self.gate.new_era();
                             self.drop_queued();
@@ -310,16 +310,16 @@ impl Dialler {
     }
 
     /// Sends queued messages until the connection or the queue ends.
-    async fn carry(&mut self, socket: Socket) -> End {
+    async fn carry(&mut self, socket: Socket) -> LinkEnd {
         let certificate = socket.peer_certificate();
         let (gate, line) = (self.gate.clone(), Arc::new(Line::new(socket)));
         *lock(&gate.line) = Some(line.clone());
         let end = tokio::select! {
             end = write_queued(&mut self.queued, &gate, &line) => end,
-            why = line.read_nothing() => End::Lost(why),
-            why = self.guard.until_refused(&certificate, true) => End::Lost(why),
-            () = overflow(&gate) => End::Lost("too much data was waiting to be sent".into()),
-            () = refused(&gate, self.routes.present()) => End::Refused,
+            why = line.read_nothing() => LinkEnd::Lost(why),
+            why = self.guard.until_refused(&certificate, true) => LinkEnd::Lost(why),
+            () = overflow(&gate) => LinkEnd::Lost("too much data was waiting to be sent".into()),
+            () = refused(&gate, self.routes.present()) => LinkEnd::Refused,
         };
         *lock(&gate.line) = None;
         end

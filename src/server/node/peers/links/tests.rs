@@ -25,7 +25,7 @@ async fn narrow() -> (TcpStream, TcpStream) {
     (stream, listener.accept().await.unwrap().0)
 }
 
-fn link(gate: &Arc<Gate>) -> (Link, UnboundedReceiver<Queued>) {
+fn link(gate: &Arc<Gate>) -> (Link, UnboundedReceiver<QueuedMessage>) {
     let (queue, queued) = unbounded_channel();
     let config = config::Limits {
         clients: durus::Limits::default(),
@@ -90,7 +90,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
         }
     };
     let both = timeout(SOON, async { tokio::join!(end, hears) });
-    assert!(matches!(both.await.unwrap().0, End::Finished));
+    assert!(matches!(both.await.unwrap().0, LinkEnd::Finished));
     assert_eq!(heard, [ROUND_BYTES - 1000, "next".len()]);
 }
 
@@ -111,7 +111,7 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     drop(link);
     let (stream, mut other_end) = narrow().await;
     let end = write_queued(&mut queued, &gate, &Arc::new(Line::new(Socket::Plain(stream)))).await;
-    assert!(matches!(end, End::Finished));
+    assert!(matches!(end, LinkEnd::Finished));
     let frame = FrameReader::new(&mut other_end).next(1 << 20).await.unwrap().unwrap();
     let wanted = beat("next".into());
     assert_eq!(frame::decode::<PeerMessage>("message", frame).unwrap(), wanted);

@@ -92,10 +92,10 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     assert_eq!(frame::decode::<Hello>("hello", hello).unwrap().cluster, "shop");
     let (mut stream, mut tls) = client.await.unwrap();
 
-    let from = Speaker { node: NodeId(2), disk_uuid: [7; 16], lane: Lane::Live };
+    let from = MessageSource { node: NodeId(2), disk_uuid: [7; 16], lane: Lane::Live };
     let (to_core, mut reactor) = InputSender::channel().unwrap();
     let (says_end, mut end_said) = oneshot::channel();
-    let _attached = to_core.attach(Box::new(Hearing::new(frames, from, says_end).unwrap()));
+    let _attached = to_core.attach(Box::new(ReadHalf::new(frames, from, says_end).unwrap()));
     let mut receive = |wanted: usize| {
         let (mut inputs, began) = (Vec::new(), Instant::now());
         while heard(&inputs).len() < wanted {

@@ -24,10 +24,10 @@ const PARTIAL_EVERY: Duration = Duration::from_millis(300);
 pub(super) async fn take_messages(
     port: &PeerPort,
     frames: FrameReader<Socket>,
-    from: Speaker,
+    from: MessageSource,
 ) -> Result<(), ProtocolError> {
     let (says_end, end_said) = oneshot::channel();
-    let hearing = Hearing::new(frames, from, says_end).map_err(FrameError::Io)?;
+    let hearing = ReadHalf::new(frames, from, says_end).map_err(FrameError::Io)?;
     let _attached = port.to_core.attach(Box::new(hearing));
     // An error means that the core has ended.
     end_said.await.unwrap_or(Ok(()))
@@ -35,38 +35,42 @@ pub(super) async fn take_messages(
 
 /// The origin of a connection's messages.
 #[derive(Clone, Copy)]
-pub(super) struct Speaker {
+pub(super) struct MessageSource {
     pub(super) node: NodeId,
     pub(super) disk_uuid: [u8; 16],
     pub(super) lane: Lane,
 }
 
 /// The part of a peer's lane that the core's thread reads.
-struct Hearing {
+struct ReadHalf {
     stream: OwnedFd,
     /// None: without TLS.
     opener: Option<Records>,
-    from: Speaker,
+    from: MessageSource,
     /// The beginning of an incomplete message.
     begun: BytesMut,
     /// When that message began to arrive, or when the core was last told of it.
     partial_since: Option<Instant>,
     /// Taken when the connection has ended.
-    says_end: Option<EndSaid>,
+    says_end: Option<EndSender>,
 }
 
-type EndSaid = oneshot::Sender<Result<(), ProtocolError>>;
+type EndSender = oneshot::Sender<Result<(), ProtocolError>>;
 
-impl Hearing {
-    fn new(frames: FrameReader<Socket>, from: Speaker, says_end: EndSaid) -> io::Result<Hearing> {
+impl ReadHalf {
+    fn new(
+        frames: FrameReader<Socket>,
+        from: MessageSource,
+        says_end: EndSender,
+    ) -> io::Result<ReadHalf> {
         let (socket, mut begun) = frames.into_parts();
         let (stream, opener) = socket.into_reader(&mut begun)?;
         let stream = stream.into_std()?.into();
-        Ok(Hearing { stream, opener, from, begun, partial_since: None, says_end: Some(says_end) })
+        Ok(ReadHalf { stream, opener, from, begun, partial_since: None, says_end: Some(says_end) })
     }
 
     fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
-        let Speaker { node, disk_uuid, lane } = self.from;
+        let MessageSource { node, disk_uuid, lane } = self.from;
         while let Taken::Frame(frame) = frame::take(&mut self.begun, frame::bytes_max(lane))? {
             let message: PeerMessage = frame::decode("peer message", frame)?;
             if message.kind.is_none() {
@@ -83,7 +87,7 @@ impl Hearing {
         let now = Instant::now();
         if now - *self.partial_since.get_or_insert(now) >= PARTIAL_EVERY {
             self.partial_since = Some(now);
-            let Speaker { node, disk_uuid, lane } = self.from;
+            let MessageSource { node, disk_uuid, lane } = self.from;
             let keepalive =
                 Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
             let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
@@ -120,7 +124,7 @@ impl Hearing {
     }
 }
 
-impl Source for Hearing {
+impl Source for ReadHalf {
     fn fd(&self) -> BorrowedFd<'_> {
         self.stream.as_fd()
     }

@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use crate::config::{Config, Member};
 
 #[derive(Clone)]
-pub struct Book(watch::Sender<Others>);
+pub struct AddressBook(watch::Sender<PeerAddresses>);
 
 #[derive(Default)]
-struct Others {
+struct PeerAddresses {
     members: Vec<Member>,
     /// For members that have moved: the address in the configuration, if it is another one.
     configured: BTreeMap<NodeId, String>,
@@ -28,15 +28,15 @@ struct Others {
     reported_names: BTreeMap<NodeId, String>,
 }
 
-impl Book {
-    pub fn new(config: &Config) -> Book {
+impl AddressBook {
+    pub fn new(config: &Config) -> AddressBook {
         let others = config.members.iter().filter(|member| member.id != config.node);
         let members = others.cloned().collect();
-        Book(watch::Sender::new(Others { members, ..Others::default() }))
+        AddressBook(watch::Sender::new(PeerAddresses { members, ..PeerAddresses::default() }))
     }
 
     pub fn update(&self, told: Vec<control::Member>, config: &Config) {
-        let mut others = Others::default();
+        let mut others = PeerAddresses::default();
         for member in told.into_iter().filter(|member| member.id != config.node.0) {
             let moved = member.moved;
             let names = member.configured.as_ref().map(|it| (member.name.clone(), it.name.clone()));
@@ -104,11 +104,12 @@ impl Book {
 
     /// Returns when this node no longer accepts connections of that one.
     pub async fn until_unlisted(&self, id: NodeId) {
-        let is_unlisted = |others: &Others| others.members.iter().all(|member| member.id != id);
+        let is_unlisted =
+            |others: &PeerAddresses| others.members.iter().all(|member| member.id != id);
         self.0.subscribe().wait_for(is_unlisted).await.expect("this book is the sender");
     }
 
-    fn all(&self) -> watch::Ref<'_, Others> {
+    fn all(&self) -> watch::Ref<'_, PeerAddresses> {
         self.0.borrow()
     }
 }
@@ -134,6 +135,10 @@ pub fn message(member: &Member) -> control::Member {
     member.message()
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::AddressBook as Book;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -142,7 +147,7 @@ mod tests {
     #[test]
     fn addresses_of_the_configuration_come_first() {
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
-        let book = Book::new(&config);
+        let book = AddressBook::new(&config);
         assert_eq!(book.members().len(), 2, "without this node");
         let told =
             |id: u64, peer: &str| control::Member { id, peer: peer.into(), ..Default::default() };
@@ -155,7 +160,7 @@ mod tests {
     #[test]
     fn a_member_that_has_moved_is_where_the_cluster_says() {
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
-        let book = Book::new(&config);
+        let book = AddressBook::new(&config);
         let told = |id: u64, peer: &str, before: &str| control::Member {
             id,
             peer: peer.into(),
