@@ -47,7 +47,7 @@ pub enum ReadStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SourceId(u64);
 
-enum Queued {
+enum QueueEntry {
     Input(Input),
     Inputs(Vec<Input>),
     Attach(SourceId, Box<dyn Source>),
@@ -58,7 +58,7 @@ enum Queued {
 /// Sends inputs to the core, from any thread or task. Never waits. After the core has ended, inputs are dropped.
 #[derive(Clone)]
 pub struct InputSender {
-    queue: Sender<Queued>,
+    queue: Sender<QueueEntry>,
     asleep: Arc<AtomicBool>,
     waker: Arc<Waker>,
     sources: Arc<AtomicU64>,
@@ -80,18 +80,18 @@ impl InputSender {
             ready: VecDeque::new(),
             buf: vec![0; READ_BYTES],
             busy_poll: Duration::ZERO,
-            rests: Rests::default(),
+            rests: IdleAverage::default(),
         };
         Ok((to_core, reactor))
     }
 
     pub fn put(&self, input: Input) {
-        self.send(Queued::Input(input));
+        self.send(QueueEntry::Input(input));
     }
 
     /// The core gets these inputs in the same round.
     pub fn put_all(&self, inputs: impl Iterator<Item = Input>) {
-        self.send(Queued::Inputs(inputs.collect()));
+        self.send(QueueEntry::Inputs(inputs.collect()));
     }
 
     /// Starts to read a source, after all inputs that were sent before.
@@ -106,16 +106,16 @@ impl InputSender {
     }
 
     pub fn attach_as(&self, id: SourceId, source: Box<dyn Source>) -> Attached {
-        self.send(Queued::Attach(id, source));
+        self.send(QueueEntry::Attach(id, source));
         Attached { id, to_core: self.clone() }
     }
 
     /// There may be more data after `ReadStatus::Enough`.
     pub fn resume(&self, id: SourceId) {
-        self.send(Queued::Resume(id));
+        self.send(QueueEntry::Resume(id));
     }
 
-    fn send(&self, queued: Queued) {
+    fn send(&self, queued: QueueEntry) {
         // Fails only if the core has ended, when it no longer matters.
         let _ = self.queue.send(queued);
         // Pairs with the fence in `Reactor::sleep`: either this thread sees that the core sleeps, or the core sees this
@@ -136,40 +136,40 @@ pub struct Attached {
 
 impl Drop for Attached {
     fn drop(&mut self) {
-        self.to_core.send(Queued::Detach(self.id));
+        self.to_core.send(QueueEntry::Detach(self.id));
     }
 }
 
 pub struct Reactor {
     poll: Poll,
     events: Events,
-    queued: Receiver<Queued>,
+    queued: Receiver<QueueEntry>,
     asleep: Arc<AtomicBool>,
-    sources: HashMap<SourceId, Attendance>,
+    sources: HashMap<SourceId, Registration>,
     /// Each source at most once, in turn.
     ready: VecDeque<SourceId>,
     buf: Vec<u8>,
     /// How long to poll before sleeping; zero: never poll.
     busy_poll: Duration,
-    rests: Rests,
+    rests: IdleAverage,
 }
 
 /// How long the core had nothing to do recently.
 #[derive(Default)]
-struct Rests {
+struct IdleAverage {
     /// A moving average in microseconds, in which the last pause counts for an eighth.
     usual_us: u64,
 }
 
-impl Rests {
+impl IdleAverage {
     /// The average covers about this many pauses.
     const COUNTS: u64 = 8;
     /// Longer pauses count as this one, so that a single one among short ones changes little.
     const MAX_US: u64 = 1000;
 
     fn note(&mut self, rest: Duration) {
-        let rest_us = (rest.as_micros() as u64).min(Rests::MAX_US);
-        self.usual_us = ((Rests::COUNTS - 1) * self.usual_us + rest_us) / Rests::COUNTS;
+        let rest_us = (rest.as_micros() as u64).min(IdleAverage::MAX_US);
+        self.usual_us = ((IdleAverage::COUNTS - 1) * self.usual_us + rest_us) / IdleAverage::COUNTS;
     }
 
     /// Whether polling for that long will probably find something. The length of a pause in which the thread slept
@@ -179,7 +179,7 @@ impl Rests {
     }
 }
 
-struct Attendance {
+struct Registration {
     source: Box<dyn Source>,
     /// It is in `ready`.
     ready: bool,
@@ -206,9 +206,9 @@ impl Reactor {
         }
         for event in &self.events {
             let id = SourceId(event.token().0 as u64);
-            if let Some(attendance) = self.sources.get_mut(&id) {
-                attendance.ending |= event.is_read_closed() || event.is_error();
-                if !std::mem::replace(&mut attendance.ready, true) {
+            if let Some(registration) = self.sources.get_mut(&id) {
+                registration.ending |= event.is_read_closed() || event.is_error();
+                if !std::mem::replace(&mut registration.ready, true) {
                     self.ready.push_back(id);
                 }
             }
@@ -270,13 +270,13 @@ impl Reactor {
     fn take_queued(&mut self, out: &mut Vec<Input>) -> bool {
         while out.len() < ROUND_MAX {
             match self.queued.try_recv() {
-                Ok(Queued::Input(input)) => out.push(input),
-                Ok(Queued::Inputs(inputs)) => out.extend(inputs),
-                Ok(Queued::Attach(id, source)) => self.attach(id, source),
-                Ok(Queued::Detach(id)) => self.detach(id),
-                Ok(Queued::Resume(id)) => {
-                    if let Some(attendance) = self.sources.get_mut(&id)
-                        && !std::mem::replace(&mut attendance.ready, true)
+                Ok(QueueEntry::Input(input)) => out.push(input),
+                Ok(QueueEntry::Inputs(inputs)) => out.extend(inputs),
+                Ok(QueueEntry::Attach(id, source)) => self.attach(id, source),
+                Ok(QueueEntry::Detach(id)) => self.detach(id),
+                Ok(QueueEntry::Resume(id)) => {
+                    if let Some(registration) = self.sources.get_mut(&id)
+                        && !std::mem::replace(&mut registration.ready, true)
                     {
                         self.ready.push_back(id);
                     }
@@ -297,15 +297,15 @@ impl Reactor {
         );
         // The system is out of memory or watches. Without this watch a client would wait forever.
         registered.unwrap_or_else(|error| panic!("watch a socket: {error}"));
-        self.sources.insert(id, Attendance { source, ready: true, ending: false });
+        self.sources.insert(id, Registration { source, ready: true, ending: false });
         // Data may have arrived before the socket was watched.
         self.ready.push_back(id);
     }
 
     fn detach(&mut self, id: SourceId) {
-        if let Some(attendance) = self.sources.remove(&id) {
+        if let Some(registration) = self.sources.remove(&id) {
             // Fails only if the socket is no longer watched, which is the purpose.
-            let fd = attendance.source.fd().as_raw_fd();
+            let fd = registration.source.fd().as_raw_fd();
             let _ = self.poll.registry().deregister(&mut SourceFd(&fd));
         }
     }
@@ -317,10 +317,10 @@ impl Reactor {
                 return;
             }
             let id = self.ready.pop_front().expect("counted");
-            let Some(attendance) = self.sources.get_mut(&id) else { continue };
-            match attendance.source.read_inputs(&mut self.buf, attendance.ending, out) {
+            let Some(registration) = self.sources.get_mut(&id) else { continue };
+            match registration.source.read_inputs(&mut self.buf, registration.ending, out) {
                 ReadStatus::More => self.ready.push_back(id),
-                ReadStatus::Enough => attendance.ready = false,
+                ReadStatus::Enough => registration.ready = false,
                 ReadStatus::Ended => self.detach(id),
             }
         }
@@ -463,9 +463,9 @@ mod tests {
 
     #[test]
     fn after_long_pauses_the_thread_sleeps_at_once() {
-        let mut rests = Rests::default();
+        let mut rests = IdleAverage::default();
         let busy_poll = Duration::from_micros(100);
-        let many = |rests: &mut Rests, us| {
+        let many = |rests: &mut IdleAverage, us| {
             for _ in 0..20 {
                 rests.note(Duration::from_micros(us));
             }

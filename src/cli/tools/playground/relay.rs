@@ -45,7 +45,7 @@ impl Relays {
                 let address = address(from, to);
                 let listener = runtime.block_on(TcpListener::bind(&address));
                 let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
-                let line = Line { ends: [from.id, to.id], cuts: cuts.subscribe() };
+                let line = Link { ends: [from.id, to.id], cuts: cuts.subscribe() };
                 runtime.spawn(relay(listener, address, to.peer.clone(), line));
             }
         }
@@ -59,12 +59,12 @@ impl Relays {
 }
 
 #[derive(Clone)]
-struct Line {
+struct Link {
     ends: [u64; 2],
     cuts: watch::Receiver<Cuts>,
 }
 
-impl Line {
+impl Link {
     async fn until_whole(&mut self) {
         let [a, b] = self.ends;
         let is_whole = |cuts: &Cuts| !cuts.contains(&[a, b]) && !cuts.contains(&[b, a]);
@@ -74,7 +74,7 @@ impl Line {
 }
 
 /// Nodes replace a master at once if its port refuses. So the relay's port refuses while that of its `target` does.
-async fn relay(mut listener: TcpListener, address: String, target: String, line: Line) {
+async fn relay(mut listener: TcpListener, address: String, target: String, line: Link) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -103,7 +103,7 @@ async fn listen_again(address: &str, target: &str) -> TcpListener {
     }
 }
 
-async fn carry(mut near: TcpStream, target: String, mut line: Line) -> std::io::Result<()> {
+async fn carry(mut near: TcpStream, target: String, mut line: Link) -> std::io::Result<()> {
     line.until_whole().await;
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
@@ -116,7 +116,7 @@ async fn carry(mut near: TcpStream, target: String, mut line: Line) -> std::io::
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    mut line: Line,
+    mut line: Link,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {

@@ -43,41 +43,41 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 const GOING_MAX: Duration = Duration::from_secs(2);
 
 /// The connection that carries the messages.
-enum Line {
+enum Transport {
     Node(Stream),
     Ssh(Child),
 }
 
-impl Read for Line {
+impl Read for Transport {
     fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
         match self {
-            Line::Node(stream) => stream.read(buf),
-            Line::Ssh(child) => child.stdout.as_mut().map_or(Ok(0), |out| out.read(buf)),
+            Transport::Node(stream) => stream.read(buf),
+            Transport::Ssh(child) => child.stdout.as_mut().map_or(Ok(0), |out| out.read(buf)),
         }
     }
 }
 
-impl Write for Line {
+impl Write for Transport {
     fn write(&mut self, buf: &[u8]) -> std::io::Result<usize> {
         match self {
-            Line::Node(stream) => stream.write(buf),
-            Line::Ssh(child) => child.stdin.as_mut().map_or(Ok(0), |input| input.write(buf)),
+            Transport::Node(stream) => stream.write(buf),
+            Transport::Ssh(child) => child.stdin.as_mut().map_or(Ok(0), |input| input.write(buf)),
         }
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
         match self {
-            Line::Node(stream) => stream.flush(),
-            Line::Ssh(child) => child.stdin.as_mut().map_or(Ok(()), Write::flush),
+            Transport::Node(stream) => stream.flush(),
+            Transport::Ssh(child) => child.stdin.as_mut().map_or(Ok(()), Write::flush),
         }
     }
 }
 
-impl Drop for Line {
+impl Drop for Transport {
     fn drop(&mut self) {
         match self {
-            Line::Node(stream) => stream.close(),
-            Line::Ssh(child) => {
+            Transport::Node(stream) => stream.close(),
+            Transport::Ssh(child) => {
                 drop(child.stdin.take());
                 if ended(child, GOING_MAX).is_none() {
                     // The process hangs on a dead connection.
@@ -103,7 +103,7 @@ fn ended(child: &mut Child, within: Duration) -> Option<i32> {
 
 /// See the module.
 pub struct Remote {
-    line: Line,
+    line: Transport,
     /// Name of the source in messages.
     name: String,
     /// How a node has introduced itself.
@@ -128,7 +128,7 @@ impl Remote {
             NoGreeting::Unreachable(why) | NoGreeting::Failed(why) => lost(why),
             NoGreeting::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
-        Ok(Remote { hello, ..Remote::on(Line::Node(stream), address) })
+        Ok(Remote { hello, ..Remote::on(Transport::Node(stream), address) })
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
@@ -146,14 +146,14 @@ impl Remote {
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let child = child
             .map_err(|error| SourceError::Refused(format!("cannot run {program}: {error}")))?;
-        let mut line = Line::Ssh(child);
+        let mut line = Transport::Ssh(child);
         if let Err(why) = client::hello(&mut line) {
             return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
         }
         Ok(Remote::on(line, host))
     }
 
-    fn on(line: Line, name: &str) -> Remote {
+    fn on(line: Transport, name: &str) -> Remote {
         Remote {
             line,
             name: name.to_owned(),
@@ -196,7 +196,7 @@ impl Remote {
     }
 
     fn receive(&mut self, id: u64, silence_max: Duration) -> Result<AdminReply> {
-        if let Line::Node(stream) = &self.line {
+        if let Transport::Node(stream) = &self.line {
             stream.set_read_timeout(silence_max).map_err(|error| self.lost(&error.to_string()))?;
         }
         let reply: AdminReply =
@@ -271,10 +271,10 @@ fn remote_path(path: &str) -> String {
 }
 
 /// Why the other side did not greet.
-fn no_greeting(line: &mut Line, host: &str, packmaster: &str, why: &str) -> SourceError {
+fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) -> SourceError {
     let status = match line {
-        Line::Ssh(child) => ended(child, GOING_MAX),
-        Line::Node(_) => None,
+        Transport::Ssh(child) => ended(child, GOING_MAX),
+        Transport::Node(_) => None,
     };
     match status {
         Some(127) => SourceError::Refused(format!(
@@ -355,8 +355,8 @@ impl Source for Remote {
 
     fn wait(&mut self, within: Duration) -> Result<()> {
         match &self.line {
-            Line::Node(_) => sleep(POLL_EVERY.min(within)),
-            Line::Ssh(_) => {
+            Transport::Node(_) => sleep(POLL_EVERY.min(within)),
+            Transport::Ssh(_) => {
                 let within_ms = within.as_millis().min(u32::MAX.into()) as u32;
                 self.ask(Verb::WaitFiles(WaitFiles { within_ms }))?;
             }

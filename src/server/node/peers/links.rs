@@ -43,8 +43,8 @@ use tokio::time::timeout;
 use super::address_book::AddressBook;
 use super::hello::OwnIdentity;
 use crate::config::Member;
+use crate::net::connection::{Connection, UnsentBytes};
 use crate::net::frame;
-use crate::net::line::{Line, Unsent};
 use crate::net::route::{Failure, Route};
 use crate::net::sockets::StopSeen;
 use crate::node::clients::limits;
@@ -124,7 +124,7 @@ struct Gate {
     /// So many of the next pulses follow the shorter interval.
     busy_pulses: AtomicU64,
     /// The connection, while the task sends on it.
-    line: Mutex<Option<Arc<Line>>>,
+    line: Mutex<Option<Arc<Connection>>>,
     /// The queue has exceeded its limit since the connection was opened.
     overflowed: AtomicBool,
     overflow: Notify,
@@ -145,7 +145,7 @@ enum QueuedPayload {
     Frames(Bytes),
     /// The rest of messages that this connection has not accepted. It may begin in the middle of a message, so it must
     /// be sent next on the same connection, whatever its era, and is useless for any other.
-    Rest(Weak<Line>, Bytes),
+    Rest(Weak<Connection>, Bytes),
 }
 
 struct QueueShare {
@@ -316,9 +316,9 @@ impl Link {
             && let Some(line) = &*lock(&gate.line)
         {
             match line.try_send(frames) {
-                Unsent::Nothing => return,
-                Unsent::All(frames) => (QueuedPayload::Frames(frames.clone()), frames.len()),
-                Unsent::Rest(rest) => {
+                UnsentBytes::Nothing => return,
+                UnsentBytes::All(frames) => (QueuedPayload::Frames(frames.clone()), frames.len()),
+                UnsentBytes::Rest(rest) => {
                     let bytes = rest.len();
                     (QueuedPayload::Rest(Arc::downgrade(line), rest), bytes)
                 }
@@ -405,7 +405,7 @@ async fn next_batch(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     batch: &mut Vec<QueuedMessage>,
     gate: &Gate,
-    line: &Line,
+    line: &Connection,
 ) -> std::io::Result<()> {
     while gate.pulses.load(Ordering::Acquire) {
         let is_busy = gate.busy_pulses.load(Ordering::Relaxed) > 0;
@@ -429,7 +429,7 @@ async fn next_batch(
 async fn write_queued(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     gate: &Gate,
-    line: &Arc<Line>,
+    line: &Arc<Connection>,
 ) -> LinkEnd {
     let mut batch = Vec::with_capacity(BATCH_MAX);
     let mut out = BytesMut::new();

@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::{Dialler, LinkEnd, overflow, refused, write_queued};
+use crate::net::connection::Connection;
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
-use crate::net::line::Line;
 use crate::net::route::{Failure, Route};
 use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
@@ -312,7 +312,7 @@ impl Dialler {
     /// Sends queued messages until the connection or the queue ends.
     async fn carry(&mut self, socket: Socket) -> LinkEnd {
         let certificate = socket.peer_certificate();
-        let (gate, line) = (self.gate.clone(), Arc::new(Line::new(socket)));
+        let (gate, line) = (self.gate.clone(), Arc::new(Connection::new(socket)));
         *lock(&gate.line) = Some(line.clone());
         let end = tokio::select! {
             end = write_queued(&mut self.queued, &gate, &line) => end,

@@ -47,7 +47,7 @@ fn beat(failing: String) -> PeerMessage {
 #[tokio::test]
 async fn an_idle_link_sends_pulses_without_the_core() {
     let (stream, mut other_end) = narrow().await;
-    let line = Arc::new(Line::new(Socket::Plain(stream)));
+    let line = Arc::new(Connection::new(Socket::Plain(stream)));
     let gate = Arc::new(Gate::new(1 << 20));
     gate.pulses.store(true, Ordering::Release);
     let (_link, mut queued) = link(&gate);
@@ -66,7 +66,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
 #[tokio::test]
 async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let (stream, mut other_end) = narrow().await;
-    let line = Arc::new(Line::new(Socket::Plain(stream)));
+    let line = Arc::new(Connection::new(Socket::Plain(stream)));
     let gate = Arc::new(Gate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     *lock(&gate.line) = Some(line.clone());
@@ -100,7 +100,7 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     let gate = Arc::new(Gate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
-    *lock(&gate.line) = Some(Arc::new(Line::new(Socket::Plain(lost))));
+    *lock(&gate.line) = Some(Arc::new(Connection::new(Socket::Plain(lost))));
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
     link.flush();
     assert!(gate.queued_bytes.load(Ordering::Acquire) > 0);
@@ -110,7 +110,8 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     link.flush();
     drop(link);
     let (stream, mut other_end) = narrow().await;
-    let end = write_queued(&mut queued, &gate, &Arc::new(Line::new(Socket::Plain(stream)))).await;
+    let end =
+        write_queued(&mut queued, &gate, &Arc::new(Connection::new(Socket::Plain(stream)))).await;
     assert!(matches!(end, LinkEnd::Finished));
     let frame = FrameReader::new(&mut other_end).next(1 << 20).await.unwrap().unwrap();
     let wanted = beat("next".into());

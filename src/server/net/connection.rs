@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::security::{Records, Socket};
 
-pub struct Line {
+pub struct Connection {
     stream: TcpStream,
     /// None: without TLS.
     sealer: Option<Mutex<Records>>,
@@ -18,7 +18,7 @@ pub struct Line {
 
 /// What a connection has not accepted at once.
 #[derive(Debug, PartialEq)]
-pub enum Unsent {
+pub enum UnsentBytes {
     Nothing,
     /// Everything, as it was given.
     All(Bytes),
@@ -26,17 +26,17 @@ pub enum Unsent {
     Rest(Bytes),
 }
 
-impl Line {
-    pub fn new(socket: Socket) -> Line {
+impl Connection {
+    pub fn new(socket: Socket) -> Connection {
         let (stream, sealer) = socket.into_writer();
-        Line { stream, sealer: sealer.map(Mutex::new) }
+        Connection { stream, sealer: sealer.map(Mutex::new) }
     }
 
     /// Writes without waiting. The link's task will notice an error.
-    pub fn try_send(&self, frames: Bytes) -> Unsent {
+    pub fn try_send(&self, frames: Bytes) -> UnsentBytes {
         let Some(sealer) = &self.sealer else {
             return match self.stream.try_write(&frames).unwrap_or(0) {
-                0 => Unsent::All(frames),
+                0 => UnsentBytes::All(frames),
                 written => rest(frames, written),
             };
         };
@@ -47,7 +47,7 @@ impl Line {
             }
             Err(_) => {
                 self.close();
-                Unsent::Nothing
+                UnsentBytes::Nothing
             }
         }
     }
@@ -59,7 +59,7 @@ impl Line {
         }
     }
 
-    /// Sends an `Unsent::Rest` of this connection.
+    /// Sends an `UnsentBytes::Rest` of this connection.
     pub async fn send_rest(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.stream.try_write(bytes) {
@@ -98,11 +98,11 @@ impl Line {
     }
 }
 
-fn rest(mut bytes: Bytes, written: usize) -> Unsent {
+fn rest(mut bytes: Bytes, written: usize) -> UnsentBytes {
     bytes.advance(written);
     match bytes.is_empty() {
-        true => Unsent::Nothing,
-        false => Unsent::Rest(bytes),
+        true => UnsentBytes::Nothing,
+        false => UnsentBytes::Rest(bytes),
     }
 }
 
