@@ -18,7 +18,7 @@ use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
-use packmaster_server::node::datadir::salvage::Finding;
+use packmaster_server::node::datadir::salvage::SalvageReport;
 use packmaster_server::node::datadir::{identity, salvage};
 use packmaster_server::salvage::{Damage, Report};
 use serde_json::json;
@@ -169,9 +169,10 @@ fn decision(
     client: &Client,
     (chosen, name): (u64, &str),
     figure: &str,
-    findings: Vec<&Finding>,
+    findings: Vec<&SalvageReport>,
 ) -> Result<SalvageDecision, Failure> {
-    let greatest = |of: fn(&Finding) -> u64| findings.iter().copied().map(of).max().unwrap_or(0);
+    let greatest =
+        |of: fn(&SalvageReport) -> u64| findings.iter().copied().map(of).max().unwrap_or(0);
     let rescue = Rescue {
         id: identity::new_uuid().map_err(refused)?.to_vec().into(),
         epoch: next_epoch(Epoch(greatest(|finding| finding.epoch))).0,

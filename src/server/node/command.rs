@@ -29,13 +29,13 @@ use tokio::task::JoinSet;
 
 use super::admin::archiver;
 use super::admin::enrolment::{Enrolment, ask_for_admission, do_duties};
-use super::admin::restore::RestoreDesk;
+use super::admin::restore::RestoreHandler;
 use super::clients::limits;
 use super::clients::limits::Limits;
 use super::datadir::identity;
 use super::datadir::identity::{IdentityError, mark_born, new_boot};
 use super::datadir::prepare::{PrepareError, Prepared, lock, prepare_locked};
-use super::datadir::salvage::{Checksums, Desk};
+use super::datadir::salvage::{Checksums, SalvageHandler};
 use super::disk_space::{NeedsSpace, when_there_is_space};
 use super::peers::agreed::timing;
 use super::peers::hello::OwnIdentity;
@@ -401,7 +401,8 @@ fn run_core(
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
     let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
     let inlet = Inlet::new()?;
-    let salvage = Desk::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
+    let salvage =
+        SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
     let (desk, disk) = (salvage.clone(), prepared.disk.clone());
     let enrolment = Enrolment::of(&config, &guard, log)?;
     let ((_duties, duties_end), to_core) =
@@ -419,7 +420,7 @@ fn run_core(
         pages: Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
             gateway.set_salvage(desk);
-            gateway.set_restore(RestoreDesk::new(&directory, disk.clone()));
+            gateway.set_restore(RestoreHandler::new(&directory, disk.clone()));
             archiver::start(gateway.clone(), &directory, disk, archive_log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment(enrolment.clone());

@@ -11,7 +11,7 @@ use packmaster_core::types::NodeId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, Salvage, SalvageDecision};
 use packmaster_server::node::datadir::identity;
-use packmaster_server::node::datadir::salvage::Finding;
+use packmaster_server::node::datadir::salvage::SalvageReport;
 use packmaster_server::salvage::Report;
 
 use crate::client::{Client, Failure, NoStatus, refused, unknown};
@@ -39,7 +39,7 @@ pub struct Member {
     pub is_master: bool,
     is_witness: bool,
     /// None before it was examined.
-    pub finding: Option<Finding>,
+    pub finding: Option<SalvageReport>,
     client: Client,
 }
 

@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::enrolment::{Enrolment, answer_administrator};
-use super::restore::RestoreDesk;
+use super::restore::RestoreHandler;
 use crate::node::clients::client_names::ClientNames;
 use crate::node::clients::connections::DurusPort;
-use crate::node::datadir::salvage::Desk;
+use crate::node::datadir::salvage::SalvageHandler;
 use crate::runtime::reactor::InputSender;
 use crate::system::lock;
 use crate::telemetry::monitor::Monitor;
@@ -30,8 +30,8 @@ pub struct AdminGateway(Arc<Inner>);
 struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
-    salvage: OnceLock<Arc<Desk>>,
-    restore: OnceLock<Arc<RestoreDesk>>,
+    salvage: OnceLock<Arc<SalvageHandler>>,
+    restore: OnceLock<Arc<RestoreHandler>>,
     is_closed: AtomicBool,
     enrolment: OnceLock<Arc<Enrolment>>,
     durus: OnceLock<Arc<DurusPort>>,
@@ -75,13 +75,13 @@ impl AdminGateway {
         self.0.monitor.get_or_init(|| monitor);
     }
 
-    /// From now on, `desk` answers the requests of `ctl salvage`.
-    pub(in crate::node) fn set_salvage(&self, desk: Arc<Desk>) {
+    /// From now on, `handler` answers the requests of `ctl salvage`.
+    pub(in crate::node) fn set_salvage(&self, desk: Arc<SalvageHandler>) {
         self.0.salvage.get_or_init(|| desk);
     }
 
-    /// From now on, `desk` answers the requests with which `ctl restore` prepares.
-    pub(in crate::node) fn set_restore(&self, desk: Arc<RestoreDesk>) {
+    /// From now on, `handler` answers the requests with which `ctl restore` prepares.
+    pub(in crate::node) fn set_restore(&self, desk: Arc<RestoreHandler>) {
         self.0.restore.get_or_init(|| desk);
     }
 

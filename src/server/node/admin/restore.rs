@@ -23,17 +23,18 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The results of this many plans are kept, for administrators who ask at the same time.
 const PLANS_MAX: usize = 4;
 
-pub(in crate::node) struct RestoreDesk {
+pub(in crate::node) struct RestoreHandler {
     directory: PathBuf,
     disk: Arc<dyn Disk>,
     /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
     plans: Mutex<Vec<(u64, Option<AdminReply>)>>,
 }
 
-impl RestoreDesk {
+impl RestoreHandler {
     /// Removes what an earlier process was sent.
-    pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreDesk> {
-        let desk = RestoreDesk { directory: directory.to_owned(), disk, plans: Mutex::default() };
+    pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreHandler> {
+        let desk =
+            RestoreHandler { directory: directory.to_owned(), disk, plans: Mutex::default() };
         desk.remove_uploads();
         Arc::new(desk)
     }

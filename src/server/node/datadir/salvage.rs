@@ -26,9 +26,9 @@ use slog::{Logger, warn};
 use super::identity::{self, Known};
 use crate::salvage::{Loss, Plan, Report, Source};
 
-mod desk;
+mod handler;
 
-pub(in crate::node) use desk::Desk;
+pub(in crate::node) use handler::SalvageHandler;
 
 /// The name of the file with the decision: a `SalvageDecision`, and its CRC32C in 4 bytes.
 const NAME: &str = "salvage";
@@ -37,7 +37,7 @@ const UNFINISHED: &str = "salvaged.durus.new";
 
 /// What a node answers to `ctl salvage`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Finding {
+pub struct SalvageReport {
     pub report: Report,
     /// The greatest numbers that its directory knows of.
     pub epoch: u64,
@@ -48,12 +48,12 @@ pub struct Finding {
 }
 
 /// Reads the data of a node, which may be running. The report lists at most `objects_max` objects.
-pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<Finding, RescueError> {
+pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, RescueError> {
     let plan = Plan::of(Source::of_node(disk)?)?;
     let report = plan.report(objects_max)?;
     let state = rescue::last_state(disk, "")?.map(|(state, ..)| state);
     let oids = plan.last_oid().map_or(0, |oid| oid.0 + 1);
-    Ok(Finding {
+    Ok(SalvageReport {
         epoch: state.as_ref().map_or(0, |state| state.epoch().0).max(report.epoch),
         oid_limit: state.as_ref().map_or(0, |state| state.oid_limit().0).max(oids),
         knows_cluster: state.is_some(),

@@ -23,7 +23,7 @@ const RESULTS_MAX: usize = 4;
 const STOP_AFTER: Duration = Duration::from_millis(200);
 
 /// The state of salvages in one core's lifetime.
-pub(in crate::node) struct Desk {
+pub(in crate::node) struct SalvageHandler {
     disk: Arc<CheckedDisk>,
     disk_uuid: [u8; 16],
     to_core: InputSender,
@@ -32,10 +32,14 @@ pub(in crate::node) struct Desk {
     is_decided: AtomicBool,
 }
 
-impl Desk {
-    pub fn new(disk: Arc<CheckedDisk>, disk_uuid: [u8; 16], to_core: InputSender) -> Arc<Desk> {
+impl SalvageHandler {
+    pub fn new(
+        disk: Arc<CheckedDisk>,
+        disk_uuid: [u8; 16],
+        to_core: InputSender,
+    ) -> Arc<SalvageHandler> {
         let (examinations, is_decided) = Default::default();
-        Arc::new(Desk { disk, disk_uuid, to_core, examinations, is_decided })
+        Arc::new(SalvageHandler { disk, disk_uuid, to_core, examinations, is_decided })
     }
 
     /// Whether the node must start again when its core has ended.
@@ -43,7 +47,11 @@ impl Desk {
         self.is_decided.load(Ordering::SeqCst)
     }
 
-    pub async fn answer(self: &Arc<Desk>, request: &AdminRequest, salvage: &Salvage) -> AdminReply {
+    pub async fn answer(
+        self: &Arc<SalvageHandler>,
+        request: &AdminRequest,
+        salvage: &Salvage,
+    ) -> AdminReply {
         let reply = match &salvage.decision {
             Some(decision) => self.decide(decision.clone(), &request.asked_by).await,
             None if salvage.examination == 0 => done_reply(0, String::new(), Vec::new()),
@@ -53,7 +61,7 @@ impl Desk {
     }
 
     /// Begins the examination, unless another one is running. The answer has no JSON until it has ended.
-    fn examine(self: &Arc<Desk>, number: u64) -> AdminReply {
+    fn examine(self: &Arc<SalvageHandler>, number: u64) -> AdminReply {
         let mut all = lock(&self.examinations);
         if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
             return reply.clone();
@@ -85,7 +93,11 @@ impl Desk {
         }
     }
 
-    async fn decide(self: &Arc<Desk>, mut decision: SalvageDecision, asked_by: &str) -> AdminReply {
+    async fn decide(
+        self: &Arc<SalvageHandler>,
+        mut decision: SalvageDecision,
+        asked_by: &str,
+    ) -> AdminReply {
         if rescue_of(&decision).is_none() {
             return refusal(0, "the decision has no id: use the ctl of the node's version");
         }
