@@ -3,16 +3,16 @@
 //! `show` compares what is left, and says what may be lost with each choice. `apply` wants that figure typed. It only writes the
 //! decision into the chosen directory; the node's next start carries it out (`datadir::rescue`).
 //!
-//! `search` finds the survivors, and the core's `datadir::remains` decides.
+//! `search` finds the survivors, and the core's `datadir::survivors` decides.
 
 mod search;
 
 use std::fmt::Write;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::datadir::remains::{Consent, MissingData, OIDS_AHEAD, Remains};
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::survivor::{Directory, Is, Survivor};
+use packmaster_core::datadir::survivor::{Directory, RunState, Survivor};
+use packmaster_core::datadir::survivors::{Consent, MissingData, OIDS_AHEAD, Survivors};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::identity;
@@ -106,7 +106,7 @@ fn show(found: &Found) -> Result<Answer, Failure> {
                          at the start.";
             }
             let command = command(remains, best, &lost);
-            if let Is::Running { .. } = best.is {
+            if let RunState::Running { .. } = best.is {
                 let _ = write!(text, "\nStop {} first, and type this on its host.", best.name);
             }
             let _ = write!(text, "\nnext: {command}");
@@ -120,10 +120,10 @@ fn show(found: &Found) -> Result<Answer, Failure> {
     Ok(Answer { text, json, code: 0 })
 }
 
-fn command(remains: &Remains, chosen: &Survivor, loss: &MissingData) -> String {
+fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
     let dir = match &chosen.is {
-        Is::Stopped(_) => chosen.place.clone(),
-        Is::Running { data_dir, .. } => {
+        RunState::Stopped(_) => chosen.place.clone(),
+        RunState::Running { data_dir, .. } => {
             data_dir.clone().unwrap_or_else(|| "/var/lib/packmaster".to_owned())
         }
     };
@@ -134,7 +134,7 @@ fn command(remains: &Remains, chosen: &Survivor, loss: &MissingData) -> String {
     format!("packmaster ctl rescue apply {} --accept-loss {}", places.join(" "), loss.figure())
 }
 
-fn table(remains: &Remains) -> String {
+fn table(remains: &Survivors) -> String {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
@@ -143,8 +143,8 @@ fn table(remains: &Remains) -> String {
         let state = match (&it.is, it.troubles.is_empty()) {
             (_, false) => it.troubles.join("; "),
             _ if it.is_witness() && it.tip.is_none() => "witness, without data".to_owned(),
-            (Is::Stopped(_), true) => "stopped, verified".to_owned(),
-            (Is::Running { .. }, true) => "running".to_owned(),
+            (RunState::Stopped(_), true) => "stopped, verified".to_owned(),
+            (RunState::Running { .. }, true) => "running".to_owned(),
         };
         table.add_row([
             it.name.clone(),
@@ -168,7 +168,7 @@ fn row(it: &Survivor) -> serde_json::Value {
     })
 }
 
-fn apply(client: &Client, remains: &Remains, accepted: Option<&str>) -> Result<Answer, Failure> {
+fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result<Answer, Failure> {
     let chosen = &remains.survivors[0];
     let Some(Directory { shelf, state, is_decided, .. }) = chosen.directory() else {
         return Err(Failure::Refused(format!(

@@ -11,8 +11,8 @@ use std::path::Path;
 
 use members::{Member, Members};
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::datadir::remains::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
 use packmaster_core::datadir::rescue;
+use packmaster_core::datadir::survivors::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
 use packmaster_core::types::Epoch;
 use packmaster_proto::admin::SalvageDecision;
 use packmaster_proto::control::Rescue;

@@ -88,7 +88,7 @@ struct FormatOnly {
 
 /// The identity of this disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Known {
+pub struct DiskIdentity {
     /// Random, and chosen at the first start.
     pub disk_uuid: [u8; 16],
     /// Everything that a node keeps existed durably once.
@@ -103,14 +103,14 @@ pub fn read_or_make(
     cluster: &str,
     node: NodeId,
     new_uuid: impl FnOnce() -> Result<[u8; 16], IdentityError>,
-) -> Result<Known, IdentityError> {
+) -> Result<DiskIdentity, IdentityError> {
     if exists(disk)? {
         return read(disk, cluster, node);
     }
     if disk.exists("promise")? || RaftLog::exists(disk)? {
         return Err(IdentityError::Lost);
     }
-    let known = Known { disk_uuid: new_uuid()?, born: false, mended: false };
+    let known = DiskIdentity { disk_uuid: new_uuid()?, born: false, mended: false };
     write(disk, cluster, node, known)?;
     Ok(known)
 }
@@ -120,21 +120,26 @@ pub fn mark_born(
     disk: &dyn Disk,
     cluster: &str,
     node: NodeId,
-    known: Known,
+    known: DiskIdentity,
 ) -> Result<(), IdentityError> {
     if known.born {
         return Ok(());
     }
-    write(disk, cluster, node, Known { born: true, ..known })
+    write(disk, cluster, node, DiskIdentity { born: true, ..known })
 }
 
 /// Names and content of the files after the first start, for the check that they still exist.
-pub fn kept(cluster: &str, node: NodeId, known: Known) -> [ConstantFile; 2] {
-    let text = text_of(cluster, node, Known { born: true, ..known });
+pub fn kept(cluster: &str, node: NodeId, known: DiskIdentity) -> [ConstantFile; 2] {
+    let text = text_of(cluster, node, DiskIdentity { born: true, ..known });
     [NAME, SECOND].map(|name| (name.to_owned(), text.clone().into_bytes()))
 }
 
-fn write(disk: &dyn Disk, cluster: &str, node: NodeId, known: Known) -> Result<(), IdentityError> {
+fn write(
+    disk: &dyn Disk,
+    cluster: &str,
+    node: NodeId,
+    known: DiskIdentity,
+) -> Result<(), IdentityError> {
     let text = text_of(cluster, node, known);
     Ok([NAME, SECOND].iter().try_for_each(|name| whole::write(disk, name, text.as_bytes()))?)
 }
@@ -143,7 +148,7 @@ fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
     Ok(disk.exists(NAME)? || disk.exists(SECOND)?)
 }
 
-fn text_of(cluster: &str, node: NodeId, known: Known) -> String {
+fn text_of(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
     let identity = Identity {
         format: DIRECTORY_FORMAT,
         cluster: cluster.to_string(),
@@ -223,7 +228,7 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
     Ok((identity, mended))
 }
 
-fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<Known, IdentityError> {
+fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<DiskIdentity, IdentityError> {
     let (identity, mended) = parsed(disk)?;
     if identity.cluster != cluster || identity.node != node.0 {
         return Err(IdentityError::Other { cluster: identity.cluster, node: identity.node });
@@ -233,7 +238,7 @@ fn read(disk: &dyn Disk, cluster: &str, node: NodeId) -> Result<Known, IdentityE
     let uuid = uuid.ok_or_else(|| {
         IdentityError::Damaged("disk_uuid is not 32 hexadecimal digits".to_owned())
     })?;
-    let known = Known { disk_uuid: uuid.to_be_bytes(), born: identity.born, mended };
+    let known = DiskIdentity { disk_uuid: uuid.to_be_bytes(), born: identity.born, mended };
     // The file may be in the page cache only, if a process was killed before its sync or the sync failed. From now on
     // other nodes learn this uuid, so it must survive a power failure. Therefore it is written again.
     write(disk, cluster, node, known)?;
@@ -254,7 +259,7 @@ mod tests {
         Ok([NEXT.fetch_add(1, Ordering::Relaxed); 16])
     }
 
-    fn make(disk: &MemDisk, cluster: &str, node: u64) -> Result<Known, IdentityError> {
+    fn make(disk: &MemDisk, cluster: &str, node: u64) -> Result<DiskIdentity, IdentityError> {
         read_or_make(disk, cluster, NodeId(node), new_uuid)
     }
 
@@ -265,7 +270,7 @@ mod tests {
         assert!(known.disk_uuid != [0; 16] && !known.born);
         assert_eq!(make(&disk, "shop", 1).unwrap(), known);
         mark_born(&disk, "shop", NodeId(1), known).unwrap();
-        assert_eq!(make(&disk, "shop", 1).unwrap(), Known { born: true, ..known });
+        assert_eq!(make(&disk, "shop", 1).unwrap(), DiskIdentity { born: true, ..known });
         for (cluster, node) in [("shop", 2), ("mall", 1)] {
             let error = make(&disk, cluster, node).unwrap_err().to_string();
             assert!(error.contains("belongs to node 1 of cluster \"shop\""), "{error}");

@@ -14,7 +14,7 @@ use packmaster_proto::control::Rescue;
 use prost::Message;
 use slog::{Logger, info, warn};
 
-use super::identity::{IdentityError, Known};
+use super::identity::{DiskIdentity, IdentityError};
 use super::{founders, identity};
 use crate::control::{COMMAND_LEVEL, GenerationRecord, State, StateError};
 use crate::raft::{RaftLog, RaftLogError};
@@ -186,7 +186,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
         .map_err(|error| RescueError::Refused(error.to_string()))?;
     write_raft_log(disk, &state, term, index)?;
     promise::write(&**disk, Epoch(rescue.epoch))?;
-    let known = Known { disk_uuid: id, born: false, mended: false };
+    let known = DiskIdentity { disk_uuid: id, born: false, mended: false };
     identity::mark_born(&**disk, &me.cluster, me.node, known)?;
     disk.remove(NAME)?;
     disk.sync_dir()?;

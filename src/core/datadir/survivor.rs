@@ -44,15 +44,15 @@ pub struct Survivor {
     /// A transaction that it must have had, or of which it has heard.
     pub had: Seq,
     /// None if its Raft log is lost.
-    pub cluster: Option<Known>,
+    pub cluster: Option<ClusterKnowledge>,
     /// None if its identity is lost.
     pub cluster_name: Option<String>,
     /// Whether it runs.
-    pub is: Is,
+    pub is: RunState,
 }
 
 /// Whether a survivor runs.
-pub enum Is {
+pub enum RunState {
     /// Its directory was read.
     Stopped(Box<Directory>),
     /// It was asked for its status.
@@ -78,7 +78,7 @@ pub struct Directory {
 
 /// What a survivor knows of its cluster.
 #[derive(Clone, Default)]
-pub struct Known {
+pub struct ClusterKnowledge {
     /// Names and peer addresses.
     pub members: Vec<(String, String)>,
     /// Names of those whose acknowledgements count.
@@ -110,8 +110,8 @@ impl Survivor {
     /// None if it runs.
     pub fn directory(&self) -> Option<&Directory> {
         match &self.is {
-            Is::Stopped(directory) => Some(directory),
-            Is::Running { .. } => None,
+            RunState::Stopped(directory) => Some(directory),
+            RunState::Running { .. } => None,
         }
     }
 }
@@ -121,7 +121,7 @@ pub fn running(place: &str, status: &Status) -> Survivor {
     let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
     };
-    let cluster = Known {
+    let cluster = ClusterKnowledge {
         members: status
             .nodes
             .iter()
@@ -160,7 +160,7 @@ pub fn running(place: &str, status: &Status) -> Survivor {
         had: Seq(0),
         cluster: Some(cluster),
         cluster_name: Some(status.cluster.clone()),
-        is: Is::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
+        is: RunState::Running { data_dir: own.and_then(|own| own.data_dir.clone()), works },
     }
 }
 
@@ -216,7 +216,7 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
         had,
         cluster: state.as_ref().map(known_of),
         cluster_name,
-        is: Is::Stopped(Box::new(Directory { file, shelf, state, is_decided })),
+        is: RunState::Stopped(Box::new(Directory { file, shelf, state, is_decided })),
     })
 }
 
@@ -231,9 +231,9 @@ fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
     Ok(found)
 }
 
-fn known_of(state: &State) -> Known {
+fn known_of(state: &State) -> ClusterKnowledge {
     let name = |id: NodeId| state.member(id).map(|member| member.name.clone());
-    Known {
+    ClusterKnowledge {
         members: state.members().map(|it| (it.name.clone(), it.peer.clone())).collect(),
         voters: state.voters().into_iter().filter_map(name).collect(),
         raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),

@@ -7,8 +7,8 @@
 //! With `Options::gives_up`, the disk is behind. Then exactly the commits that it lacks may be lost. Earlier sessions are checked against
 //! the old history, and later ones against the new one.
 
-use packmaster_core::datadir::remains::{Consent, Remains};
 use packmaster_core::datadir::survivor::Survivor;
+use packmaster_core::datadir::survivors::{Consent, Survivors};
 use packmaster_core::datadir::{founders, rescue};
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::Promote;
@@ -46,12 +46,12 @@ impl World {
     }
 
     /// What `ctl rescue` reads from the disks of these stopped nodes.
-    fn remains(&self, nodes: impl Iterator<Item = usize>) -> Remains {
+    fn remains(&self, nodes: impl Iterator<Item = usize>) -> Survivors {
         let read = |node: usize| {
             let disk = self.hosts[node].medium.mount();
             Survivor::on_disk(&node.to_string(), &*disk).expect("a readable disk")
         };
-        Remains::of(nodes.map(read).collect())
+        Survivors::of(nodes.map(read).collect())
     }
 
     /// Beside a witness: the master continues alone, and fails. Its disk returns after the other data node has taken over.

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
-use packmaster_core::datadir::remains::Remains;
 use packmaster_core::datadir::survivor;
 use packmaster_core::datadir::survivor::{Refusal, Survivor};
+use packmaster_core::datadir::survivors::Survivors;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
@@ -25,7 +25,7 @@ pub(super) struct Unread {
 
 /// What a search has found.
 pub(super) struct Found {
-    pub remains: Remains,
+    pub remains: Survivors,
     /// Members at whose addresses nothing accepts a connection.
     pub missing: Vec<String>,
     /// Only if a survivor has a master. Otherwise nothing can be decided without them.
@@ -44,7 +44,7 @@ impl Found {
     /// `places` are data directories and peer addresses. Refuses if a node runs that cannot be asked, unless another one shows that
     /// the cluster works.
     pub fn read(client: &Client, places: &[String]) -> Result<Found, Failure> {
-        let remains = Remains::of(Vec::new());
+        let remains = Survivors::of(Vec::new());
         let mut found =
             Found { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
         let mut absent = Vec::new();

@@ -60,7 +60,7 @@ fn decided_disk(me: &Rescued) -> MemDisk {
     commit(&mut shelf, &[(0, b"root", &[])]);
     disk.create(LATER).unwrap();
     disk.set_link(CURRENT, LATER).unwrap();
-    let known = Known { disk_uuid: [1; 16], born: false, mended: false };
+    let known = DiskIdentity { disk_uuid: [1; 16], born: false, mended: false };
     identity::mark_born(&disk, &me.cluster, me.node, known).unwrap();
     promise::write(&disk, Epoch(4)).unwrap();
     let state = State::first(me.members.iter().cloned()).unwrap();
@@ -119,7 +119,7 @@ fn a_killed_start_continues_wherever_it_was() {
         assert_eq!(promise::look(&disk).unwrap(), Some(Epoch(1000)));
         assert!(!Shelf::open(&disk, FILE).unwrap().shelf.is_blank());
         let known = identity::read_or_make(&disk, &me.cluster, me.node, || Ok([9; 16]));
-        assert_eq!(known.unwrap(), Known { disk_uuid: ID, born: true, mended: false });
+        assert_eq!(known.unwrap(), DiskIdentity { disk_uuid: ID, born: true, mended: false });
         let names = disk.list().unwrap();
         assert!(
             names.contains(&"g00000001.durus".to_owned()) && !names.contains(&LATER.to_owned())

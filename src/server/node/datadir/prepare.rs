@@ -22,7 +22,7 @@ use packmaster_core::types::NodeId;
 use packmaster_proto::control::Imported;
 use slog::{Logger, info, warn};
 
-use super::identity::{self, IdentityError, Known};
+use super::identity::{self, DiskIdentity, IdentityError};
 use super::import_mark::Mark;
 use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
@@ -77,7 +77,7 @@ impl PrepareError {
 pub struct Prepared {
     /// The only access to its files: nothing else in this process opens the directory.
     pub disk: Arc<CheckedDisk>,
-    pub known: Known,
+    pub known: DiskIdentity,
     /// The first members of the cluster.
     pub founders: Vec<NodeId>,
     /// Keeps other processes out.

@@ -23,7 +23,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use slog::{Logger, warn};
 
-use super::identity::{self, Known};
+use super::identity::{self, DiskIdentity};
 use crate::salvage::{Loss, Plan, Report, Source};
 
 mod handler;
@@ -184,7 +184,7 @@ fn follow(
     Shelf::create(disk, FIRST)?;
     disk.set_link(CURRENT, FIRST)?;
     disk.sync_dir()?;
-    let known = Known { disk_uuid, born: false, mended: false };
+    let known = DiskIdentity { disk_uuid, born: false, mended: false };
     Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
 }
 

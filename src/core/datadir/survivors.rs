@@ -7,7 +7,7 @@ use std::fmt::Write;
 use packmaster_proto::control::Rescue;
 use serde_json::json;
 
-use super::survivor::{Directory, Is, Known, Refusal, Survivor, refused};
+use super::survivor::{ClusterKnowledge, Directory, Refusal, RunState, Survivor, refused};
 use crate::admin::rfc3339;
 use crate::control::State;
 use crate::replication::quorum::majority;
@@ -25,14 +25,14 @@ pub const OIDS_AHEAD: u64 = 1 << 20;
 const SHOWN: usize = 10;
 
 /// All that is left of a cluster.
-pub struct Remains {
+pub struct Survivors {
     /// In the order in which they were given or found.
     pub survivors: Vec<Survivor>,
 }
 
 /// What a cluster lacks that begins with a certain survivor.
 pub struct MissingData {
-    transactions: Vec<Lost>,
+    transactions: Vec<MissingTransaction>,
     /// Further ones must have existed, and no survivor has them.
     more: u64,
     /// There may be others, for this reason.
@@ -40,7 +40,7 @@ pub struct MissingData {
 }
 
 /// A transaction that only another survivor has.
-struct Lost {
+struct MissingTransaction {
     meta: TxMeta,
     objects: usize,
     /// Who has it.
@@ -57,14 +57,14 @@ pub struct Consent {
     pub asked_by: String,
 }
 
-impl Remains {
+impl Survivors {
     /// For survivors that were read already.
-    pub fn of(survivors: Vec<Survivor>) -> Remains {
-        Remains { survivors }
+    pub fn of(survivors: Vec<Survivor>) -> Survivors {
+        Survivors { survivors }
     }
 
     /// What the survivor with the newest epoch knows of the cluster.
-    pub fn known(&self) -> Known {
+    pub fn known(&self) -> ClusterKnowledge {
         let all = self.survivors.iter().filter(|it| it.cluster.is_some());
         let newest = all.max_by_key(|it| it.epoch);
         newest.and_then(|it| it.cluster.clone()).unwrap_or_default()
@@ -81,7 +81,7 @@ impl Remains {
     pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Refusal> {
         let others = || self.survivors.iter().filter(|it| it.place != chosen.place);
         let own = chosen.directory().and_then(|it| it.shelf.as_ref());
-        let mut transactions: Vec<Lost> = Vec::new();
+        let mut transactions: Vec<MissingTransaction> = Vec::new();
         let mut greatest = tip.seq;
         for other in others() {
             let shelf = other.directory().and_then(|it| it.shelf.as_ref());
@@ -144,7 +144,7 @@ impl Remains {
 
     /// A running node that has a master.
     pub fn works(&self) -> Option<&Survivor> {
-        self.survivors.iter().find(|node| matches!(node.is, Is::Running { works: true, .. }))
+        self.survivors.iter().find(|node| matches!(node.is, RunState::Running { works: true, .. }))
     }
 
     /// Refuses if the old cluster would go on beside a new one.
@@ -179,7 +179,7 @@ impl Remains {
     }
 
     fn is_majority_of(&self, counts: fn(&Survivor) -> bool) -> bool {
-        let Known { voters, witnesses, .. } = self.known();
+        let ClusterKnowledge { voters, witnesses, .. } = self.known();
         let needed =
             if witnesses.is_empty() { majority(voters.len()) } else { voters.len().div_ceil(2) };
         self.knows_all_decisions(counts) && self.whole(&voters, counts) >= needed
@@ -193,7 +193,7 @@ impl Remains {
 
     /// Why more may be lost than the survivors show; None if they show everything.
     fn open_question(&self) -> Option<String> {
-        let Known { voters, is_local, witnesses, .. } = self.known();
+        let ClusterKnowledge { voters, is_local, witnesses, .. } = self.known();
         let whole = self.whole(&voters, |_| true);
         // Fewer nodes than this need not have what a majority has acknowledged.
         let enough = voters.len() + 1 - majority(voters.len()).min(voters.len());
@@ -243,7 +243,7 @@ impl MissingData {
             let more = if self.figure() == "unknown" { "" } else { "; there may be more" };
             let _ = write!(text, "{more}: {why}");
         }
-        for Lost { meta, objects, at } in self.transactions.iter().take(SHOWN) {
+        for MissingTransaction { meta, objects, at } in self.transactions.iter().take(SHOWN) {
             let time = rfc3339(meta.time_us).unwrap_or_default();
             let (seq, id) = (meta.seq, meta.commit_id);
             let _ = write!(
@@ -263,7 +263,7 @@ impl MissingData {
 
     /// For scripts.
     pub fn json(&self) -> serde_json::Value {
-        let lost = |it: &Lost| {
+        let lost = |it: &MissingTransaction| {
             json!({"seq": it.meta.seq.0, "epoch": it.meta.epoch.0, "time": rfc3339(it.meta.time_us),
                 "commit_id": it.meta.commit_id.to_string(), "objects": it.objects, "only_on": it.at})
         };
@@ -273,7 +273,7 @@ impl MissingData {
 }
 
 /// The transactions at the end of `theirs` that `ours` lacks. A transaction keeps its epoch, seq and commit id through packs.
-fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<Lost>, ShelfError> {
+fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<MissingTransaction>, ShelfError> {
     let mut from = theirs.tip().seq;
     while from > theirs.cut().max(ours.cut())
         && let Some(meta) = theirs.meta_at(from)?
@@ -288,7 +288,11 @@ fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<Lost>, ShelfErr
         for bytes in split_transactions(&data) {
             let bytes = bytes.expect("a verified file");
             let parsed = parse(bytes).expect("a verified file");
-            lost.push(Lost { meta: parsed.meta, objects: parsed.records.len(), at: at.to_owned() });
+            lost.push(MissingTransaction {
+                meta: parsed.meta,
+                objects: parsed.records.len(),
+                at: at.to_owned(),
+            });
             offset += bytes.len() as u64;
         }
     }
