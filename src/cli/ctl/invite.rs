@@ -7,8 +7,8 @@ use packmaster_core::typed;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;
 use packmaster_proto::entry::{self, Invite, List, Order};
-use packmaster_server::enrolment::issuer::Invited;
-use packmaster_server::enrolment::ledger::Listed;
+use packmaster_server::enrolment::issuer::NewInvitation;
+use packmaster_server::enrolment::ledger::InvitationRow;
 use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::errln;
 use serde_json::{Value, json};
@@ -113,7 +113,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         advertise: args.advertise.clone().unwrap_or_default(),
     };
     let mut json = order(client, Kind::Invite(invite))?;
-    let Invited { token, name, role, address, .. } =
+    let NewInvitation { token, name, role, address, .. } =
         serde_json::from_value(json.clone()).map_err(refused)?;
     let within = humantime::format_duration(args.expires_in);
     errln!(
@@ -131,7 +131,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 
 fn list(client: &Client) -> Result<Answer, Failure> {
     let json = order(client, Kind::List(List {}))?;
-    let all: Vec<Listed> = serde_json::from_value(json.clone()).map_err(refused)?;
+    let all: Vec<InvitationRow> = serde_json::from_value(json.clone()).map_err(refused)?;
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING).set_header([
         "name",
@@ -140,7 +140,7 @@ fn list(client: &Client) -> Result<Answer, Failure> {
         "expires",
         "invited by",
     ]);
-    for Listed { name, role, state, expires, asked_by } in all {
+    for InvitationRow { name, role, state, expires, asked_by } in all {
         table.add_row([name, role, state, expires.unwrap_or_default(), asked_by]);
     }
     let text =

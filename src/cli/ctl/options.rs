@@ -7,7 +7,7 @@ use packmaster_core::typed;
 use packmaster_server::config::{
     HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
-use packmaster_server::enrolment::keeper::renew_if_due;
+use packmaster_server::enrolment::renewal::renew_if_due;
 use packmaster_server::security::{Files, TlsOption};
 
 use crate::client::{Client, nearest};

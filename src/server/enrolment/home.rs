@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::original::Original;
 use super::{EnrolmentError, Result};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
-use crate::security::issuing::{Bundle, Issued, replace};
+use crate::security::issuing::{Bundle, CertificateFields, replace};
 use crate::security::{Files, Identity, Role};
 use crate::system::{normalised, with_suffix};
 
@@ -139,7 +139,7 @@ impl Home {
 
     /// Whose certificate it has, valid or not.
     pub fn identity(&self) -> Result<Identity> {
-        Ok(Issued::read(&self.files().cert)?.identity)
+        Ok(CertificateFields::read(&self.files().cert)?.identity)
     }
 
     /// Such as "n2 of shop".

@@ -16,12 +16,12 @@ use packmaster_proto::entry::{self, Invite, Redeem, Reply, Token};
 use serde::{Deserialize, Serialize};
 
 use super::home::{Home, failed};
-use super::keeper::REFRESH_EVERY;
-use super::ledger::{Invitation, Ledger, Listed, hash, now_s};
+use super::ledger::{Invitation, InvitationRow, Ledger, hash, now_s};
+use super::renewal::REFRESH_EVERY;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
-use crate::security::issuing::{Bundle, Issued, check_name, own_key, replace};
+use crate::security::issuing::{Bundle, CertificateFields, check_name, own_key, replace};
 use crate::security::{Authority, Role};
 use crate::system::{wall_us, with_suffix};
 
@@ -32,7 +32,7 @@ const STEP: Duration = REFRESH_EVERY.saturating_mul(2).saturating_add(Duration::
 
 /// The answer to `packmaster invite`.
 #[derive(Serialize, Deserialize)]
-pub struct Invited {
+pub struct NewInvitation {
     pub token: String,
     pub name: String,
     pub role: String,
@@ -88,7 +88,10 @@ pub(crate) fn free_name(
 }
 
 /// The member that this certificate names.
-pub(crate) fn member_of<'a>(status: &'a Status, issued: &Issued) -> Option<&'a NodeStatus> {
+pub(crate) fn member_of<'a>(
+    status: &'a Status,
+    issued: &CertificateFields,
+) -> Option<&'a NodeStatus> {
     let is_named = |node: &&NodeStatus| {
         let certified = node.certificate.as_ref().and_then(|certificate| certificate.name.as_ref());
         once(&node.name).chain(certified).any(|name| *name == issued.identity.name)
@@ -147,7 +150,9 @@ impl Issuer {
     /// it has a new one, which needs the authority's key.
     pub(crate) fn renew_own(&self) -> Result<bool> {
         let files = self.home.files();
-        let (Ok(own), Ok((authority, bundle))) = (Issued::read(&files.cert), self.open()) else {
+        let (Ok(own), Ok((authority, bundle))) =
+            (CertificateFields::read(&files.cert), self.open())
+        else {
             return Ok(false);
         };
         if own.is_valid_now() || bundle.has_revoked(&own) {
@@ -168,10 +173,10 @@ impl Issuer {
         asked_by: &str,
         address: &str,
         status: &Status,
-    ) -> Result<Invited> {
+    ) -> Result<NewInvitation> {
         let ((authority, bundle), role) = (self.open()?, invite.role());
         // The new host checks this node's certificate by the CA in the token.
-        if !Issued::read(&self.home.files().cert)?.is_from(bundle.newest()) {
+        if !CertificateFields::read(&self.home.files().cert)?.is_from(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
                 "the authority is being replaced: `packmaster ctl authority` shows how far that is"
                     .into(),
@@ -210,14 +215,14 @@ impl Issuer {
         let token = Token {
             cluster: authority.cluster().to_owned(),
             authority: bundle.newest().fingerprint.clone().into(),
-            issuer: Issued::read(&self.home.files().cert)?.identity.name,
+            issuer: CertificateFields::read(&self.home.files().cert)?.identity.name,
             addresses: vec![address.to_owned()],
             role: role.into(),
             name: invitation.name.clone(),
             secret: secret.into(),
             cluster_id: token::short_id(status.cluster_id.as_deref().unwrap_or_default()).into(),
         };
-        Ok(Invited {
+        Ok(NewInvitation {
             token: token::encode(&token),
             expires: invitation.expires(),
             name: invitation.name,
@@ -226,8 +231,8 @@ impl Issuer {
         })
     }
 
-    pub fn list(&self) -> Result<Vec<Listed>> {
-        let listed = |invitation: &Invitation| Listed {
+    pub fn list(&self) -> Result<Vec<InvitationRow>> {
+        let listed = |invitation: &Invitation| InvitationRow {
             name: invitation.name.clone(),
             role: entry::Role::try_from(invitation.role).map(role_name).unwrap_or_default(),
             state: invitation.state(now_s()).to_owned(),
@@ -263,7 +268,7 @@ impl Issuer {
                 .or_else(|_| refuse("the role of this invitation is not known"))?;
             let certificate =
                 authority.issue(certified_role(role), &name, &redeem.public_key, &[])?;
-            let issued = Issued::parse(&certificate)?;
+            let issued = CertificateFields::parse(&certificate)?;
             if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial) {
                 return refuse(format!(
                     "the certificate of {name} was revoked: `packmaster invite` makes another token"
@@ -278,7 +283,10 @@ impl Issuer {
     }
 
     /// The role for which a node was invited, and by whom; None if it has been let in already.
-    pub(crate) fn awaited_role(&self, caller: &Issued) -> Result<Option<(entry::Role, String)>> {
+    pub(crate) fn awaited_role(
+        &self,
+        caller: &CertificateFields,
+    ) -> Result<Option<(entry::Role, String)>> {
         let key = Some(hash(&caller.public_key));
         match Ledger::read(&self.home)?
             .invitations
@@ -294,7 +302,7 @@ impl Issuer {
     }
 
     /// The caller has become a member.
-    pub(crate) fn on_admitted(&self, caller: &Issued, status: &Status) -> Result<()> {
+    pub(crate) fn on_admitted(&self, caller: &CertificateFields, status: &Status) -> Result<()> {
         self.with_ledger(|ledger| {
             ledger.on_admitted(status, &caller.identity.name, &caller.serial);
             Ok(())
@@ -302,7 +310,12 @@ impl Issuer {
     }
 
     /// `lists` are the caller's. Those of a node may have what another holder of the key has revoked.
-    pub(crate) fn refresh(&self, caller: &Issued, lists: &str, status: &Status) -> Result<Reply> {
+    pub(crate) fn refresh(
+        &self,
+        caller: &CertificateFields,
+        lists: &str,
+        status: &Status,
+    ) -> Result<Reply> {
         let (is_node, is_member) =
             (caller.identity.role == Role::Node, member_of(status, caller).is_some());
         let (authority, bundle) = self.open()?;
@@ -325,7 +338,7 @@ impl Issuer {
 
     /// Renews the expired certificate of a member, which the caller has checked. The request needs no proof of who
     /// sends it, since the new certificate is useless without the member's private key.
-    pub(crate) fn renew_expired(&self, old: &Issued, status: &Status) -> Result<Reply> {
+    pub(crate) fn renew_expired(&self, old: &CertificateFields, status: &Status) -> Result<Reply> {
         let ((authority, bundle), ledger) = (self.open()?, Ledger::read(&self.home)?);
         let is_current =
             member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
@@ -378,7 +391,7 @@ impl Issuer {
     /// new invitation. Without `force`, it refuses to leave members behind that might only be stopped.
     pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
         let (files, trusted) = (self.home.files(), Bundle::read(&self.home.tls())?);
-        let own = Issued::read(&files.cert)?;
+        let own = CertificateFields::read(&files.cert)?;
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|it| it.days_left < 0);
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
@@ -426,3 +439,7 @@ impl Issuer {
 fn reply_with(bundle: &Bundle) -> Reply {
     Reply { authorities: bundle.authorities(), lists: bundle.lists(), ..Reply::default() }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::NewInvitation as Invited;

@@ -37,7 +37,7 @@ pub(crate) struct Ledger {
     /// Those among them that belong to removed members.
     pub removed: BTreeSet<String>,
     /// What this node has seen of the members, by their ids. It is not shared.
-    members: BTreeMap<u64, Certified>,
+    members: BTreeMap<u64, CertifiedName>,
     /// The members that the last change of the CA by this node does not wait for. It is not shared.
     pub left_behind: BTreeSet<String>,
 }
@@ -65,7 +65,7 @@ pub(crate) struct Invitation {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct Certified {
+struct CertifiedName {
     serials: BTreeSet<String>,
     /// The one that the member has last reported.
     current: Option<String>,
@@ -75,7 +75,7 @@ struct Certified {
 
 /// A line of `packmaster invite --list`.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Listed {
+pub struct InvitationRow {
     pub name: String,
     pub role: String,
     /// `open`, `used`, `expired` or `withdrawn`.
@@ -276,7 +276,7 @@ impl Ledger {
         }
         // A node that reads its log again has states from before a member was added.
         let is_current = status.own().is_some_and(|own| own.in_step);
-        let is_removed = |id: &u64, known: &mut Certified| {
+        let is_removed = |id: &u64, known: &mut CertifiedName| {
             is_current
                 && status.decisions > known.decision
                 && status.nodes.iter().all(|node| node.id != *id)
@@ -306,9 +306,14 @@ impl Ledger {
         used.for_each(|used| used.is_admitted = true);
     }
 
-    fn member(&mut self, id: u64, status: &Status) -> &mut Certified {
-        self.members
-            .entry(id)
-            .or_insert_with(|| Certified { decision: status.decisions, ..Certified::default() })
+    fn member(&mut self, id: u64, status: &Status) -> &mut CertifiedName {
+        self.members.entry(id).or_insert_with(|| CertifiedName {
+            decision: status.decisions,
+            ..CertifiedName::default()
+        })
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::InvitationRow as Listed;

@@ -2,7 +2,7 @@
 //!
 //! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) makes invitations,
 //! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
-//! `call` that node and `redeem` it. From then on its `keeper` fetches revocation lists and new certificates. `address`
+//! `call` that node and `redeem` it. From then on its `renewal` fetches revocation lists and new certificates. `address`
 //! chooses addresses, `findable` lets commands find the nodes of their host, and `original` watches an imported file.
 //!
 //! No token is stored, and nothing of this is in Raft, so it all works without a majority. The only private key that
@@ -13,11 +13,11 @@ pub(crate) mod call;
 pub mod findable;
 pub mod home;
 pub mod issuer;
-pub mod keeper;
 pub mod ledger;
 pub(crate) mod names;
 pub mod original;
 pub mod redeem;
+pub mod renewal;
 #[cfg(test)]
 mod tests;
 pub mod token;
@@ -55,3 +55,7 @@ pub(crate) type Result<T> = std::result::Result<T, EnrolmentError>;
 pub(crate) fn refuse<T>(why: impl Into<String>) -> Result<T> {
     Err(EnrolmentError::Refused(why.into()))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::renewal as keeper;

@@ -17,7 +17,7 @@ use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::posix::PosixDisk;
 use crate::errln;
-use crate::security::issuing::{Bundle, Issued, own_key, replace};
+use crate::security::issuing::{Bundle, CertificateFields, own_key, replace};
 use crate::security::{Files, Role, entry};
 
 /// For so long a node is waited for that does not answer, as when all containers start at once.
@@ -31,10 +31,11 @@ pub fn has_redeemed(home: &Home, token: &Token) -> bool {
 
 /// Whether this is the directory of the node or proxy that the token invites.
 pub fn belongs_to(home: &Home, token: &Token) -> bool {
-    let is_named = |issued: Issued| {
+    let is_named = |issued: CertificateFields| {
         issued.identity.name == token.name && issued.identity.cluster == token.cluster
     };
-    Issued::read(&home.files().cert).is_ok_and(is_named) && check_owner(home, token).is_ok()
+    CertificateFields::read(&home.files().cert).is_ok_and(is_named)
+        && check_owner(home, token).is_ok()
 }
 
 /// A home that has a certificate gets a new key as well, since the old one may be revoked. It keeps both until then.
@@ -51,8 +52,10 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
             let _ = std::fs::remove_dir(home.tls());
         }
     })?;
-    let (bundle, issued) =
-        (Bundle::parse(&reply.authorities, &reply.lists)?, Issued::parse(&reply.certificate)?);
+    let (bundle, issued) = (
+        Bundle::parse(&reply.authorities, &reply.lists)?,
+        CertificateFields::parse(&reply.certificate)?,
+    );
     if issued.public_key != public_key || issued.identity.name != token.name {
         return refuse("the cluster has answered with a certificate for somebody else");
     }
@@ -80,7 +83,9 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
 /// A home is not given to another cluster, to another kind of owner, or to another node.
 fn check_owner(home: &Home, token: &Token) -> Result<()> {
     let path = quoted(&home.path().to_string_lossy());
-    let Ok(Issued { identity, .. }) = Issued::read(&home.files().cert) else { return Ok(()) };
+    let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
+        return Ok(());
+    };
     let role = certified_role(token.role());
     let is_same_kind =
         role == identity.role || (role.is_administrator() && identity.role.is_administrator());

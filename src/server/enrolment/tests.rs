@@ -7,7 +7,7 @@ use super::home::Home;
 use super::issuer::{Issuer, found};
 use super::ledger::{Invitation, Ledger, OPEN_MAX, hash};
 use super::{address, token};
-use crate::security::issuing::{Bundle, Issued, own_key};
+use crate::security::issuing::{Bundle, CertificateFields, own_key};
 use crate::security::{self, Authority, DAY};
 
 fn founded() -> (TempDir, Home, Issuer, Status) {
@@ -23,9 +23,9 @@ fn invite(issuer: &Issuer, role: Role, status: &Status) -> (String, Token) {
     (text.clone(), token::decode(&text).unwrap())
 }
 
-fn redeem(issuer: &Issuer, token: &Token, key: Vec<u8>) -> Result<Issued, String> {
+fn redeem(issuer: &Issuer, token: &Token, key: Vec<u8>) -> Result<CertificateFields, String> {
     let reply = issuer.redeem(&Redeem { secret: token.secret.clone(), public_key: key.into() });
-    Ok(Issued::parse(&reply.map_err(|error| error.to_string())?.certificate).unwrap())
+    Ok(CertificateFields::parse(&reply.map_err(|error| error.to_string())?.certificate).unwrap())
 }
 
 #[test]
@@ -93,8 +93,9 @@ fn only_members_and_those_who_were_invited_renew() {
     let authority = Authority::open(&home.authority()).unwrap();
     let renewed = |role, name| {
         let made = authority.certify(role, name, DAY).unwrap();
-        let old = Issued::read(&made.directory.join("cert.pem")).unwrap();
-        let new = Issued::parse(&issuer.refresh(&old, "", &status).unwrap().certificate).ok()?;
+        let old = CertificateFields::read(&made.directory.join("cert.pem")).unwrap();
+        let new = CertificateFields::parse(&issuer.refresh(&old, "", &status).unwrap().certificate)
+            .ok()?;
         Some(new.serial == old.serial && !new.is_due())
     };
     assert_eq!(renewed(security::Role::Node, "n2"), Some(true));
@@ -128,8 +129,10 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
 #[test]
 fn a_holder_that_is_behind_takes_no_revocation_back() {
     let (_dir, home, ..) = founded();
-    let (before, own) =
-        (Bundle::read(&home.authority()).unwrap(), Issued::read(&home.files().cert).unwrap());
+    let (before, own) = (
+        Bundle::read(&home.authority()).unwrap(),
+        CertificateFields::read(&home.files().cert).unwrap(),
+    );
     Authority::open(&home.authority())
         .unwrap()
         .revoke_all(std::slice::from_ref(&own.serial))

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::admin::archiver;
-use super::admin::enrolment::{Enrolment, ask_for_admission, do_duties};
+use super::admin::enrolment::{Enrolment, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
 use super::clients::limits;
 use super::clients::limits::Limits;
@@ -405,7 +405,7 @@ fn run_core(
         SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
     let (desk, disk) = (salvage.clone(), prepared.disk.clone());
     let enrolment = Enrolment::of(&config, &guard, log)?;
-    let ((_duties, duties_end), to_core) =
+    let ((_background, background_end), to_core) =
         (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
     let (directory, archive_log) = (config.data.clone(), log.clone());
     let parts = Parts {
@@ -424,8 +424,8 @@ fn run_core(
             archiver::start(gateway.clone(), &directory, disk, archive_log);
             if let Some(enrolment) = enrolment {
                 gateway.set_enrolment(enrolment.clone());
-                let duties = Box::pin(do_duties(enrolment, gateway.clone(), to_core));
-                tokio::spawn(futures_util::future::select(duties, duties_end).map(drop));
+                let duties = Box::pin(run_background(enrolment, gateway.clone(), to_core));
+                tokio::spawn(futures_util::future::select(duties, background_end).map(drop));
             }
             let ask = move |request| {
                 let gateway = gateway.clone();

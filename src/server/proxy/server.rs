@@ -22,7 +22,7 @@ use super::monitor::Monitor;
 use super::signals::Signals;
 use crate::config::{ConfigError, Finding, Host, ProxyConfig};
 use crate::enrolment::home::Home;
-use crate::enrolment::keeper;
+use crate::enrolment::renewal;
 use crate::net::activation::{ActivationError, Passed};
 use crate::net::admission::Admission;
 use crate::net::bind::Bound;
@@ -146,7 +146,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         let (keys, log) = (keys.clone(), log.clone());
         let keeping = std::thread::Builder::new()
             .name("certificate".into())
-            .spawn(move || keeper::keep(&home, &keys, &log));
+            .spawn(move || renewal::keep(&home, &keys, &log));
         keeping.map_err(|source| ServeError::Start { what: "a thread", source })?;
     }
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));

@@ -34,7 +34,7 @@ pub struct Authority {
 }
 
 /// A new certificate.
-pub struct Made {
+pub struct NewCertificate {
     pub identity: Identity,
     /// Contains the three files.
     pub directory: PathBuf,
@@ -110,7 +110,7 @@ impl Authority {
         role: Role,
         name: &str,
         validity: Duration,
-    ) -> Result<Made, SecurityError> {
+    ) -> Result<NewCertificate, SecurityError> {
         self.certify_at(role, name, &[], validity)
     }
 
@@ -121,7 +121,7 @@ impl Authority {
         name: &str,
         hosts: &[String],
         validity: Duration,
-    ) -> Result<Made, SecurityError> {
+    ) -> Result<NewCertificate, SecurityError> {
         let identity = Identity { cluster: self.cluster.clone(), role, name: name.to_owned() };
         let key = new_key()?;
         let pem = self.sign(&identity, &key, hosts, params(name, validity))?;
@@ -129,7 +129,7 @@ impl Authority {
         let directory = self.directory.join(directory_name(role, name));
         replace(&files.key, &key.serialize_pem(), 0o600)?;
         replace(&files.cert, &pem, 0o644)?;
-        Ok(Made { identity, directory })
+        Ok(NewCertificate { identity, directory })
     }
 
     /// Returns the certificate as PEM. The owner's directory gets all files but that and the key.

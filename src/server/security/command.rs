@@ -9,7 +9,7 @@ use time::OffsetDateTime;
 
 use super::lists::LISTS;
 use super::revoke::{Owner, is_kept_by_node, made, serials_of};
-use super::{Authority, DAY, Files, Made, Role, SecurityError, certificate_of};
+use super::{Authority, DAY, Files, NewCertificate, Role, SecurityError, certificate_of};
 use crate::system::fail;
 use crate::terminal::Escaping;
 
@@ -154,7 +154,11 @@ fn certify(
     Ok(told(&made, days, is_first))
 }
 
-fn told(Made { identity, directory }: &Made, days: u32, is_first: bool) -> String {
+fn told(
+    NewCertificate { identity, directory }: &NewCertificate,
+    days: u32,
+    is_first: bool,
+) -> String {
     let (shown, name) = (quoted(&directory.to_string_lossy()), &identity.name);
     let next = match identity.role {
         Role::Node if is_first => {
@@ -231,7 +235,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
 fn show(path: &Path) -> Result<String, SecurityError> {
     let files = Files::of_directory(path);
     if !files.key.exists()
-        && let Ok(issued) = super::issuing::Issued::read(&files.cert)
+        && let Ok(issued) = super::issuing::CertificateFields::read(&files.cert)
         && issued.renews_itself
     {
         return Ok(format!(

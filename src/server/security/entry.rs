@@ -13,7 +13,7 @@ use rustls::{
 };
 
 pub use super::guard::any_name;
-use super::verify::{self, NodesOf, Trust, provider, wrong_name};
+use super::verify::{self, NodesOf, TrustStore, provider, wrong_name};
 use super::{Identity, Keys};
 
 /// Its name in the handshake.
@@ -25,7 +25,7 @@ pub fn sha256(bytes: &[u8]) -> Vec<u8> {
 
 /// The node shows the `authorities` as well, so that the caller can find the one with its fingerprint.
 pub(super) fn server(
-    trust: &Trust,
+    trust: &TrustStore,
     chain: &[CertificateDer<'static>],
     authorities: &[CertificateDer<'static>],
     key: PrivateKeyDer<'static>,
@@ -52,7 +52,7 @@ pub(crate) fn anonymous(keys: &Keys) -> Result<Arc<ClientConfig>, Error> {
 
 /// For a caller with an invitation. It accepts only that `node`, certified by the authority with this fingerprint.
 pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<ClientConfig>, Error> {
-    let pinned = Pinned {
+    let pinned = PinnedVerifier {
         authority: authority.to_vec(),
         cluster: cluster.to_owned(),
         node: node.to_owned(),
@@ -73,14 +73,14 @@ fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
 }
 
 #[derive(Debug)]
-struct Pinned {
+struct PinnedVerifier {
     authority: Vec<u8>,
     cluster: String,
     /// The caller has no revocation list, so it would believe a removed member.
     node: String,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -96,7 +96,7 @@ impl ServerCertVerifier for Pinned {
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone())?;
         let nodes =
-            NodesOf { cluster: self.cluster.clone(), trust: Trust::new(roots, Vec::new())? };
+            NodesOf { cluster: self.cluster.clone(), trust: TrustStore::new(roots, Vec::new())? };
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {
             Ok(shown) if shown.name == self.node => Ok(verified),

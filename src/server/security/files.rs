@@ -14,10 +14,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, Role, parse};
-use super::issuing::Issued;
+use super::issuing::CertificateFields;
 use super::lists::{self, LISTS};
 use super::pem::{self, Expiry, certificates};
-use super::verify::{self, Trust};
+use super::verify::{self, TrustStore};
 use super::{SecurityError, words};
 use crate::system::wall_us;
 
@@ -45,7 +45,7 @@ pub struct Keys {
     pub unused_lists: Vec<String>,
     /// Its authority has revoked the certificate while it was in use.
     pub is_revoked: bool,
-    pub trust: Trust,
+    pub trust: TrustStore,
     certificate: CertificateDer<'static>,
     pub client: Arc<ClientConfig>,
     /// Only for nodes.
@@ -83,7 +83,8 @@ impl Files {
         unused_lists.extend(lists::misplaced(self));
         let is_node = identity.role == Role::Node;
         let is_present = present.is_some_and(|present| present.certificate == chain[0]);
-        let renews_itself = Issued::of(&chain[0]).is_ok_and(|issued| issued.renews_itself);
+        let renews_itself =
+            CertificateFields::of(&chain[0]).is_ok_and(|issued| issued.renews_itself);
         let mut is_revoked = false;
         match trust.check_own(&chain, is_node) {
             Ok(()) => {}
@@ -151,7 +152,7 @@ impl Keys {
     }
 
     fn renews_itself(&self) -> bool {
-        Issued::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
+        CertificateFields::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
     }
 
     /// A sentence that says how its owner gets a new certificate.
@@ -198,7 +199,7 @@ pub fn days_until(expires: i64) -> i64 {
 pub fn trust(
     ca: &Path,
     chain: &[CertificateDer<'static>],
-) -> Result<(Trust, Vec<String>), SecurityError> {
+) -> Result<(TrustStore, Vec<String>), SecurityError> {
     let (mut roots, authorities) = (RootCertStore::empty(), certificates(ca)?);
     for authority in &authorities {
         roots
@@ -207,7 +208,7 @@ pub fn trust(
     }
     let path = ca.with_file_name(LISTS);
     let lists = lists::newest(&path, &[&authorities, chain].concat())?;
-    let trust = Trust::new(roots, lists.used)
+    let trust = TrustStore::new(roots, lists.used)
         .map_err(|error| SecurityError::Invalid { path, why: words::of_own(&error) })?;
     Ok((trust, lists.unused))
 }

@@ -31,7 +31,7 @@ const RENEWS_ITSELF: &str = "renews itself";
 
 /// What a certificate says.
 #[derive(Clone, Debug)]
-pub(crate) struct Issued {
+pub(crate) struct CertificateFields {
     pub identity: Identity,
     /// In hexadecimal.
     pub serial: String,
@@ -43,14 +43,14 @@ pub(crate) struct Issued {
     issuer: Vec<u8>,
 }
 
-impl Issued {
-    pub fn of(certificate: &CertificateDer<'_>) -> Result<Issued, SecurityError> {
+impl CertificateFields {
+    pub fn of(certificate: &CertificateDer<'_>) -> Result<CertificateFields, SecurityError> {
         let parsed = parse(certificate)?;
         let renews_itself = parsed
             .subject()
             .iter_organizational_unit()
             .any(|unit| unit.as_str() == Ok(RENEWS_ITSELF));
-        Ok(Issued {
+        Ok(CertificateFields {
             identity: Identity::of(certificate)?,
             serial: HEXLOWER.encode(parsed.raw_serial()),
             renews_itself,
@@ -62,12 +62,14 @@ impl Issued {
         })
     }
 
-    pub fn read(path: &Path) -> Result<Issued, SecurityError> {
-        Issued::of(&pem::chain(path)?[0])
+    pub fn read(path: &Path) -> Result<CertificateFields, SecurityError> {
+        CertificateFields::of(&pem::chain(path)?[0])
     }
 
-    pub fn parse(text: &str) -> Result<Issued, SecurityError> {
-        Issued::of(&CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?)
+    pub fn parse(text: &str) -> Result<CertificateFields, SecurityError> {
+        CertificateFields::of(
+            &CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?,
+        )
     }
 
     pub fn is_valid_now(&self) -> bool {
@@ -79,9 +81,12 @@ impl Issued {
     }
 
     /// Checks a certificate as of its last valid second. So it may have expired, but it may not be forged or revoked.
-    pub fn check_ignoring_time(text: &str, keys: &Keys) -> Result<Issued, SecurityError> {
+    pub fn check_ignoring_time(
+        text: &str,
+        keys: &Keys,
+    ) -> Result<CertificateFields, SecurityError> {
         let der = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|_| not_pem())?;
-        let issued = Issued::of(&der)?;
+        let issued = CertificateFields::of(&der)?;
         let end = UnixTime::since_unix_epoch(Duration::from_secs(issued.expires.unsigned_abs()));
         let checked = keys.trust.check(&[der], end);
         checked.map(|()| issued).map_err(|error| SecurityError::Name(words::of_own(&error)))
@@ -212,7 +217,7 @@ impl Bundle {
         self.tidied()
     }
 
-    pub fn has_revoked(&self, issued: &Issued) -> bool {
+    pub fn has_revoked(&self, issued: &CertificateFields) -> bool {
         let has = |list: &List| {
             list.serials.iter().any(|serial| HEXLOWER.encode(serial) == issued.serial)
         };
@@ -288,25 +293,26 @@ impl Authority {
     }
 
     /// The new certificate never ends before the old one, so a clock that is behind cannot spoil it.
-    pub(crate) fn renew(&self, old: &Issued) -> Result<String, SecurityError> {
+    pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let Identity { role, name, .. } = &old.identity;
         self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
     }
 
     /// The same, but an earlier renewal is returned while it is good. So callers cannot make `issued.pem` grow.
-    pub(crate) fn renew_once(&self, old: &Issued) -> Result<String, SecurityError> {
+    pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {
-            Issued::parse(text).is_ok_and(|last| last.serial == old.serial && !last.is_due())
+            CertificateFields::parse(text)
+                .is_ok_and(|last| last.serial == old.serial && !last.is_due())
         };
         std::fs::read_to_string(file).ok().filter(is_good).map_or_else(|| self.renew(old), Ok)
     }
 
     /// All certificates that were issued with this copy of the key.
-    pub(crate) fn issued(&self) -> Result<Vec<Issued>, SecurityError> {
+    pub(crate) fn issued(&self) -> Result<Vec<CertificateFields>, SecurityError> {
         let file = self.directory.join(ISSUED);
         let all = if file.exists() { pem::certificates(&file)? } else { Vec::new() };
-        all.iter().map(Issued::of).collect()
+        all.iter().map(CertificateFields::of).collect()
     }
 
     /// Stores the owners of all certificates of the cluster by serial number, for `packmaster cert revoke`.

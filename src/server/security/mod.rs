@@ -32,13 +32,13 @@ mod words;
 
 use std::path::{Path, PathBuf};
 
-pub use authority::{Authority, DAY, Made, certificate_of};
+pub use authority::{Authority, DAY, NewCertificate, certificate_of};
 pub use command::{Args, run};
 pub use files::{Files, Keys};
 pub use guard::{Guard, HandshakeError, PeerCertificate, Socket};
 pub use identity::{Identity, Role};
 pub use in_use::{KeysInUse, Stamp};
-pub use permissions::Shown;
+pub use permissions::Principal;
 pub use playground::{Published, published};
 pub use port::{Callers, PortFiles, PortTls};
 pub use records::Records;
@@ -70,3 +70,7 @@ impl SecurityError {
         SecurityError::Invalid { path: path.to_owned(), why: why.into() }
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{NewCertificate as Made, Principal as Shown};

@@ -57,7 +57,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
 }
 
 /// What shows who an administrator is.
-pub enum Shown {
+pub enum Principal {
     Certificate(Identity, IpAddr),
     /// The kernel names the user of this host, who has this uid.
     User(Identity, u32),
@@ -65,13 +65,13 @@ pub enum Shown {
     Address(IpAddr),
 }
 
-impl Shown {
+impl Principal {
     /// Who has asked, for the history and the log. `claimed` is what the request says.
     pub fn asked_by(&self, claimed: &str) -> String {
         match self {
-            Shown::Certificate(identity, from) => format!("{} from {from}", identity.name),
-            Shown::User(identity, uid) => format!("{} (uid {uid})", identity.name),
-            Shown::Address(from) => {
+            Principal::Certificate(identity, from) => format!("{} from {from}", identity.name),
+            Principal::User(identity, uid) => format!("{} (uid {uid})", identity.name),
+            Principal::Address(from) => {
                 let claimed: String = claimed.chars().take(CLAIM_MAX).collect();
                 format!("{from} (claims {})", printable(&claimed))
             }
@@ -86,7 +86,7 @@ impl Shown {
     /// The same for a cluster that gives out its certificates by invitations, or does not.
     pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
         let (role, what) = needed(request.verb.as_ref()?);
-        let (Shown::Certificate(identity, _) | Shown::User(identity, _)) = self else {
+        let (Principal::Certificate(identity, _) | Principal::User(identity, _)) = self else {
             return None;
         };
         let Identity { name, role: has, .. } = identity;
@@ -95,12 +95,12 @@ impl Shown {
         }
         let (has, role) = (has.name(), role.name());
         let remedy = match self {
-            Shown::Certificate(..) if invites => {
+            Principal::Certificate(..) if invites => {
                 format!(
                     "get a new invitation from an admin: packmaster invite --name {name} --role {role}"
                 )
             }
-            Shown::Certificate(..) => {
+            Principal::Certificate(..) => {
                 format!("make another certificate: packmaster cert admin {name} --role {role}")
             }
             _ => format!(
@@ -128,7 +128,7 @@ mod tests {
         ];
         for (role, allowed) in [(Role::Viewer, 1), (Role::Operator, 2), (Role::Admin, 3)] {
             let ann = Identity { cluster: "shop".into(), role, name: "ann".into() };
-            let ann = Shown::Certificate(ann, [10, 0, 0, 7].into());
+            let ann = Principal::Certificate(ann, [10, 0, 0, 7].into());
             let refused = verbs.clone().map(|verb| {
                 ann.refuse(&AdminRequest { verb: Some(verb), ..AdminRequest::default() })
             });

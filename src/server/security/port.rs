@@ -19,7 +19,7 @@ use super::identity::expires;
 use super::in_use::CHECK_EVERY;
 use super::lists::LISTS;
 use super::pem;
-use super::verify::{self, Trust};
+use super::verify::{self, TrustStore};
 use super::{HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, Stamp, words};
 
 /// The PEM files of a port, as the configuration names them.
@@ -47,12 +47,12 @@ pub struct PortTls {
     callers: Callers,
     cluster: String,
     /// Replaced while connections use it.
-    loaded: RwLock<Arc<Loaded>>,
+    loaded: RwLock<Arc<LoadedConfig>>,
 }
 
-struct Loaded {
+struct LoadedConfig {
     server: Arc<ServerConfig>,
-    trust: Option<Trust>,
+    trust: Option<TrustStore>,
     /// In seconds since 1970.
     expires: i64,
     unused_lists: Vec<String>,
@@ -65,7 +65,7 @@ impl PortFiles {
         Stamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
 
-    fn load(&self, callers: Callers) -> Result<Arc<Loaded>, SecurityError> {
+    fn load(&self, callers: Callers) -> Result<Arc<LoadedConfig>, SecurityError> {
         // First, so that a change while they are read is noticed later.
         let stamp = self.stamp();
         let chain = pem::chain(&self.cert)?;
@@ -80,7 +80,7 @@ impl PortFiles {
         };
         let server = verify::server(verifier, chain, private_key(&self.key)?)
             .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
-        Ok(Arc::new(Loaded {
+        Ok(Arc::new(LoadedConfig {
             server,
             trust,
             expires,
@@ -171,7 +171,7 @@ impl PortTls {
         }
     }
 
-    fn loaded(&self) -> Arc<Loaded> {
+    fn loaded(&self) -> Arc<LoadedConfig> {
         self.loaded.read().expect("a thread panicked while it replaced the keys").clone()
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 /// The authorities whose certificates are accepted, and what they have revoked.
 #[derive(Clone, Debug)]
-pub struct Trust {
+pub struct TrustStore {
     roots: Arc<RootCertStore>,
     /// Refuses a connection without a certificate.
     pub clients: Arc<dyn ClientCertVerifier>,
@@ -56,11 +56,11 @@ pub struct Trust {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Trust {
+impl TrustStore {
     pub fn new(
         roots: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Trust, Error> {
+    ) -> Result<TrustStore, Error> {
         let (roots, has_lists) = (Arc::new(roots), !lists.is_empty());
         let builder = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
             .with_crls(lists)
@@ -72,7 +72,7 @@ impl Trust {
         let clients = builder.clone().build().map_err(invalid)?;
         let clients_or_anonymous = builder.allow_unauthenticated().build().map_err(invalid)?;
         let algorithms = provider().signature_verification_algorithms;
-        Ok(Trust { roots, clients, clients_or_anonymous, has_lists, algorithms })
+        Ok(TrustStore { roots, clients, clients_or_anonymous, has_lists, algorithms })
     }
 
     /// Checks a certificate, followed by intermediate ones, as that of a connecting side.
@@ -118,7 +118,7 @@ pub fn server(
 }
 
 pub fn client(
-    trust: &Trust,
+    trust: &TrustStore,
     cluster: &str,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -138,7 +138,7 @@ pub fn client(
 #[derive(Debug)]
 pub(super) struct NodesOf {
     pub cluster: String,
-    pub trust: Trust,
+    pub trust: TrustStore,
 }
 
 /// A valid certificate with a wrong name.

@@ -1,14 +1,14 @@
-//! The part of a node that `serve` or `join` has begun: it answers the `orders` of administrators and the `callers` of the
-//! port of entry, does the `duties` that keep certificates current, and gets itself in (`joining`). `sharing` merges
+//! The part of a node that `serve` or `join` has begun: it answers the `requests` of administrators and the `callers` of the
+//! port of entry, does the `background` that keep certificates current, and gets itself in (`joining`). `sharing` merges
 //! its ledger with those of the other members. `recovery` and `moving` bring it back when they refuse it or cannot find
 //! it.
 
+mod background;
 mod callers;
-mod duties;
 mod joining;
 mod moving;
-mod orders;
 mod recovery;
+mod requests;
 mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,14 +16,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+pub(in crate::node) use background::run_background;
 pub(in crate::node) use callers::{Call, Caller, answer_caller};
-pub(in crate::node) use duties::do_duties;
 pub(in crate::node) use joining::{ask_for_admission, is_joining, why_not_admitted};
-pub(super) use orders::answer_administrator;
 use packmaster_core::admin::authority::running_holders;
 use packmaster_core::admin::model::{NodeStatus, Status};
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{self, AdminRequest, Outcome};
+pub(super) use requests::answer_administrator;
 use slog::Logger;
 use tokio::sync::{mpsc, oneshot};
 

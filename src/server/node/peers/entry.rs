@@ -11,7 +11,7 @@ use crate::net::HELLO_WITHIN;
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::node::admin::enrolment::{Call, Caller, answer_caller};
 use crate::security::Socket;
-use crate::security::issuing::Issued;
+use crate::security::issuing::CertificateFields;
 
 pub(super) async fn converse(
     port: &PeerPort,
@@ -25,7 +25,7 @@ pub(super) async fn converse(
             frame::decode::<NodeRequest>("request", first)?.kind.map_or(Call::Unknown, Call::Node)
         }
     };
-    let caller = frames.stream().peer_certificate().own().map(Issued::of).transpose();
+    let caller = frames.stream().peer_certificate().own().map(CertificateFields::of).transpose();
     let caller = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
     let is_stranger = caller.is_none();
     let enrolment = port.gateway.enrolment().ok_or(ProtocolError::UnknownKind)?;

@@ -28,7 +28,7 @@ use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::{Place, Places};
 use crate::net::unix_socket::SocketFile;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
-use crate::security::{Identity, Role, Shown};
+use crate::security::{Identity, Principal, Role};
 
 /// The name of the socket in the node's own directory.
 const NAME: &str = "ctl.sock";
@@ -158,7 +158,7 @@ async fn converse(
     let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     let serve = async {
         let Some(Route::Through(mut member)) = route else {
-            return answer_admin(port, frames, Shown::User(shown, user)).await;
+            return answer_admin(port, frames, Principal::User(shown, user)).await;
         };
         let copied = tokio::io::copy_bidirectional(frames.stream(), &mut member).await;
         Ok(copied.map(drop).map_err(frame::FrameError::Io)?)
@@ -198,7 +198,7 @@ pub(super) async fn identify_on_loopback(
     ends: (std::net::SocketAddr, std::net::SocketAddr),
     rules: &HostSocket,
     cluster: &str,
-) -> Result<Shown, String> {
+) -> Result<Principal, String> {
     let needed = match hello {
         _ if hello.node != 0 => Role::Admin,
         _ if hello.proxy => Role::Operator,
@@ -211,7 +211,7 @@ pub(super) async fn identify_on_loopback(
         if user.role < needed {
             return Err(AccessError::LowRole(user.name, user.role.name(), needed.name()));
         }
-        Ok(Shown::User(user, uid))
+        Ok(Principal::User(user, uid))
     });
     found.await.unwrap_or(Err(AccessError::NoUser)).map_err(|why| why.to_string())
 }

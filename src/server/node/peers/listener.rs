@@ -48,7 +48,7 @@ use crate::node::clients::durus_listener::serve_administrator;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
-use crate::security::{Guard, HandshakeError, Identity, Role, Shown, Socket};
+use crate::security::{Guard, HandshakeError, Identity, Principal, Role, Socket};
 use crate::system::lock;
 use crate::telemetry::log::Seldom;
 
@@ -326,8 +326,9 @@ async fn converse(
     let answer = Hello { refused: refused_text, members, proxy: hello.proxy, ..hello_back };
     frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
-    let shown =
-        user.or(shown.map(|it| Shown::Certificate(it, address))).unwrap_or(Shown::Address(address));
+    let shown = user
+        .or(shown.map(|it| Principal::Certificate(it, address)))
+        .unwrap_or(Principal::Address(address));
     match admitted? {
         PeerKind::Newcomer(member) => {
             // Its ids say something about this cluster only if it belongs to it.
@@ -382,7 +383,7 @@ async fn host_user(
     hello: &Hello,
     shown: Option<&Identity>,
     ends: (SocketAddr, SocketAddr),
-) -> Result<Option<Shown>, (String, bool)> {
+) -> Result<Option<Principal>, (String, bool)> {
     match (shown, port.gateway.enrolment()) {
         (Some(shown), _) => Ok(relay::relayed_user(port, hello, shown)),
         (None, Some(enrolment)) => {
@@ -396,11 +397,11 @@ async fn host_user(
 async fn serve_proxy(
     port: &PeerPort,
     mut frames: FrameReader<Socket>,
-    shown: &Shown,
+    shown: &Principal,
 ) -> Result<(), ProtocolError> {
     let certificate = frames.stream().peer_certificate();
     let peer = match shown {
-        Shown::Address(address) => address.to_string(),
+        Principal::Address(address) => address.to_string(),
         certified => certified.asked_by(""),
     };
     tokio::select! {
@@ -501,7 +502,7 @@ fn turned_away(
 pub(in crate::node) async fn answer_admin(
     port: &PeerPort,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
-    shown: Shown,
+    shown: Principal,
 ) -> Result<(), ProtocolError> {
     // A tool that sends no request for this long is gone, or will connect again.
     while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::listener::PeerPort;
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
-use crate::security::{Identity, Role, Shown, Socket};
+use crate::security::{Identity, Principal, Role, Socket};
 
 /// `ctl` waits 2 s for the answer to its hello.
 const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
@@ -58,12 +58,12 @@ pub(super) async fn open(
 }
 
 /// The user for whom the owner of this certificate speaks, if that is a member.
-pub(super) fn relayed_user(port: &PeerPort, hello: &Hello, shown: &Identity) -> Option<Shown> {
+pub(super) fn relayed_user(port: &PeerPort, hello: &Hello, shown: &Identity) -> Option<Principal> {
     port.gateway.enrolment()?;
     let user = hello.on_behalf_of.as_ref().filter(|_| hello.node == 0 && !hello.proxy)?;
     let is_it =
         |id| port.me.check_certificate(shown, &port.book.certified_name(id, &shown.name)).is_ok();
     port.book.members().into_iter().find(|member| is_it(member.id))?;
     let (role, name) = (Role::from_str(&user.role, false).ok()?, printable(&user.name));
-    Some(Shown::User(Identity { cluster: shown.cluster.clone(), role, name }, user.uid))
+    Some(Principal::User(Identity { cluster: shown.cluster.clone(), role, name }, user.uid))
 }

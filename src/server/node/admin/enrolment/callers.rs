@@ -12,14 +12,14 @@ use packmaster_proto::entry::request::Kind;
 use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
-use super::orders::carry_out_here;
+use super::requests::carry_out_here;
 use super::{Enrolment, addresses, ask_core, moving, recovery, sharing, status};
 use crate::enrolment::ledger::Ledger;
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::Role;
-use crate::security::issuing::Issued;
+use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Callers without a certificate get their refusals one after the other, with this pause. A right token does not wait.
@@ -34,7 +34,7 @@ pub(in crate::node) enum Call {
 }
 
 pub(in crate::node) struct Caller<'a> {
-    pub certificate: Option<Issued>,
+    pub certificate: Option<CertificateFields>,
     pub address: IpAddr,
     /// Makes the links try another address for a member.
     pub look_at: &'a (dyn Fn(NodeId, &str) + Sync),
@@ -79,7 +79,7 @@ async fn answer(
     if let Call::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
-        info!(this.log, "an invitation was used"; "by" => %Issued::parse(&reply.certificate)?.identity, "from" => %address);
+        info!(this.log, "an invitation was used"; "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
         let status = status(gateway).await?;
         let nodes = addresses(&status);
         // Another member must be able to revoke this certificate, also if this node is lost right afterwards.
@@ -128,7 +128,7 @@ async fn answer_with_key(
     this: &Arc<Enrolment>,
     gateway: &AdminGateway,
     request: Kind,
-    caller: Issued,
+    caller: CertificateFields,
     status: Status,
 ) -> Result<Reply> {
     let (nodes, is_node) = (addresses(&status), caller.identity.role == Role::Node);
@@ -150,7 +150,11 @@ async fn answer_with_key(
     Ok(Reply { nodes, ..reply })
 }
 
-async fn admit(this: &Arc<Enrolment>, gateway: &AdminGateway, caller: Issued) -> Result<Reply> {
+async fn admit(
+    this: &Arc<Enrolment>,
+    gateway: &AdminGateway,
+    caller: CertificateFields,
+) -> Result<Reply> {
     let invited = caller.clone();
     if let Some((role, asked_by)) =
         this.blocking(move |this| lock(&this.issuer).awaited_role(&invited)).await?

@@ -22,7 +22,7 @@ use crate::enrolment::issuer::member_of;
 use crate::enrolment::{EnrolmentError, Result, refuse};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::security::entry;
-use crate::security::issuing::Issued;
+use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Tells the others where this node is, if they may be looking for it elsewhere.
@@ -58,7 +58,7 @@ pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
 pub(super) async fn call_back(
     this: &Arc<Enrolment>,
     gateway: &AdminGateway,
-    (caller, request): (&Issued, CallBack),
+    (caller, request): (&CertificateFields, CallBack),
     status: &Status,
     look_at: &(dyn Fn(NodeId, &str) + Sync),
 ) -> Result<Reply> {

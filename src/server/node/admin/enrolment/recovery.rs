@@ -9,16 +9,16 @@ use super::{Enrolment, others};
 use crate::enrolment::call::call_node;
 use crate::enrolment::home::failed;
 use crate::enrolment::ledger::Ledger;
-use crate::enrolment::{EnrolmentError, Result, keeper, refuse};
+use crate::enrolment::{EnrolmentError, Result, refuse, renewal};
 use crate::security::entry;
-use crate::security::issuing::Issued;
+use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Asks the other members, if there is a reason. Returns whether one of them knows that this node was removed.
 pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
     let file = this.home.files().cert;
     let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
-    let is_valid = Issued::parse(&certificate)?.is_valid_now();
+    let is_valid = CertificateFields::parse(&certificate)?.is_valid_now();
     if is_valid && others(status).any(|node| node.answering) {
         return Ok(false);
     }
@@ -30,7 +30,7 @@ pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
             Ok(reply) if reply.is_removed => return Ok(true),
             Ok(reply) if !reply.certificate.is_empty() => {
                 let _turn = lock(&this.issuer);
-                keeper::use_files(&this.keys, keeper::take(&this.home, &reply)?, &this.log)?;
+                renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log)?;
                 return Ok(false);
             }
             Err(error @ EnrolmentError::Refused(_)) if !is_valid => refusal = Some(error),
@@ -42,7 +42,9 @@ pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
 
 /// The caller is not known. It learns nothing but what concerns the certificate that it has sent.
 pub(super) fn answer(this: &Enrolment, certificate: &str, status: &Status) -> Result<Reply> {
-    let Ok(issued) = Issued::parse(certificate) else { return refuse("this is no certificate") };
+    let Ok(issued) = CertificateFields::parse(certificate) else {
+        return refuse("this is no certificate");
+    };
     if Ledger::read(&this.home)?.removed.contains(&issued.serial) {
         return Ok(Reply { is_removed: true, ..Reply::default() });
     }
@@ -50,6 +52,6 @@ pub(super) fn answer(this: &Enrolment, certificate: &str, status: &Status) -> Re
     if issued.is_valid_now() || !issuer.has_key() {
         return Ok(Reply::default());
     }
-    let checked = Issued::check_ignoring_time(certificate, &this.keys.get());
+    let checked = CertificateFields::check_ignoring_time(certificate, &this.keys.get());
     issuer.renew_expired(&checked.or_else(|error| refuse(error.to_string()))?, status)
 }

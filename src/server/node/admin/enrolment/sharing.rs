@@ -9,11 +9,11 @@ use packmaster_core::admin::shell::quoted;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, List, Order, Reply, order};
 
-use super::orders::pass_on;
+use super::requests::pass_on;
 use super::{Enrolment, other_holders, others};
 use crate::enrolment::call::call_node;
-use crate::enrolment::issuer::{Invited, free_name};
-use crate::enrolment::ledger::{Ledger, Listed, hash, now_s};
+use crate::enrolment::issuer::{NewInvitation, free_name};
+use crate::enrolment::ledger::{InvitationRow, Ledger, hash, now_s};
 use crate::enrolment::names::has_asked_enough;
 use crate::enrolment::{Result, refuse, token};
 use crate::security::entry;
@@ -57,7 +57,7 @@ pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<B
 }
 
 /// The invitations of a member of 0.3.0, which keeps them to itself.
-pub(super) fn list_of(this: &Enrolment, node: &NodeStatus) -> Result<Vec<Listed>> {
+pub(super) fn list_of(this: &Enrolment, node: &NodeStatus) -> Result<Vec<InvitationRow>> {
     let order = Order { kind: Some(order::Kind::List(List {})), ..Order::default() };
     Ok(serde_json::from_value(pass_on(this, &order, node)?).unwrap_or_default())
 }
@@ -83,7 +83,7 @@ pub(super) fn invite(
     wanted: &Invite,
     asked_by: &str,
     status: &Status,
-) -> Result<Invited> {
+) -> Result<NewInvitation> {
     let write = |invite: &Invite| {
         lock(&this.issuer).invite(invite, asked_by, &this.own_peer(status), status)
     };

@@ -19,7 +19,9 @@ use slog::info;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::{Enrolment, ask_core, certified_name, duties, other_holders, others, sharing, status};
+use super::{
+    Enrolment, ask_core, background, certified_name, other_holders, others, sharing, status,
+};
 use crate::config::host_and_port;
 use crate::enrolment::call::{call, call_node};
 use crate::enrolment::ledger::{Ledger, now_s};
@@ -114,7 +116,7 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
         Some(Kind::Replace(_)) => {
             // Afterwards nobody fetches the old CA's revocation list. Its key may be lost, so this may fail.
             sharing::share(this, status, true)?;
-            let _ = duties::refresh(this, status);
+            let _ = background::refresh(this, status);
             let left_behind = lock(&this.issuer).replace(status, order.force)?;
             this.keys.reload()?;
             info!(log, "made a new authority"; "asked_by" => asked_by);
@@ -182,7 +184,7 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
         ));
     }
     // It is repeated until a member with the CA key answers.
-    let _ = duties::refresh(this, status);
+    let _ = background::refresh(this, status);
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use super::call::call;
 use super::home::Home;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
-use crate::security::issuing::{Bundle, Issued, replace};
+use crate::security::issuing::{Bundle, CertificateFields, replace};
 use crate::security::{Files, KeysInUse, entry};
 
 /// So often nodes and proxies ask. A revocation takes this long to reach them.
@@ -24,7 +24,8 @@ pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
     let (present, files) = (Bundle::read(&home.tls())?, home.files());
     let bundle = present.clone().updated(Bundle::parse(&reply.authorities, &reply.lists)?);
     if !reply.certificate.is_empty() {
-        let (own, new) = (Issued::read(&files.cert)?, Issued::parse(&reply.certificate)?);
+        let (own, new) =
+            (CertificateFields::read(&files.cert)?, CertificateFields::parse(&reply.certificate)?);
         if (own.identity, own.public_key) != (new.identity, new.public_key) {
             return refuse("the cluster has answered with a certificate for somebody else");
         }
@@ -78,7 +79,7 @@ fn refresh(home: &Home) -> Result<bool> {
 /// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
 pub fn renew_if_due(files: &Files) -> Result<()> {
     match Home::of(files) {
-        Some(home) if Issued::read(&files.cert)?.is_due() => refresh(&home).map(drop),
+        Some(home) if CertificateFields::read(&files.cert)?.is_due() => refresh(&home).map(drop),
         _ => Ok(()),
     }
 }

@@ -16,12 +16,12 @@ use tokio::time::{Instant, sleep};
 use super::joining::Joining;
 use super::{Enrolment, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
-use crate::enrolment::keeper::{self, Failures, REFRESH_EVERY};
 use crate::enrolment::ledger::Ledger;
+use crate::enrolment::renewal::{self, Failures, REFRESH_EVERY};
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::runtime::reactor::InputSender;
-use crate::security::issuing::{Bundle, Issued};
+use crate::security::issuing::{Bundle, CertificateFields};
 use crate::system::lock;
 
 /// The pause while the node starts or joins.
@@ -29,7 +29,7 @@ const SOON: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
-pub(in crate::node) async fn do_duties(
+pub(in crate::node) async fn run_background(
     this: Arc<Enrolment>,
     gateway: AdminGateway,
     to_core: InputSender,
@@ -105,7 +105,7 @@ fn report(this: &Enrolment) -> Result<EnrolmentReport> {
         since_s: u64::try_from(bundle.newest().since).unwrap_or(0),
         has_key,
         key_error: if has_key { String::new() } else { issuer.key_error().unwrap_or_default() },
-        is_certified: Issued::read(&this.home.files().cert)?.is_from(bundle.newest()),
+        is_certified: CertificateFields::read(&this.home.files().cert)?.is_from(bundle.newest()),
         trusts_older: bundle.has_older(),
         original_used: used
             .map(|used| used.path.to_string_lossy().into_owned())
@@ -133,7 +133,7 @@ async fn set_pack_bytes(this: &Arc<Enrolment>, gateway: &AdminGateway, bytes: u6
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
 fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> Result<()> {
     if lock(&this.issuer).renew_own()? {
-        keeper::use_files(&this.keys, true, &this.log)?;
+        renewal::use_files(&this.keys, true, &this.log)?;
     }
     let is_removed = recovery::ask(this, status);
     if let Ok(true) = is_removed {
@@ -145,14 +145,15 @@ fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> R
 
 /// Asks all holders of the key, so that each learns what the others have revoked.
 pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
-    let take = |reply| keeper::use_files(&this.keys, keeper::take(&this.home, &reply)?, &this.log);
+    let take =
+        |reply| renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log);
     lock(&this.issuer).follow(status)?;
     sharing::share(this, status, false)?;
     let (has_key, others) = (lock(&this.issuer).has_key(), Vec::from_iter(other_holders(status)));
     if has_key {
         let issuer = lock(&this.issuer);
         take(issuer.refresh(
-            &Issued::read(&this.home.files().cert)?,
+            &CertificateFields::read(&this.home.files().cert)?,
             &Bundle::read(&this.home.tls())?.lists(),
             status,
         )?)?;
@@ -162,7 +163,7 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
         ));
     }
     let ask = |node: &&NodeStatus| {
-        let reply = keeper::ask(&this.home, &node.addresses.peer)?;
+        let reply = renewal::ask(&this.home, &node.addresses.peer)?;
         // `--replace` writes the same files.
         let _turn = lock(&this.issuer);
         if reply.is_elsewhere { Ok(()) } else { take(reply) }
