@@ -21,9 +21,9 @@ pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
 }
 
 /// Escapes all but newlines and tabs. Each write must be whole characters, so a buffer belongs inside.
-pub struct Escaping<W>(pub W);
+pub struct EscapingWriter<W>(pub W);
 
-impl<W: Write> Write for Escaping<W> {
+impl<W: Write> Write for EscapingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write_all(escaped(&String::from_utf8_lossy(bytes), &['\n', '\t']).as_bytes())?;
         Ok(bytes.len())
@@ -36,7 +36,7 @@ impl<W: Write> Write for Escaping<W> {
 
 /// Writes a line in one piece. A reader that has left, such as `head`, is no error.
 pub fn write_line(to: impl Write, line: std::fmt::Arguments<'_>) {
-    let _ = Escaping(to).write_all(format!("{line}\n").as_bytes());
+    let _ = EscapingWriter(to).write_all(format!("{line}\n").as_bytes());
 }
 
 /// In place of `println!`.
@@ -68,7 +68,7 @@ mod tests {
             let text: String = std::iter::repeat_with(&mut any).take(12).collect();
             let line = escaped(&text, &[]);
             assert!(!line.contains(|c: char| c.is_control() || c == '\u{202e}'), "{line:?}");
-            let mut out = Escaping(Vec::new());
+            let mut out = EscapingWriter(Vec::new());
             serde_json::to_writer(&mut out, &text).unwrap();
             let json = String::from_utf8(out.0).unwrap();
             assert!(!json.contains(char::is_control), "{json:?}");

@@ -11,7 +11,7 @@ use packmaster_proto::admin::{Metrics, ReadLog, SetLogLevel};
 use packmaster_server::config::Output;
 use packmaster_server::errln;
 use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 
 use super::record::client_of;
 use super::{Answer, POLL};
@@ -178,7 +178,7 @@ impl Source {
     }
 }
 
-fn raised(node: &str, rooms: &[rooms::Raised]) -> Vec<String> {
+fn raised(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
     let alike = rooms.chunk_by(|a, b| (&a.level, a.seconds_left) == (&b.level, b.seconds_left));
     let notes = alike.map(|rooms| {
         let left = humantime::format_duration(Duration::from_secs(rooms[0].seconds_left));
@@ -190,7 +190,7 @@ fn raised(node: &str, rooms: &[rooms::Raised]) -> Vec<String> {
 
 /// False if nobody reads any more.
 fn print(lines: &[Line], output: Output) -> bool {
-    let mut out = Escaping(std::io::stdout().lock());
+    let mut out = EscapingWriter(std::io::stdout().lock());
     lines.iter().all(|line| match output {
         Output::Table => writeln!(out, "{line}").is_ok(),
         Output::Json => writeln!(out, "{}", line.json()).is_ok(),

@@ -8,7 +8,7 @@ use packmaster_core::admin::render;
 use packmaster_server::config::Output;
 use packmaster_server::errln;
 use packmaster_server::proxy::local_proxies;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 
 use super::Answer;
 use crate::client::{Client, Failure, nearest, understood};
@@ -98,7 +98,9 @@ fn watch(client: &Client, all: bool, output: Output) -> Result<Answer, Failure> 
         let printed = match (ask(client), output) {
             (Ok((_, json)), Output::Json) => try_print(&json.to_string()),
             (Ok((status, _)), Output::Table) => try_print(&text(&status, all)),
-            (Err(failure), _) => writeln!(Escaping(std::io::stderr()), "packmaster ctl: {failure}"),
+            (Err(failure), _) => {
+                writeln!(EscapingWriter(std::io::stderr()), "packmaster ctl: {failure}")
+            }
         };
         if printed.is_err() {
             return Ok(Answer::silent());

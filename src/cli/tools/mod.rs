@@ -26,7 +26,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::disk::private;
 pub(crate) use packmaster_server::disk::{destination, last};
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
@@ -49,7 +49,7 @@ pub(crate) fn print(line: &str) {
 }
 
 pub(crate) fn try_print(line: &str) -> io::Result<()> {
-    let mut out = Escaping(io::stdout().lock());
+    let mut out = EscapingWriter(io::stdout().lock());
     writeln!(out, "{line}").and_then(|()| out.flush())
 }
 

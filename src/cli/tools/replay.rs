@@ -11,7 +11,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
 use packmaster_core::recorder::{Outcome, Recording, Replayed, Shown};
 use packmaster_server::system::fail;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
 
 #[derive(Debug, clap::Args)]
@@ -31,9 +31,9 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     let file = std::fs::read(&args.recording)
         .with_context(|| format!("read {}", args.recording.display()));
-    match file
-        .and_then(|file| trace(file, args.all, &mut Escaping(io::BufWriter::new(io::stdout()))))
-    {
+    match file.and_then(|file| {
+        trace(file, args.all, &mut EscapingWriter(io::BufWriter::new(io::stdout())))
+    }) {
         Ok(Outcome::Same | Outcome::Survived) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => fail("packmaster replay", format!("{error:#}")),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use slog::{Logger, warn};
 
 use crate::config::{Allow, Networks};
-use crate::telemetry::log::Seldom;
+use crate::telemetry::log::LogThrottle;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
@@ -40,9 +40,9 @@ pub struct Admission {
 struct Rule {
     networks: Networks,
     denied: AtomicU64,
-    lines: Seldom,
+    lines: LogThrottle,
     /// Separate, so that a scanner does not hide why an application is refused.
-    tls_lines: Seldom,
+    tls_lines: LogThrottle,
 }
 
 impl Admission {

@@ -43,7 +43,7 @@ use super::peers::{address_book, join};
 use super::server::{
     Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
 };
-use super::starting::Starting;
+use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, Finding, Host, Tls};
 use crate::disk::HashBehind;
 use crate::enrolment::EnrolmentError;
@@ -61,7 +61,7 @@ use crate::runtime::first_process::EarlySignals;
 use crate::runtime::last_signals::LastSignals;
 use crate::runtime::run_loop::Clock;
 use crate::runtime::threads::RaftStore;
-use crate::runtime::{STOP_WITHIN, systemd, threads, whereabouts};
+use crate::runtime::{STOP_WITHIN, process_info, systemd, threads};
 use crate::security::{Guard, SecurityError};
 use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
@@ -136,7 +136,7 @@ pub fn run(args: Args) -> ExitCode {
     let log = logging.log.clone();
     end_on_panic(log.clone());
     // The logging is dropped last, since dropping it writes all queued records.
-    let process = whereabouts::process(&args.config, &args.overrides, &config.data);
+    let process = process_info::process(&args.config, &args.overrides, &config.data);
     let has_log_file = config.log.file.is_some();
     let has_passed = !passed.is_empty();
     let home = Home::of_node(&config);
@@ -200,7 +200,7 @@ impl NeedsSpace for NodeError {
 }
 
 /// A node whose disk has been read and repaired.
-pub(super) struct Begun {
+pub(super) struct StartedNode {
     prepared: Prepared,
     boot: BootId,
     pub(super) core: Core,
@@ -209,7 +209,7 @@ pub(super) struct Begun {
 
 /// When a node with an empty data directory forms a cluster.
 #[derive(Clone, Copy)]
-pub(super) enum Forming {
+pub(super) enum FormationRule {
     /// An administrator has said so.
     Now,
     /// If all members in its list are new as well.
@@ -221,12 +221,12 @@ pub(super) enum Forming {
 pub(super) fn begin(
     config: &Config,
     process: &control::Process,
-    (forming, new_disk): (Forming, [u8; 16]),
+    (forming, new_disk): (FormationRule, [u8; 16]),
     kept: Option<(Prepared, Shelf)>,
     on_locked: &dyn Fn(),
     clock: Clock,
     log: &Logger,
-) -> Result<Begun, NodeError> {
+) -> Result<StartedNode, NodeError> {
     let (before, verified) = kept.unzip();
     let (locked, imported) = match before {
         Some(Prepared { disk, lock, imported, .. }) => ((disk, lock), imported),
@@ -245,7 +245,7 @@ pub(super) fn begin(
     }
     mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
     join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
-    Ok(Begun { prepared, boot, core, raft_log })
+    Ok(StartedNode { prepared, boot, core, raft_log })
 }
 
 fn with_remedy(error: StartError, data: &Path) -> NodeError {
@@ -269,7 +269,7 @@ pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), Secu
 }
 
 /// What stays when the node starts again in the same process.
-struct Lasting {
+struct ProcessState {
     runtime: Runtime,
     hung_up: Arc<Notify>,
     /// Given to the signals when the first core is ready. Until then, a signal ends the process.
@@ -299,7 +299,7 @@ fn run_node(
         let early_signals = early_signals.clone();
         stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
     }
-    let mut lasting = Lasting {
+    let mut lasting = ProcessState {
         runtime,
         hung_up,
         stop: Some(stop),
@@ -342,11 +342,11 @@ fn run_core(
     mut config: Config,
     process: control::Process,
     passed: Vec<Passed>,
-    lasting: &mut Lasting,
+    lasting: &mut ProcessState,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
-    let Lasting { runtime, hung_up, stop, early_signals, last_signals, asked_to_stop, kept } =
+    let ProcessState { runtime, hung_up, stop, early_signals, last_signals, asked_to_stop, kept } =
         lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
@@ -358,9 +358,10 @@ fn run_core(
     }
     let host = check_host(&config, log)?;
     let (guard, certificate) = guard(&config.tls)?;
-    let starting = Starting::begin(&config, &guard, log)?;
+    let starting = StartupServer::begin(&config, &guard, log)?;
     let mut new_disk = identity::new_uuid()?;
-    let forming = if config.join.is_some() { Forming::Never } else { Forming::WithAllListed };
+    let forming =
+        if config.join.is_some() { FormationRule::Never } else { FormationRule::WithAllListed };
     if config.join.is_some() {
         new_disk = runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
     }
@@ -391,7 +392,7 @@ fn run_core(
         )
     };
     let begun = when_there_is_space(&config, log, begin)?;
-    let Begun { prepared, boot, mut core, raft_log } = begun;
+    let StartedNode { prepared, boot, mut core, raft_log } = begun;
     if let Some(believed_us) = super::datadir::believed_time::believed_us(&config.data) {
         core.remember_believed_time(believed_us);
     }
@@ -519,7 +520,7 @@ fn setup(
     process: &control::Process,
     Prepared { disk, known, founders, imported, .. }: &Prepared,
     boot: BootId,
-    forming: Forming,
+    forming: FormationRule,
     log: &Logger,
 ) -> Setup {
     // The configuration may list other members by now. What it says about the first ones only matters until they have started.
@@ -546,9 +547,9 @@ fn setup(
         timing: timing(&config.timing),
         limits: config.limits.clients.clone(),
         found_after_ms: match forming {
-            Forming::Now => 0,
-            Forming::WithAllListed => FOUND_AFTER_MS,
-            Forming::Never => u64::MAX,
+            FormationRule::Now => 0,
+            FormationRule::WithAllListed => FOUND_AFTER_MS,
+            FormationRule::Never => u64::MAX,
         },
         keep_generations: config.keep_generations,
         block_bytes: packmaster_core::pack::BLOCK_BYTES,

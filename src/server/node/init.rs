@@ -7,7 +7,7 @@ use anyhow::{Result, bail, ensure};
 use packmaster_core::admin::shell::{printable, quoted};
 use slog::{Discard, Logger, o};
 
-use super::command::{Forming, begin, guard};
+use super::command::{FormationRule, begin, guard};
 use super::datadir::{identity, prepare};
 use super::peers::join;
 use super::server::runtime;
@@ -84,6 +84,14 @@ fn init(config: &Config) -> Result<()> {
         );
     }
     let (log, disk) = (Logger::root(Discard, o!()), identity::new_uuid()?);
-    begin(config, &Default::default(), (Forming::Now, disk), None, &|| (), Clock::start(), &log)?;
+    begin(
+        config,
+        &Default::default(),
+        (FormationRule::Now, disk),
+        None,
+        &|| (),
+        Clock::start(),
+        &log,
+    )?;
     Ok(())
 }

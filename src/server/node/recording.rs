@@ -224,7 +224,7 @@ mod tests {
 
     use super::*;
     use crate::config::EXAMPLE;
-    use crate::node::command::{Forming, begin};
+    use crate::node::command::{FormationRule, begin};
     use crate::runtime::run_loop::Clock;
 
     #[test]
@@ -234,7 +234,8 @@ mod tests {
             Config { data: dir.path().into(), ..Config::parse(EXAMPLE, "example", &[]).unwrap() };
         let (process, clock) = (Process::default(), Clock::start());
         let begun =
-            begin(&config, &process, (Forming::Never, [1; 16]), None, &|| (), clock, &log).unwrap();
+            begin(&config, &process, (FormationRule::Never, [1; 16]), None, &|| (), clock, &log)
+                .unwrap();
         let mut core = RecordedCore::new(begun.core, &config, &process, log.clone());
         assert!(core.try_step(clock.now(), Input::Tick, Poll::Now, &mut Vec::new()));
         assert!(!core.try_step(
@@ -261,7 +262,8 @@ mod tests {
             Config { data: dir.path().into(), ..Config::parse(EXAMPLE, "example", &[]).unwrap() };
         let (process, clock) = (Process::default(), Clock::start());
         let mut begun =
-            begin(&config, &process, (Forming::Never, [1; 16]), None, &|| (), clock, &log).unwrap();
+            begin(&config, &process, (FormationRule::Never, [1; 16]), None, &|| (), clock, &log)
+                .unwrap();
         let (mut recorder, start) = (Recorder::new(1 << 20), clock.now());
         for ms in [0, 0, 0, 110] {
             let now = Now { mono_us: start.mono_us + ms * 1000, ..start };

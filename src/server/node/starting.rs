@@ -37,15 +37,19 @@ const SHOW_EVERY: Duration = Duration::from_millis(250);
 const SHOWN_PER_LINE: u32 = 4;
 
 /// Dropping it closes its ports and connections.
-pub(super) struct Starting {
+pub(super) struct StartupServer {
     runtime: Option<Runtime>,
     config: Config,
     bar: ProgressBar,
 }
 
-impl Starting {
+impl StartupServer {
     /// To be called on the thread that reads the data file.
-    pub fn begin(config: &Config, guard: &Guard, log: &Logger) -> Result<Starting, ServeError> {
+    pub fn begin(
+        config: &Config,
+        guard: &Guard,
+        log: &Logger,
+    ) -> Result<StartupServer, ServeError> {
         if let (Some(_), Guard::Tls { keys, .. }) = (Home::of_node(config), guard) {
             keys.open_entry();
         }
@@ -80,7 +84,7 @@ impl Starting {
             config.log.file.is_some() || !io::stderr().is_terminal(),
             log.clone(),
         ));
-        let starting = Starting { runtime: Some(runtime), config: config.clone(), bar };
+        let starting = StartupServer { runtime: Some(runtime), config: config.clone(), bar };
         if !host_socket::path(config).starts_with(&config.data) {
             starting.listen_on_host();
         }
@@ -114,7 +118,7 @@ impl Starting {
     }
 }
 
-impl Drop for Starting {
+impl Drop for StartupServer {
     fn drop(&mut self) {
         milestones::watch_passes(None);
         if let Some(runtime) = self.runtime.take() {

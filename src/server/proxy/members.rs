@@ -24,7 +24,7 @@ use crate::system::with_suffix;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Learned {
+pub struct LearnedMembers {
     /// Of their cluster.
     pub origin: Bytes,
     /// The peer addresses that the list lacks.
@@ -33,9 +33,9 @@ pub struct Learned {
 
 /// The content of the file, as JSON.
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct MembersJson {
     listed: Vec<String>,
-    learned: Learned,
+    learned: LearnedMembers,
 }
 
 #[derive(Clone)]
@@ -45,7 +45,7 @@ pub struct MembersFile {
 }
 
 pub async fn keep_links(
-    mut news: watch::Receiver<Learned>,
+    mut news: watch::Receiver<LearnedMembers>,
     dialer: Arc<Dialer>,
     links: ProxyLinks,
 ) {
@@ -88,7 +88,7 @@ impl MembersFile {
     }
 
     /// What an earlier process with the same list has learned.
-    pub fn read(&self, log: &Logger) -> Option<Learned> {
+    pub fn read(&self, log: &Logger) -> Option<LearnedMembers> {
         match self.read_stored() {
             Ok(stored) => (stored.listed == self.listed).then_some(stored.learned),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -100,7 +100,7 @@ impl MembersFile {
         }
     }
 
-    fn read_stored(&self) -> io::Result<Stored> {
+    fn read_stored(&self) -> io::Result<MembersJson> {
         // In a directory such as /tmp, another user could lead the proxy to other nodes, or let it wait for a pipe.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
         let file = File::options().read(true).custom_flags(flags).open(&self.path)?;
@@ -113,7 +113,7 @@ impl MembersFile {
     }
 
     /// Writes the file after each change. A failure costs only the memory of the next process.
-    pub async fn keep(self, mut news: watch::Receiver<Learned>, log: Logger) {
+    pub async fn keep(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
         while news.changed().await.is_ok() {
             let (file, learned) = (self.clone(), news.borrow_and_update().clone());
             if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
@@ -123,7 +123,7 @@ impl MembersFile {
         }
     }
 
-    fn write(self, learned: Learned) -> io::Result<()> {
+    fn write(self, learned: LearnedMembers) -> io::Result<()> {
         if self.read_stored().is_err_and(|error| error.kind() == ErrorKind::InvalidData) {
             return Err(io::Error::other(
                 "the file has other content: remove it if nobody needs it",
@@ -133,7 +133,7 @@ impl MembersFile {
         // A reload keeps the process id, and may have interrupted this. Any other error shows below.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(&Stored { listed: self.listed, learned })?)?;
+        file.write_all(&serde_json::to_vec(&MembersJson { listed: self.listed, learned })?)?;
         file.sync_all()?;
         fs::rename(new, self.path)
     }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::dial::Dialer;
 use super::handover::{self, Handover, Inherited, Trial};
-use super::members::{self, Learned, MembersFile};
+use super::members::{self, LearnedMembers, MembersFile};
 use super::monitor::Monitor;
 use super::signals::Signals;
 use crate::config::{ConfigError, Finding, Host, ProxyConfig};
@@ -48,7 +48,7 @@ use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
 use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
 use crate::system::boot_time_us;
-use crate::telemetry::observer::{Observer, Unreported};
+use crate::telemetry::observer::{Observer, PendingMeasures};
 use crate::telemetry::{self, TelemetryError};
 
 #[derive(Debug, thiserror::Error)]
@@ -82,14 +82,14 @@ pub enum ProxyError {
 }
 
 /// The core, with what only the process knows: why some links are not made, and how long commands have taken.
-struct Driven {
+struct ProxyDriver {
     proxy: Proxy,
     dialer: Arc<Dialer>,
-    unreported: Unreported,
+    unreported: PendingMeasures,
     has_local_reads: bool,
 }
 
-impl Machine for Driven {
+impl Machine for ProxyDriver {
     fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
         if matches!(input, Input::Tick) {
             self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
@@ -152,16 +152,20 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     reactor.set_busy_poll(Duration::from_micros(config.busy_poll_us.unwrap_or(BUSY_POLL_US)));
     let mut proxy = core(&mut config, name, inherited.as_ref(), log)?;
     let members_file = MembersFile::of(&config);
-    if let Some(Learned { origin, addresses }) =
+    if let Some(LearnedMembers { origin, addresses }) =
         members_file.as_ref().and_then(|file| file.read(log))
     {
         proxy.remember(origin, addresses);
     }
     let dialer = Dialer::new(guard, cluster.clone(), log.clone());
-    let unreported = Unreported::default();
+    let unreported = PendingMeasures::default();
     let has_local_reads = config.max_staleness.is_some();
-    let mut driven =
-        Driven { proxy, dialer: dialer.clone(), unreported: unreported.clone(), has_local_reads };
+    let mut driven = ProxyDriver {
+        proxy,
+        dialer: dialer.clone(),
+        unreported: unreported.clone(),
+        has_local_reads,
+    };
     let wiring = Wiring {
         config,
         dialer,
@@ -363,7 +367,7 @@ impl Wiring {
         for address in config.nodes {
             tokio::spawn(dialer.clone().keep_link(address, links.clone()));
         }
-        let (learned, news) = watch::channel(Learned::default());
+        let (learned, news) = watch::channel(LearnedMembers::default());
         if let Some(file) = members_file {
             tokio::spawn(file.keep(news.clone(), log.clone()));
         }
@@ -409,7 +413,7 @@ enum Pause {
 struct Outlets {
     clients: Replies,
     links: Outbox,
-    learned: watch::Sender<Learned>,
+    learned: watch::Sender<LearnedMembers>,
     gateway: AdminGateway,
     listeners: JoinSet<()>,
     handover: Arc<Handover>,
@@ -429,7 +433,7 @@ impl Outlet<Pause> for Outlets {
             Action::LinkClose { link, reason } => self.links.close(link, reason),
             Action::Connect { members, origin, .. } => {
                 let addresses = members.into_iter().map(|member| member.peer).collect();
-                self.learned.send_replace(Learned { origin, addresses });
+                self.learned.send_replace(LearnedMembers { origin, addresses });
             }
             Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
             Action::Exit { reason, .. } => {

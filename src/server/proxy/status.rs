@@ -16,7 +16,7 @@ use packmaster_core::proxy::{CacheStatus, NodeStatus};
 use super::monitor::{RELOAD, Report, SOCKET_PREFIX};
 use crate::config::Output;
 use crate::errln;
-use crate::terminal::Escaping;
+use crate::terminal::EscapingWriter;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 const RELOADED_WITHIN: Duration = Duration::from_secs(20);
@@ -34,7 +34,7 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
         Output::Table => Vec::from_iter(reports.iter().map(text)).join("\n"),
     };
     // The reader may have closed the pipe.
-    let _ = Escaping(io::stdout()).write_all(text.as_bytes());
+    let _ = EscapingWriter(io::stdout()).write_all(text.as_bytes());
     errors.iter().for_each(|why| errln!("packmaster proxy status: {why}"));
     ExitCode::from(u8::from(!errors.is_empty() || reports.iter().any(|it| !it.status.ready)))
 }

@@ -5,6 +5,7 @@
 pub mod backoff;
 pub(crate) mod first_process;
 pub(crate) mod last_signals;
+pub mod process_info;
 mod quantum;
 pub mod reactor;
 pub(crate) mod readers;
@@ -13,7 +14,6 @@ mod share;
 pub(crate) mod startup;
 pub mod systemd;
 pub mod threads;
-pub mod whereabouts;
 
 use std::time::Duration;
 

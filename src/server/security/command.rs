@@ -11,7 +11,7 @@ use super::lists::LISTS;
 use super::revoke::{Owner, is_kept_by_node, made, serials_of};
 use super::{Authority, DAY, Files, NewCertificate, Role, SecurityError, certificate_of};
 use crate::system::fail;
-use crate::terminal::Escaping;
+use crate::terminal::EscapingWriter;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -117,7 +117,7 @@ pub fn run(args: Args) -> ExitCode {
     match done {
         Ok(text) => {
             // The reader may have closed the pipe.
-            let _ = writeln!(Escaping(std::io::stdout()), "{text}");
+            let _ = writeln!(EscapingWriter(std::io::stdout()), "{text}");
             ExitCode::SUCCESS
         }
         Err(error) => fail("packmaster cert", error),

@@ -23,7 +23,7 @@ use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
 use rate::Rates;
 use rooms::{Levels, level_name, parse_level, parse_room};
-pub use seldom::Seldom;
+pub use seldom::LogThrottle;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
 pub use tail::Excerpt;
 use tail::Tail;
@@ -256,6 +256,10 @@ impl Drain for Writer {
         Ok(())
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LogThrottle as Seldom;
 
 #[cfg(test)]
 mod tests {

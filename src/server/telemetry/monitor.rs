@@ -18,14 +18,14 @@ use super::{http, lock, wall_us};
 use crate::config::Config;
 
 /// Adds the metrics of other parts of the process.
-type More = Box<dyn Fn(&mut Exposition) + Send + Sync>;
+type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 
 pub struct Monitor {
     pub(super) measures: Arc<Measures>,
     pub(super) timeline: Mutex<Timeline>,
     control: Arc<Control>,
     log: Logger,
-    more: More,
+    more: ExtraMetrics,
 }
 
 impl Monitor {
@@ -33,7 +33,7 @@ impl Monitor {
     pub fn start(
         config: &Config,
         logging: &Logging,
-        more: More,
+        more: ExtraMetrics,
     ) -> Result<(Arc<Monitor>, Observer), TelemetryError> {
         let (control, log, node) =
             (logging.control.clone(), logging.log.clone(), &config.me().name);
@@ -53,7 +53,7 @@ impl Monitor {
         Ok((monitor, Observer::new(node, Outputs { measures, log, control, traces })))
     }
 
-    pub(super) fn new(control: Arc<Control>, log: Logger, more: More) -> Arc<Monitor> {
+    pub(super) fn new(control: Arc<Control>, log: Logger, more: ExtraMetrics) -> Arc<Monitor> {
         Arc::new(Monitor {
             measures: Arc::default(),
             timeline: Mutex::default(),

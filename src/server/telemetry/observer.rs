@@ -15,7 +15,7 @@ use packmaster_core::milestones;
 use packmaster_core::milestones::{Command, Milestone};
 use packmaster_core::types::Now;
 use prometheus_client::metrics::histogram::Histogram;
-pub use proxied::Unreported;
+pub use proxied::PendingMeasures;
 use slog::{Level, Logger};
 
 use super::log::Control;
@@ -29,7 +29,7 @@ pub struct Observer {
     commits: Commits,
     decisions: Decisions,
     /// On a proxy, the milestones go here instead.
-    unreported: Option<Unreported>,
+    unreported: Option<PendingMeasures>,
 }
 
 /// Where observations go.
@@ -55,7 +55,7 @@ impl Observer {
         Observer { to, steps: Vec::new(), commits: Commits::default(), decisions, unreported: None }
     }
 
-    pub fn of_proxy(unreported: Unreported) -> Observer {
+    pub fn of_proxy(unreported: PendingMeasures) -> Observer {
         Observer { unreported: Some(unreported), ..Observer::default() }
     }
 
@@ -111,6 +111,10 @@ fn micros(from: Now, to: Now) -> u64 {
 fn seconds(from: Now, to: Now) -> f64 {
     micros(from, to) as f64 / 1e6
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::PendingMeasures as Unreported;
 
 #[cfg(test)]
 mod tests {

@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use packmaster_core::node::REMOVED;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
-use packmaster_server::runtime::whereabouts::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
+use packmaster_server::runtime::process_info::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
 use packmaster_server::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
 use rustix::process::{Pid, Signal, kill_process};
 

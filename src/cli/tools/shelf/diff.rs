@@ -8,7 +8,7 @@ use anyhow::Result;
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::types::Oid;
 use packmaster_server::errln;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::Output;
@@ -54,7 +54,7 @@ pub fn diff(args: &Args) -> Result<()> {
     if args.output == Output::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }
-    let mut out = Escaping(io::BufWriter::new(io::stdout().lock()));
+    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     let mut classes: BTreeMap<String, [u64; 3]> = BTreeMap::new();
     compare(&mut old, &mut new, &mut |oid, change, class| {
         classes.entry(class.clone()).or_default()[change as usize] += 1;

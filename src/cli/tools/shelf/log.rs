@@ -10,7 +10,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{Found, Kind, RecordAt, Torn, TxMeta};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
 use super::past::{At, class_of, oid, time_us};
@@ -163,7 +163,7 @@ pub fn log(args: &Args) -> Result<()> {
 }
 
 fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> {
-    let mut out = Escaping(io::BufWriter::new(io::stdout().lock()));
+    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
         Output::Json => {
             for row in rows {

@@ -10,7 +10,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::salvage::{Plan, Source};
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::Output;
@@ -76,8 +76,8 @@ pub fn salvage(args: &Args) -> Result<()> {
     });
     json["next"] = json!(next);
     match args.output {
-        Output::Table => writeln!(Escaping(io::stdout().lock()), "{text}")?,
-        Output::Json => writeln!(Escaping(io::stdout().lock()), "{json:#}")?,
+        Output::Table => writeln!(EscapingWriter(io::stdout().lock()), "{text}")?,
+        Output::Json => writeln!(EscapingWriter(io::stdout().lock()), "{json:#}")?,
     }
     if writes && !is_accepted {
         bail!(

@@ -17,7 +17,7 @@ use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
 use packmaster_core::types::{Chain, Oid, Seq};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 
 use super::past::{self, At, class_of};
 use super::proof::{Bad, Proved, prove};
@@ -140,7 +140,7 @@ fn diagnose(scan: &Scan, end: &End) -> (String, Option<Next>) {
 pub fn verify(args: &Args) -> Result<u8> {
     let Args { file: path, restore_check } = args;
     let file = open_read_only(path)?;
-    let mut out = Escaping(io::stdout().lock());
+    let mut out = EscapingWriter(io::stdout().lock());
     let Examined { verdict, state, next } = match examined(&file, &progress_bar()) {
         Err(error) => match error.downcast_ref() {
             Some(ShelfError::Corrupt { offset, seq, .. }) => {

@@ -8,7 +8,7 @@ use packmaster_core::admin::rfc3339;
 use packmaster_core::shelf::{Found, refs};
 use packmaster_core::types::Oid;
 use packmaster_server::pickle::Reader;
-use packmaster_server::terminal::Escaping;
+use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::past::{At, class_of, oid};
@@ -107,7 +107,7 @@ pub fn show(args: &Args) -> Result<()> {
     let version = versions.last().expect("there is at least one");
     let (class, lines) = version.lines();
     let refs: Vec<u64> = refs(&version.record)?.map(|oid| oid.0).collect();
-    let mut out = Escaping(io::stdout().lock());
+    let mut out = EscapingWriter(io::stdout().lock());
     if args.output == Output::Json {
         let (seq, time, bytes) = (version.seq, &version.time, version.record.len());
         let object = json!({
@@ -133,7 +133,7 @@ pub fn show(args: &Args) -> Result<()> {
 }
 
 pub fn history(args: &Args) -> Result<()> {
-    let mut out = Escaping(io::BufWriter::new(io::stdout().lock()));
+    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     for version in versions(args)? {
         let (class, bytes) = (class_of(&version.record)?, version.record.len());
         if args.output == Output::Json {
@@ -159,7 +159,7 @@ pub fn blame(args: &Args) -> Result<()> {
             blamed.push(known.map_or((nth, line), |known| before.remove(known)));
         }
     }
-    let mut out = Escaping(io::BufWriter::new(io::stdout().lock()));
+    let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     for (nth, line) in blamed {
         let version = &versions[nth];
         if args.output == Output::Json {

@@ -41,12 +41,12 @@ struct Inner {
 }
 
 /// Removes a request when its sender no longer waits for the answer.
-struct Waiting {
+struct RequestGuard {
     inner: Arc<Inner>,
     request: u64,
 }
 
-impl Drop for Waiting {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         lock(&self.inner.waiting).remove(&self.request);
     }
@@ -142,7 +142,7 @@ impl AdminGateway {
         let is_top = matches!(message.verb, Some(Verb::Top(_)));
         let (answer, answered) = oneshot::channel();
         lock(&self.0.waiting).insert(request, answer);
-        let _waiting = Waiting { inner: self.0.clone(), request };
+        let _waiting = RequestGuard { inner: self.0.clone(), request };
         self.0.to_core.put(Input::Admin { request, message });
         match timeout(within, answered).await {
             Ok(Ok(reply)) if is_top => self.0.names.complete(reply),

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::durus_listener::{FILES_PER_TLS_CLIENT, HANDSHAKES_MAX};
 use crate::config;
 use crate::net::strangers::{PLACES, reduce_places};
-pub use crate::telemetry::log::Seldom;
+pub use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
 const OWN_FILES: u64 = 256;
@@ -34,7 +34,7 @@ struct Limit {
     /// A count, bytes or seconds.
     value: f64,
     hits: AtomicU64,
-    lines: Seldom,
+    lines: LogThrottle,
 }
 
 /// A limit for the number of connected clients.
@@ -63,7 +63,7 @@ impl Limits {
     pub fn new(limits: &config::Limits, log: Logger) -> Arc<Limits> {
         let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
         let all = limits.clients.by_key().into_iter().chain([peers]);
-        let limit = |value| Limit { value, hits: AtomicU64::new(0), lines: Seldom::default() };
+        let limit = |value| Limit { value, hits: AtomicU64::new(0), lines: LogThrottle::default() };
         let by_key = all.map(|(key, value)| (key, limit(value))).collect();
         Arc::new(Limits { log, by_key })
     }
@@ -136,6 +136,10 @@ fn files_allowed() -> Option<(u64, u64)> {
     });
     Some((words.next()??, words.next()??))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LogThrottle as Seldom;
 
 #[cfg(test)]
 mod tests {

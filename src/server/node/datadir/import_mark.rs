@@ -22,7 +22,7 @@ use super::identity;
 use super::prepare::{FIRST, PrepareError};
 use crate::config::Config;
 use crate::disk::posix::PosixDisk;
-use crate::runtime::whereabouts::IN_PLAYGROUND;
+use crate::runtime::process_info::IN_PLAYGROUND;
 use crate::system::{wall_us, with_suffix};
 
 const SUFFIX: &str = ".imported-";

@@ -50,7 +50,7 @@ use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
 use crate::security::{Guard, HandshakeError, Identity, Principal, Role, Socket};
 use crate::system::lock;
-use crate::telemetry::log::Seldom;
+use crate::telemetry::log::LogThrottle;
 
 mod read_half;
 
@@ -95,10 +95,10 @@ impl PeerPort {
 
 /// Limits how often each kind of invalid connection is logged.
 #[derive(Default)]
-pub struct Refusals([Seldom; 7]);
+pub struct Refusals([LogThrottle; 7]);
 
 impl Refusals {
-    fn of(&self, wrong: &ProtocolError) -> &Seldom {
+    fn of(&self, wrong: &ProtocolError) -> &LogThrottle {
         &self.0[match wrong {
             ProtocolError::Frame(_) => 0,
             ProtocolError::Mute => 1,

@@ -68,7 +68,7 @@ pub(super) fn level_name(level: Level) -> &'static str {
 
 /// A room that logs more than is configured.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Raised {
+pub struct RaisedLevel {
     pub room: String,
     pub level: String,
     pub seconds_left: u64,
@@ -120,10 +120,10 @@ impl Levels {
         self.widest.fetch_max(level.as_usize(), Ordering::Relaxed);
     }
 
-    pub fn raised(&self, now: Instant) -> Vec<Raised> {
+    pub fn raised(&self, now: Instant) -> Vec<RaisedLevel> {
         let raised = lock(&self.raised);
         let lasting = raised.iter().filter(|(_, (_, until))| now < *until);
-        let told = lasting.map(|(room, (level, until))| Raised {
+        let told = lasting.map(|(room, (level, until))| RaisedLevel {
             room: (*room).to_owned(),
             level: level_name(*level).to_owned(),
             seconds_left: (*until - now).as_secs() + 1,
@@ -131,6 +131,10 @@ impl Levels {
         told.collect()
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::RaisedLevel as Raised;
 
 #[cfg(test)]
 mod tests {

@@ -10,7 +10,7 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 
 /// Allows one line in the log per second, however often something happens.
 #[derive(Default)]
-pub struct Seldom(Mutex<LastLogged>);
+pub struct LogThrottle(Mutex<LastLogged>);
 
 #[derive(Default)]
 struct LastLogged {
@@ -19,7 +19,7 @@ struct LastLogged {
     left_out: u64,
 }
 
-impl Seldom {
+impl LogThrottle {
     /// Counts one more event. Returns `Some` if it should be logged, with the number of events that were not.
     pub fn line(&self) -> Option<u64> {
         let mut said = lock(&self.0);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use slog::Level;
 
 use super::Line;
-use super::rooms::{Raised, parse_level};
+use super::rooms::{RaisedLevel, parse_level};
 
 /// Of each ring, as JSON. Both together fit into one answer.
 const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
@@ -22,7 +22,7 @@ pub struct Excerpt {
     pub next: u64,
     /// How many lines since the previous request are no longer kept, whether or not they were wanted.
     pub missed: u64,
-    pub raised: Vec<Raised>,
+    pub raised: Vec<RaisedLevel>,
 }
 
 struct BufferedLine {

@@ -22,10 +22,11 @@ pub(in crate::telemetry) const BOUNDS: [f64; 19] = [
 /// Few, since there are many kinds of input.
 const STEP_BOUNDS: [f64; 6] = [0.00001, 0.0001, 0.001, 0.01, 0.1, 1.0];
 
-type By<M> = Family<[(&'static str, &'static str); 1], M>;
+type Labelled<M> = Family<[(&'static str, &'static str); 1], M>;
 
 /// Belongs to the process, since files are opened in many places.
-static FSYNC: LazyLock<By<Histogram>> = LazyLock::new(|| By::new_with_constructor(durations));
+static FSYNC: LazyLock<Labelled<Histogram>> =
+    LazyLock::new(|| Labelled::new_with_constructor(durations));
 
 /// From now on, the syncs of this process are measured.
 pub(in crate::telemetry) fn measure_syncs() {
@@ -66,10 +67,10 @@ pub struct Measures {
     pub loads: Counter,
     pub spans_dropped: Counter,
     pub(in crate::telemetry) pack_interruptions: Gauge,
-    by_part: By<Histogram>,
-    steps: By<Histogram>,
-    conflicts: By<Counter>,
-    packs: By<Counter>,
+    by_part: Labelled<Histogram>,
+    steps: Labelled<Histogram>,
+    conflicts: Labelled<Counter>,
+    packs: Labelled<Counter>,
     elections: Family<[(&'static str, String); 1], Counter>,
     /// Since the last sample of the timeline.
     latency: Mutex<Latency>,
@@ -77,7 +78,7 @@ pub struct Measures {
 
 impl Default for Measures {
     fn default() -> Measures {
-        let by_part = By::new_with_constructor(durations);
+        let by_part = Labelled::new_with_constructor(durations);
         let part = |name| (name, by_part.get_or_create_owned(&[("part", name)]));
         let measures = Measures {
             started_wall_us: wall_us(),
@@ -91,7 +92,7 @@ impl Default for Measures {
             spans_dropped: Counter::default(),
             pack_interruptions: Gauge::default(),
             by_part,
-            steps: By::new_with_constructor(|| Histogram::new(STEP_BOUNDS)),
+            steps: Labelled::new_with_constructor(|| Histogram::new(STEP_BOUNDS)),
             conflicts: Family::default(),
             packs: Family::default(),
             elections: Family::default(),

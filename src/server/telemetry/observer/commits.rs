@@ -17,13 +17,13 @@ pub(super) struct Commits {
     /// On the master: not appended yet.
     arrived: BTreeMap<CommitId, Now>,
     /// On the master: not acknowledged yet, in the order of the file.
-    open: VecDeque<Open>,
+    open: VecDeque<CommitTrace>,
     /// On a slave: not durable yet. Only those that are logged or traced.
     copies: VecDeque<(CommitId, Seq, Now)>,
     pub is_master: bool,
 }
 
-struct Open {
+struct CommitTrace {
     id: CommitId,
     seq: Seq,
     arrived: Now,
@@ -54,7 +54,7 @@ impl Commits {
             || to.control.may_debug() || to.traces.as_ref().is_some_and(|it| it.wants(id));
         match self.arrived.remove(&id) {
             Some(arrived) => {
-                push(&mut self.open, Open { id, seq, arrived, appended: now, durable: None })
+                push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
             }
             None if is_wanted() && id != CommitId::NONE => push(&mut self.copies, (id, seq, now)),
             None => {}
@@ -74,7 +74,7 @@ impl Commits {
 
     pub fn on_acknowledged(&mut self, seq: Seq, now: Now, to: &Outputs) {
         let at = self.open.binary_search_by_key(&seq, |open| open.seq).ok();
-        let Some(Open { id, arrived, appended, durable, .. }) =
+        let Some(CommitTrace { id, arrived, appended, durable, .. }) =
             at.and_then(|at| self.open.remove(at))
         else {
             return;

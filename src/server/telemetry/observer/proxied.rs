@@ -19,9 +19,9 @@ const COMMANDS_MAX: u32 = 200_000;
 
 /// On a proxy: what its clients did since the last ping.
 #[derive(Clone, Default)]
-pub struct Unreported(Arc<Mutex<Option<Measured>>>);
+pub struct PendingMeasures(Arc<Mutex<Option<Measured>>>);
 
-impl Unreported {
+impl PendingMeasures {
     pub(super) fn add(&self, milestone: &Milestone, now: Now) {
         let mut sums = lock(&self.0);
         let sums = sums.get_or_insert_default();
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_node_counts_each_command_of_a_proxy_in_its_bucket() {
-        let (unreported, measures) = (Unreported::default(), Measures::default());
+        let (unreported, measures) = (PendingMeasures::default(), Measures::default());
         let at = |mono_us| Now { mono_us, wall_us: 0 };
         let commit = |seq| Milestone::Answered(Command::Commit(CommitId::NONE, seq), at(0));
         for us in [200_000, 240_000, 260_000] {

@@ -65,9 +65,9 @@ pub(super) async fn run(
 }
 
 /// If the command has not ended when this is dropped, it is killed with all that it has started.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
             // Fails if it has just ended.
@@ -91,7 +91,7 @@ async fn command(
     // systemd would log each message of a hook's `systemctl` as one of a stranger.
     command.env_remove("NOTIFY_SOCKET");
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut running = Running(command.spawn()?);
+    let mut running = ChildGuard(command.spawn()?);
     let (mut stdin, mut stderr) =
         running.0.stdin.take().zip(running.0.stderr.take()).expect("both are pipes");
     // The command need not read it.
