@@ -24,8 +24,8 @@ const PURE: [&str; 23] = [
     "replication",
     "shelf",
     "storage",
-    "tape.rs",
-    "typed.rs",
+    "replay_log.rs",
+    "parse.rs",
     "types.rs",
     "versions.rs",
 ];

@@ -210,9 +210,9 @@ impl From<NodeId> for u64 {
     }
 }
 
-/// [`crate::typed::bytes`] without the reason.
+/// [`crate::parse::bytes`] without the reason.
 pub fn parse_bytes(text: &str) -> Option<u64> {
-    crate::typed::bytes(text).ok()
+    crate::parse::bytes(text).ok()
 }
 
 /// "17 B", "1.5 MiB".

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::typed;
+use packmaster_core::parse;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::entry::order::Kind;
 use packmaster_proto::entry::{self, Invite, List, Order};
@@ -46,7 +46,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["list", "withdraw"])]
     name: Option<String>,
     /// How long the token can be used; at most 7 days
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = typed::duration)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::duration)]
     expires_in: Duration,
     /// The name or address at which others reach a single node [default: that of its default route]
     #[arg(long, value_name = "HOST", conflicts_with_all = ["list", "withdraw"])]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use packmaster_core::typed;
+use packmaster_core::parse;
 use packmaster_server::config::{
     HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
@@ -31,7 +31,7 @@ pub(super) struct Options {
     #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
     pub output: Output,
     /// How long to wait for an answer, such as 10s or 1m
-    #[arg(long, global = true, default_value = "10s", value_parser = typed::duration)]
+    #[arg(long, global = true, default_value = "10s", value_parser = parse::duration)]
     timeout: Duration,
     #[command(flatten)]
     pub tls: TlsOption,

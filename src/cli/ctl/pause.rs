@@ -20,7 +20,7 @@ pub struct PauseArgs {
     #[arg(value_name = "NODE")]
     member: Option<String>,
     /// Resume automatically after this time, such as 30m
-    #[arg(long = "for", value_name = "TIME", value_parser = packmaster_core::typed::duration)]
+    #[arg(long = "for", value_name = "TIME", value_parser = packmaster_core::parse::duration)]
     span: Option<Duration>,
 }
 

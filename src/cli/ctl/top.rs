@@ -33,7 +33,7 @@ pub struct Args {
 }
 
 fn count_ms(text: &str) -> anyhow::Result<u32> {
-    let ms = u32::try_from(packmaster_core::typed::duration(text)?.as_millis()).ok();
+    let ms = u32::try_from(packmaster_core::parse::duration(text)?.as_millis()).ok();
     ms.filter(|ms| (1..=COUNT_MS_MAX).contains(ms))
         .ok_or_else(|| anyhow::anyhow!("give a time from 1ms to 30s"))
 }

@@ -35,10 +35,10 @@ pub struct Args {
     #[command(subcommand)]
     event: Event,
     /// Assumed time for a write to become durable
-    #[arg(long, global = true, default_value = "1ms", value_parser = packmaster_core::typed::duration)]
+    #[arg(long, global = true, default_value = "1ms", value_parser = packmaster_core::parse::duration)]
     sync: Duration,
     /// Assumed time for a message to another node and back
-    #[arg(long, global = true, default_value = "400us", value_parser = packmaster_core::typed::duration)]
+    #[arg(long, global = true, default_value = "400us", value_parser = packmaster_core::parse::duration)]
     round_trip: Duration,
 }
 

@@ -62,7 +62,7 @@ pub struct Args {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     per_commit: u32,
     /// How long to measure, such as 10s
-    #[arg(long, default_value = "10s", value_parser = packmaster_core::typed::duration)]
+    #[arg(long, default_value = "10s", value_parser = packmaster_core::parse::duration)]
     time: Duration,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = Output::Table)]

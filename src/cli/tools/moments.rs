@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use packmaster_core::admin::render::seconds;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::typed::{Side, moment_us};
+use packmaster_core::parse::{Side, moment_us};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 

@@ -101,7 +101,7 @@ fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
     if text == "never" {
         return Ok(RestartAfter(None));
     }
-    let time = packmaster_core::typed::duration(text);
+    let time = packmaster_core::parse::duration(text);
     time.map(|time| RestartAfter(Some(time)))
         .map_err(|why| anyhow::anyhow!("{why}; or write never"))
 }

@@ -100,7 +100,7 @@ pub struct Args {
     #[arg(long, value_name = "KEY", requires = "archive")]
     archive_recipient: Vec<String>,
     /// Remove from the archive what no restore within this time needs, such as 30days
-    #[arg(long, value_name = "DURATION", value_parser = packmaster_core::typed::duration, requires = "archive")]
+    #[arg(long, value_name = "DURATION", value_parser = packmaster_core::parse::duration, requires = "archive")]
     archive_keep: Option<Duration>,
     #[command(flatten)]
     identity: IdentityOption,
@@ -191,7 +191,7 @@ pub fn run(mut args: Args) -> ExitCode {
 fn interval(text: &str) -> anyhow::Result<Duration> {
     let limits = Duration::from_millis(100)..=Duration::from_secs(86_400);
     let interval =
-        Some(packmaster_core::typed::duration(text)?).filter(|interval| limits.contains(interval));
+        Some(packmaster_core::parse::duration(text)?).filter(|interval| limits.contains(interval));
     interval.ok_or_else(|| anyhow!("expected a duration from 100ms to 24h, such as 10s or 5m"))
 }
 

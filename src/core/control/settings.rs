@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::State;
 use super::apply::AUTOMATIC;
+use crate::parse::{self, DURATION_MAX, ParseError};
 use crate::replication::quorum::{DURABILITIES, Durability};
-use crate::typed::{self, DURATION_MAX, TypedError};
 
 /// The value that restores the default.
 pub const DEFAULT: &str = "default";
@@ -224,7 +224,7 @@ pub enum SettingError {
     #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Secret { name: &'static str, kind: Kind },
     #[error("{name}: {why}")]
-    Ambiguous { name: &'static str, why: TypedError },
+    Ambiguous { name: &'static str, why: ParseError },
 }
 
 fn names() -> String {
@@ -234,8 +234,8 @@ fn names() -> String {
 /// [`check`] for what a person has typed. The result is proposed, since every version reads it alike.
 pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if let Some(Definition { name, kind: Kind::Duration, .. }) = definition(name)
-        && let Err(why @ (TypedError::MinutesOrMonths { .. } | TypedError::NoUnit(_))) =
-            typed::duration(value)
+        && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =
+            parse::duration(value)
     {
         return Err(SettingError::Ambiguous { name, why });
     }
@@ -276,7 +276,7 @@ impl Value {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
                 number.map(Value::Number)
             }
-            Kind::Bytes => typed::bytes(text).ok().map(Value::Number),
+            Kind::Bytes => parse::bytes(text).ok().map(Value::Number),
             Kind::Duration => parse_seconds(text).map(Value::Duration),
             Kind::Hours => Hours::parse(text).map(Value::Hours),
             Kind::Place => parse_place(text).map(Value::Text),
@@ -327,7 +327,7 @@ fn parse_recipients(text: &str) -> Option<String> {
 
 /// A leader of 0.2.0 proposes the text as it was typed, and there M means months.
 fn parse_seconds(text: &str) -> Option<u64> {
-    let time = typed::duration(text).ok().or_else(|| humantime::parse_duration(text).ok())?;
+    let time = parse::duration(text).ok().or_else(|| humantime::parse_duration(text).ok())?;
     (time.subsec_nanos() == 0 && time <= DURATION_MAX).then_some(time.as_secs())
 }
 

@@ -30,7 +30,7 @@ use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
-use crate::{tape, work};
+use crate::{replay_log, work};
 
 /// Number of changed oids that are remembered. A commit with an older base conflicts.
 const WINDOW_OIDS_MAX: usize = 1_000_000;
@@ -170,7 +170,7 @@ impl CommitChecker {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} appended after {last}");
         self.last = seq;
-        (self.changes_after, self.ids_after) = tape::read(|| {
+        (self.changes_after, self.ids_after) = replay_log::read(|| {
             self.remember(seq, commit_id, oids);
             (self.changes_after, self.ids_after)
         });
@@ -227,7 +227,7 @@ impl CommitChecker {
         if seq >= self.last || seq < self.changes_after || is_too_much {
             return None;
         }
-        tape::read(|| {
+        replay_log::read(|| {
             let from = self.first_after(seq);
             let mut oids = RoaringTreemap::new();
             let mut left = AHEAD_OIDS_MAX;
@@ -250,7 +250,7 @@ impl CommitChecker {
         if seq <= self.changes_after.max(self.ids_after) || seq > self.last {
             return None;
         }
-        Some(tape::read(|| {
+        Some(replay_log::read(|| {
             let id = self.ids_in_order.binary_search_by_key(&seq, |(at, _)| *at);
             let oids = self.changes.binary_search_by_key(&seq, |(at, _)| *at);
             let id = id.map_or(CommitId::NONE, |nth| self.ids_in_order[nth].1);
@@ -266,7 +266,7 @@ impl CommitChecker {
 
     /// The position of the commit with this id, if it is remembered.
     pub fn find(&self, commit_id: CommitId) -> Option<Seq> {
-        tape::read(|| self.ids.get(&commit_id).copied())
+        replay_log::read(|| self.ids.get(&commit_id).copied())
     }
 
     /// Decides about one commit.
@@ -310,7 +310,7 @@ impl CommitChecker {
             });
         }
         let (base, last) = (request.base, self.last);
-        if tape::read(|| self.conflicts.contains(&request.commit_id)) {
+        if replay_log::read(|| self.conflicts.contains(&request.commit_id)) {
             return Ok(conflict("an earlier copy of this request had a conflict", Seq(0)));
         }
         if base < self.ids_after {
@@ -341,7 +341,7 @@ impl CommitChecker {
             let why = format!("uses {} objects that a pack removed", gone.len());
             return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
-        if let Some(verdict) = tape::read(|| self.changed(request, &oids)) {
+        if let Some(verdict) = replay_log::read(|| self.changed(request, &oids)) {
             return Ok(verdict);
         }
         for (oid, _) in request.records {

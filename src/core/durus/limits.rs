@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::typed;
+use crate::parse;
 
 /// Gives the table to the macro `$declare`, followed by any further tokens. A row is
 /// `field [as key]: type = unit default, range;`, with the default as a configuration writes it. The row's
@@ -106,8 +106,8 @@ impl Unit {
         let text = default.trim_matches('"');
         let value = match self {
             Unit::Count => text.parse().ok(),
-            Unit::Bytes => typed::bytes(text).ok(),
-            Unit::Time => typed::duration(text).ok().map(|time| time.as_millis() as u64),
+            Unit::Bytes => parse::bytes(text).ok(),
+            Unit::Time => parse::duration(text).ok().map(|time| time.as_millis() as u64),
         };
         value.expect("a default is written in the unit of its row")
     }

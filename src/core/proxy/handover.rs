@@ -308,7 +308,7 @@ mod tests {
             sent,
         );
         let (name, nodes, limits, log) =
-            (String::new(), Vec::new(), Default::default(), crate::tape::no_log());
+            (String::new(), Vec::new(), Default::default(), crate::replay_log::no_log());
         let setup = Setup {
             id: BootId(1),
             name,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::replay_log;
 use crate::storage::table_file::{BadBlocks, Identity};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
-use crate::tape;
 
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the core.
 pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
@@ -32,7 +32,7 @@ fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
 macro_rules! recorded {
     ($($method:ident($($arg:ident: $kind:ty),*) $(-> $result:ty)?;)*) => {$(
         fn $method(&self, $($arg: $kind),*) $(-> $result)? {
-            tape::read(|| self.real().$method($($arg),*))
+            replay_log::read(|| self.real().$method($($arg),*))
         }
     )*};
 }
@@ -50,11 +50,11 @@ impl Disk for Recorded<dyn Disk> {
     }
 
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        tape::read(|| self.real().open(name).map(file))
+        replay_log::read(|| self.real().open(name).map(file))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        tape::read(|| self.real().create(name).map(file))
+        replay_log::read(|| self.real().create(name).map(file))
     }
 
     fn under(&self) -> Option<&dyn Disk> {
@@ -86,15 +86,16 @@ impl DiskFile for Recorded<dyn DiskFile> {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        tape::read(|| self.real().read_at(offset, buf)).map(|()| tape::filled(buf))
+        replay_log::read(|| self.real().read_at(offset, buf)).map(|()| replay_log::filled(buf))
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        tape::read(|| self.real().read_cached(offset, buf)).map(|()| tape::filled(buf))
+        replay_log::read(|| self.real().read_cached(offset, buf)).map(|()| replay_log::filled(buf))
     }
 
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        tape::read(|| self.real().read_unchecked(offset, buf)).map(|()| tape::filled(buf))
+        replay_log::read(|| self.real().read_unchecked(offset, buf))
+            .map(|()| replay_log::filled(buf))
     }
 
     /// Reads the whole file, so no step calls it.

@@ -1,6 +1,6 @@
 //! The flight recorder keeps the last steps of a core in memory, so that they can be run again elsewhere.
 //!
-//! A step depends only on the core's state, the time, its input, and what it reads (`tape`). The recorder keeps a ring of *segments*.
+//! A step depends only on the core's state, the time, its input, and what it reads (`replay_log`). The recorder keeps a ring of *segments*.
 //! Each begins with the state, and then has the steps, each with a checksum of its actions. `replay` compares those.
 //!
 //! Memory and time are bounded. A segment has at most a quarter of the ring, and at most ten begin in a second. Steps that exceed this are
@@ -24,7 +24,7 @@ pub use replay::{Outcome, Recording, ReplayError, Replayed, Shown};
 use serde::{Deserialize, Serialize};
 
 use crate::node::{Action, Core, Input, Poll};
-use crate::tape::{self, Tape};
+use crate::replay_log::{self, ReplayLog};
 use crate::types::Now;
 
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
@@ -58,7 +58,7 @@ pub struct Recorder {
     /// Complete segments, the oldest first.
     segments: VecDeque<Bytes>,
     /// The segment that takes the next step; None in a gap.
-    open: Option<Tape>,
+    open: Option<ReplayLog>,
     /// Where the running step begins in its segment, which the thread's tape has meanwhile.
     step_at: Option<usize>,
     next_segment_us: u64,
@@ -101,7 +101,7 @@ impl Recorder {
         };
         self.step_at = Some(begin_frame(&mut open));
         open.put(&(now, &input, poll));
-        tape::record(open);
+        replay_log::record(open);
         let earlier = out.len();
         core.step_in_round(now, input, poll, out);
         let sum = describe::checksum(&out[earlier..], &mut self.scratch);
@@ -118,7 +118,7 @@ impl Recorder {
     /// For a moment in which nobody waits for the core. The ring is larger than the processor's caches, so this takes the cache misses
     /// and page faults of the next steps in advance.
     pub fn prepare(&mut self) {
-        let Some(Tape { bytes, .. }) = &mut self.open else { return };
+        let Some(ReplayLog { bytes, .. }) = &mut self.open else { return };
         let len = bytes.len();
         if self.prepared < len + PREPARED_BYTES {
             self.prepared = len + 2 * PREPARED_BYTES;
@@ -133,7 +133,7 @@ impl Recorder {
         self.end_step(PANICKED);
         self.end_segment();
         self.next_segment_us = 0;
-        let mut first = Tape::new(MAGIC.to_vec(), usize::MAX);
+        let mut first = ReplayLog::new(MAGIC.to_vec(), usize::MAX);
         let at = begin_frame(&mut first);
         first.put(head);
         end_frame(&mut first, at);
@@ -147,7 +147,7 @@ impl Recorder {
 
     fn end_step(&mut self, sum: u32) {
         let Some(at) = self.step_at.take() else { return };
-        let open = self.open.insert(tape::end_recording());
+        let open = self.open.insert(replay_log::end_recording());
         open.bytes.extend(sum.to_be_bytes());
         end_frame(open, at);
         if open.is_spoilt {
@@ -161,7 +161,7 @@ impl Recorder {
         (self.began_us, self.prepared) = (now.mono_us, 0);
         self.spare.clear();
         self.spare.reserve_exact(self.usual_bytes());
-        let mut open = Tape::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
+        let mut open = ReplayLog::new(std::mem::take(&mut self.spare), self.bytes_max / 4);
         begin_frame(&mut open);
         let at = begin_frame(&mut open);
         open.put(&(self.steps, core));
@@ -193,12 +193,12 @@ pub fn file(parts: &[Bytes]) -> Vec<u8> {
     file
 }
 
-fn begin_frame(tape: &mut Tape) -> usize {
+fn begin_frame(tape: &mut ReplayLog) -> usize {
     tape.bytes.extend([0; 4]);
     tape.bytes.len() - 4
 }
 
-fn end_frame(tape: &mut Tape, at: usize) {
+fn end_frame(tape: &mut ReplayLog, at: usize) {
     let len = u32::try_from(tape.bytes.len() - at - 4).expect("a ring is smaller than 4 GiB");
     tape.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
 }

@@ -7,7 +7,7 @@ use slog::Logger;
 
 use super::{Head, MAGIC, PANICKED, describe};
 use crate::node::{Core, Input, Poll};
-use crate::tape::{self, Diverged};
+use crate::replay_log::{self, Divergence};
 use crate::types::Now;
 
 /// Why a file cannot be replayed.
@@ -92,7 +92,7 @@ impl Recording {
             return Err(ReplayError::Damaged);
         }
         file.advance(MAGIC.len());
-        let (head, mut segments) = (tape::take(&mut frame(&mut file)?)?, Vec::new());
+        let (head, mut segments) = (replay_log::take(&mut frame(&mut file)?)?, Vec::new());
         while !file.is_empty() {
             segments.push(frame(&mut file)?);
         }
@@ -107,7 +107,7 @@ impl Recording {
     ) -> Result<Replayed, ReplayError> {
         let mut done = Replayed::default();
         for mut segment in self.segments.iter().cloned() {
-            let (mut number, mut core): (u64, Core) = tape::take(&mut frame(&mut segment)?)?;
+            let (mut number, mut core): (u64, Core) = replay_log::take(&mut frame(&mut segment)?)?;
             core.log_to(log.clone());
             while !segment.is_empty() {
                 let (outcome, shown) = step(&mut core, frame(&mut segment)?)?;
@@ -132,14 +132,14 @@ impl Recording {
 
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
-    let (now, input, poll): (Now, Input, Poll) = tape::take(&mut bytes)?;
+    let (now, input, poll): (Now, Input, Poll) = replay_log::take(&mut bytes)?;
     let (told, is_routine, mut out) =
         (describe::input(&input), describe::is_routine(&input), Vec::new());
-    tape::replay(bytes);
+    replay_log::replay(bytes);
     let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
-    let has_read_all = tape::end_replay();
+    let has_read_all = replay_log::end_replay();
     let outcome = match ran {
-        Err(panic) if !panic.is::<Diverged>() => {
+        Err(panic) if !panic.is::<Divergence>() => {
             let text = panic.downcast_ref::<&str>().map(|it| it.to_string());
             Outcome::Panicked(text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_default())
         }

@@ -90,7 +90,7 @@ pub(crate) struct Incoming {
 #[derive(Serialize, Deserialize)]
 struct Held {
     key: Key,
-    #[serde(serialize_with = "crate::tape::at_once")]
+    #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
     /// Computed as the pieces arrive, since hashing everything at the end would take too long for one step.
     chain: ChainSoFar,

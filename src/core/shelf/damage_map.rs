@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::offset_map::OffsetMap;
 use super::store::Shelf;
 use super::transaction::SealInfo;
+use crate::replay_log;
 use crate::storage::CHECK_BLOCK;
-use crate::tape;
 use crate::types::{Chain, Oid, Seq, Tip};
 
 /// What a job needs to read a file around its damaged blocks.
@@ -81,7 +81,7 @@ impl Shelf {
         let gaps = self.gaps(&blocks)?;
         let last = gaps.last().map_or(base, |gap| gap.after);
         let index = self.index();
-        let valid_from = last.offset.max(tape::read(|| index.remembered_from()));
+        let valid_from = last.offset.max(replay_log::read(|| index.remembered_from()));
         if self.end_of(settled)? < valid_from || self.indexed() < last.seq {
             return None;
         }
@@ -101,10 +101,10 @@ impl Shelf {
             seal: self.seal(),
             base,
             map: self.offset_map().clone(),
-            base_oids: tape::read(base_oids),
+            base_oids: replay_log::read(base_oids),
             gaps,
             time_us,
-            places: self.noting_lost_page(tape::read(|| index.places_in(&parts))).ok()?,
+            places: self.noting_lost_page(replay_log::read(|| index.places_in(&parts))).ok()?,
             valid_from,
         })
     }

@@ -95,8 +95,8 @@ pub enum ShelfError {
         /// The file's name.
         name: String,
         /// What it is instead, as the rest of a sentence.
-        #[serde(deserialize_with = "crate::tape::literal")]
-        what: crate::tape::Literal,
+        #[serde(deserialize_with = "crate::replay_log::literal")]
+        what: crate::replay_log::Literal,
     },
     /// The file has no seal, and must be adopted first.
     #[error("{name} is a plain Durus file without chains; next: packmaster shelf adopt {name}")]

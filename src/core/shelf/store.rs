@@ -30,8 +30,8 @@ use super::transaction::{
 };
 use super::{RecordAt, ShelfError};
 use crate::mutants::{self, Mutant};
+use crate::replay_log;
 use crate::storage::DiskFile;
-use crate::tape;
 use crate::types::{Chain, Epoch, Generation, Oid, Seq, Tip};
 
 mod load;
@@ -63,7 +63,7 @@ pub enum OutOfOrder {
     Time { time_us: u64, seq: Seq, after: u64 },
 }
 
-/// An open data file with its index. `ends`, `index` and `records` are large, so every read of them goes through `tape`.
+/// An open data file with its index. `ends`, `index` and `records` are large, so every read of them goes through `replay_log`.
 #[derive(Serialize, Deserialize)]
 pub struct Shelf {
     name: String,
@@ -241,7 +241,7 @@ impl Shelf {
 
     /// Offset of the end of the seal, where the first transaction after it begins.
     pub fn base_end(&self) -> u64 {
-        tape::read(|| self.ends[0])
+        replay_log::read(|| self.ends[0])
     }
 
     /// The end of the newest transaction that was appended.
@@ -251,7 +251,7 @@ impl Shelf {
 
     /// Approximate number of visible bytes that a pack would drop, as far as the records show (see `index`).
     pub fn garbage_bytes(&self) -> u64 {
-        tape::read(|| self.index.garbage)
+        replay_log::read(|| self.index.garbage)
     }
 
     /// The newest transaction that loads see.
@@ -267,7 +267,7 @@ impl Shelf {
     /// Whether the file contains no object at all, visible or not.
     pub fn is_blank(&self) -> bool {
         self.base_records == 0
-            && tape::read(|| self.index.last().is_none())
+            && replay_log::read(|| self.index.last().is_none())
             && self.unindexed.iter().all(|tx| tx.records.is_empty())
     }
 
@@ -282,7 +282,7 @@ impl Shelf {
 
     /// The tip after the transaction that ends at `offset`; None if none does. The seal counts, too.
     pub fn tip_ending_at(&self, offset: u64) -> Result<Option<Tip>, ShelfError> {
-        match tape::read(|| self.ends.binary_search(&offset)) {
+        match replay_log::read(|| self.ends.binary_search(&offset)) {
             Ok(nth) => self.tip_at(Seq(self.seal.cut.0 + nth as u64)),
             Err(_) => Ok(None),
         }
@@ -304,7 +304,7 @@ impl Shelf {
     /// The offset at which the transaction of this seq ends; None if it is not between the seal and the tip.
     pub fn end_of(&self, seq: Seq) -> Option<u64> {
         let nth = seq.0.checked_sub(self.seal.cut.0)?;
-        tape::read(|| self.ends.get(usize::try_from(nth).ok()?).copied())
+        replay_log::read(|| self.ends.get(usize::try_from(nth).ok()?).copied())
     }
 
     fn chain_record(&self, seq: Seq) -> Result<Option<(u64, TxMeta, Chain)>, ShelfError> {
@@ -351,7 +351,7 @@ impl Shelf {
         &self.ends
     }
 
-    /// Must be read through `tape`.
+    /// Must be read through `replay_log`.
     pub(super) fn index(&self) -> &Index {
         &self.index
     }
@@ -413,13 +413,13 @@ impl Shelf {
     /// Whole transactions from `offset` on, where one must begin: at least one, and as many as fit into `max_len`
     /// bytes. Empty at the tip.
     pub fn read_range(&self, offset: u64, max_len: u64) -> Result<Bytes, ShelfError> {
-        let Ok(first) = tape::read(|| self.ends.binary_search(&offset)) else {
+        let Ok(first) = replay_log::read(|| self.ends.binary_search(&offset)) else {
             return Err(ShelfError::NotBoundary { name: self.name.clone(), offset });
         };
         let fitting =
-            tape::read(|| self.ends[first..].partition_point(|end| *end - offset <= max_len));
-        let last = (first + fitting.max(2) - 1).min(tape::read(|| self.ends.len()) - 1);
-        self.bytes_onward(offset, tape::read(|| self.ends[last]) - offset)
+            replay_log::read(|| self.ends[first..].partition_point(|end| *end - offset <= max_len));
+        let last = (first + fitting.max(2) - 1).min(replay_log::read(|| self.ends.len()) - 1);
+        self.bytes_onward(offset, replay_log::read(|| self.ends[last]) - offset)
     }
 
     /// Bytes from any offset after the base, without checking for whole transactions, up to the tip.
@@ -448,8 +448,9 @@ impl Shelf {
 
     /// Whether a transaction begins at `offset` and is at most `len_max` bytes long.
     pub fn has_short(&self, offset: u64, len_max: u64) -> bool {
-        let first = tape::read(|| self.ends.binary_search(&offset));
-        let end = first.ok().and_then(|first| tape::read(|| self.ends.get(first + 1).copied()));
+        let first = replay_log::read(|| self.ends.binary_search(&offset));
+        let end =
+            first.ok().and_then(|first| replay_log::read(|| self.ends.get(first + 1).copied()));
         end.is_some_and(|end| end - offset <= len_max)
     }
 
@@ -472,13 +473,17 @@ impl Shelf {
             let Some(tx) = self.unindexed.pop_front() else { break };
             for record in &tx.records {
                 if let Some(before) = &mut self.before {
-                    before.note(record.oid, tx.meta.seq, tape::read(|| self.index.get(record.oid)));
+                    before.note(
+                        record.oid,
+                        tx.meta.seq,
+                        replay_log::read(|| self.index.get(record.oid)),
+                    );
                 }
                 if !mutants::broken(Mutant::ReplacedRecordKept) {
                     self.records.get_mut().remove(record.oid);
                 }
             }
-            tape::read(|| self.index.add(tx.offset, &tx.records));
+            replay_log::read(|| self.index.add(tx.offset, &tx.records));
             let oids = tx.records.iter().map(|record| record.oid).collect();
             self.indexed = tx.meta.seq;
             applied.push(Applied { seq: tx.meta.seq, meta: tx.meta, oids });
@@ -495,7 +500,7 @@ impl Shelf {
         let time_us = self.meta_at(seq)?.map_or(0, |meta| meta.time_us);
         // All reads come first, so that nothing has changed after an error.
         let shown = self.indexed > seq;
-        let anew = shown && !tape::read(|| self.index.knows_before(tip.offset));
+        let anew = shown && !replay_log::read(|| self.index.knows_before(tip.offset));
         let index = if anew { Some(self.index_before(tip.offset)?) } else { None };
         self.lineage = Arc::default();
         self.ends.truncate((seq.0 - self.seal.cut.0) as usize + 1);
@@ -513,7 +518,7 @@ impl Shelf {
         if shown {
             match index {
                 Some(index) => (self.index, self.has_lost_page) = (index, Cell::new(false)),
-                None => tape::read(|| self.index.take_back(tip.offset)),
+                None => replay_log::read(|| self.index.take_back(tip.offset)),
             }
             self.indexed = seq;
             self.before = None;
@@ -560,7 +565,7 @@ impl Shelf {
 
     /// The oids of all objects, visible or not.
     pub fn oids(&self) -> RoaringTreemap {
-        let mut oids = tape::read(|| self.index.oids());
+        let mut oids = replay_log::read(|| self.index.oids());
         oids.extend(self.unindexed.iter().flat_map(|tx| &tx.records).map(|record| record.oid.0));
         oids
     }
@@ -568,8 +573,10 @@ impl Shelf {
     /// The first oid above all that the file uses or has a slot for.
     pub fn next_free(&self) -> Oid {
         let not_indexed = self.unindexed.iter().flat_map(|tx| &tx.records);
-        let used =
-            not_indexed.map(|record| record.oid).chain(tape::read(|| self.index.last())).max();
+        let used = not_indexed
+            .map(|record| record.oid)
+            .chain(replay_log::read(|| self.index.last()))
+            .max();
         let above = used.map_or(0, |oid| oid.0.saturating_add(1));
         Oid(above.max(self.map.len()))
     }
@@ -593,7 +600,9 @@ impl Shelf {
         for record in self.unindexed.iter().flat_map(|tx| &tx.records) {
             used.insert(record.oid, 1);
         }
-        holes.retain(|oid| !tape::read(|| self.index.is_after_base(*oid)) && !used.contains(*oid));
+        holes.retain(|oid| {
+            !replay_log::read(|| self.index.is_after_base(*oid)) && !used.contains(*oid)
+        });
         Ok(holes)
     }
 

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use super::ShelfError;
 use super::store::Shelf;
 use super::transaction::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN};
+use crate::replay_log;
 use crate::storage::{CHECK_BLOCK, DiskError};
-use crate::tape;
 use crate::types::{Chain, Seq, Tip};
 
 /// If a longer read fails, only its first blocks become doubts.
@@ -158,7 +158,7 @@ impl Shelf {
         let nth = |seq: Seq| (seq.0 - cut.0) as usize;
         let ends = self.ends();
         // Index 0 is that of the seal.
-        let mut before = tape::read(|| ends.partition_point(|end| *end <= from)) - 1;
+        let mut before = replay_log::read(|| ends.partition_point(|end| *end <= from)) - 1;
         let known = |nth: usize| self.anchor(Seq(cut.0 + nth as u64), bad);
         let first = loop {
             match known(before) {
@@ -166,21 +166,21 @@ impl Shelf {
                 None => before -= 1, // ends at the seal, which is in memory
             }
         };
-        let mut last = tape::read(|| ends.partition_point(|end| *end < to));
+        let mut last = replay_log::read(|| ends.partition_point(|end| *end < to));
         let after = loop {
             match known(last) {
                 Some(tip) => break tip,
                 None => last += 1, // ends at the tip, which is in memory
             }
         };
-        let ends = tape::read(|| ends[before + 1..=nth(after.seq)].to_vec());
+        let ends = replay_log::read(|| ends[before + 1..=nth(after.seq)].to_vec());
         Some(Span { from: first.offset, before: first.chain, ends, after })
     }
 
     /// The newest transaction that ends at `offset` or before and whose chain can be read.
     pub fn sound_before(&self, offset: u64, bad: &BTreeSet<u64>) -> Option<Tip> {
         let cut = self.cut();
-        let below = tape::read(|| self.ends().partition_point(|end| *end <= offset));
+        let below = replay_log::read(|| self.ends().partition_point(|end| *end <= offset));
         (0..below).rev().find_map(|nth| self.anchor(Seq(cut.0 + nth as u64), bad))
     }
 

@@ -206,7 +206,7 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
 #[derive(Serialize, Deserialize)]
 pub struct Building {
     prev: Chain,
-    #[serde(serialize_with = "crate::tape::at_once")]
+    #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
     chain: ChainSoFar,
     /// The number of the next record, and how many of its bytes are copied already.
@@ -308,7 +308,7 @@ fn chain_of(prev: &Chain, data: &[u8]) -> Chain {
 /// The chain of a transaction that arrives in pieces.
 #[derive(Serialize, Deserialize)]
 pub struct ChainSoFar {
-    #[serde(with = "crate::tape::hasher")]
+    #[serde(with = "crate::replay_log::hasher")]
     hash: Sha1,
     /// The range of the transaction that is not hashed yet.
     unhashed: Range<usize>,

@@ -49,20 +49,20 @@ pub enum DiskError {
     #[error("{verb} {name}: {source}")]
     Io {
         /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::tape::literal")]
-        verb: crate::tape::Literal,
+        #[serde(deserialize_with = "crate::replay_log::literal")]
+        verb: crate::replay_log::Literal,
         /// The file's name on the disk.
         name: String,
         /// The error of the operating system.
-        #[serde(with = "crate::tape::io_error")]
+        #[serde(with = "crate::replay_log::io_error")]
         source: std::io::Error,
     },
     /// No file has this name.
     #[error("{verb} {name}: no such file")]
     Missing {
         /// The operation, such as "read".
-        #[serde(deserialize_with = "crate::tape::literal")]
-        verb: crate::tape::Literal,
+        #[serde(deserialize_with = "crate::replay_log::literal")]
+        verb: crate::replay_log::Literal,
         /// The file's name on the disk.
         name: String,
     },

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use packmaster_core::typed;
+use packmaster_core::parse;
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Error, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -48,7 +48,7 @@ impl<'de> Deserialize<'de> for ByteSize {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<ByteSize, E> {
-                typed::bytes(text).map(ByteSize).map_err(E::custom)
+                parse::bytes(text).map(ByteSize).map_err(E::custom)
             }
         }
         from.deserialize_any(Read)
@@ -77,7 +77,7 @@ impl<'de> Deserialize<'de> for Span {
             }
 
             fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
-                typed::duration(text).map(Span).map_err(E::custom)
+                parse::duration(text).map(Span).map_err(E::custom)
             }
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<Span, E> {

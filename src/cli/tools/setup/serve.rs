@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::rescue::known_state;
+use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::typed;
 use packmaster_server::config::single::{self, Single};
 use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
@@ -55,7 +55,7 @@ pub struct Args {
     #[arg(long, conflicts_with_all = ["readonly", "stop"])]
     service: bool,
     /// Pack when this much was committed since the last pack; it becomes the setting pack.bytes
-    #[arg(long, value_name = "BYTES", value_parser = typed::bytes)]
+    #[arg(long, value_name = "BYTES", value_parser = parse::bytes)]
     gcbytes: Option<u64>,
     /// Has no effect: an incomplete last transaction is always left out
     #[arg(long)]

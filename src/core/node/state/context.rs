@@ -48,7 +48,7 @@ impl<E: ToString> From<E> for BadMessage {
 #[derive(Serialize, Deserialize)]
 pub struct Context {
     pub setup: Setup,
-    #[serde(skip, default = "crate::tape::no_log")]
+    #[serde(skip, default = "crate::replay_log::no_log")]
     pub log: Logger,
     /// Its wall time is that of the majority's clocks.
     pub now: Now,

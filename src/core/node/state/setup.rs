@@ -74,7 +74,7 @@ pub struct Setup {
     /// The data directory.
     pub disk: Arc<dyn Disk>,
     /// Gets all log records of the core.
-    #[serde(skip, default = "crate::tape::no_log")]
+    #[serde(skip, default = "crate::replay_log::no_log")]
     pub log: Logger,
 }
 
@@ -109,7 +109,7 @@ impl Setup {
             pacing: Pacing::default(),
             kept: Arc::new([]),
             disk,
-            log: crate::tape::no_log(),
+            log: crate::replay_log::no_log(),
         }
     }
 }

@@ -8,7 +8,7 @@ use raft::{Progress, ProgressState, RawNode, StateRole};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{Batch, Driver, MemLog, Polled, config, convert};
-use crate::tape;
+use crate::replay_log;
 use crate::types::NodeId;
 
 const ROLES: [StateRole; 4] =
@@ -130,7 +130,7 @@ fn restore(it: AtRest) -> Option<Driver> {
         log.entries.iter().map(convert::entry_to_raft).collect(),
     );
     let mut node =
-        RawNode::new(&config(id, applied, it.election_ticks), log, &tape::no_log()).ok()?;
+        RawNode::new(&config(id, applied, it.election_ticks), log, &replay_log::no_log()).ok()?;
     let raft = &mut node.raft;
     (raft.state, raft.leader_id) = (*ROLES.get(it.role)?, it.leader);
     (raft.lead_transferee, raft.election_elapsed) = (it.transferee, it.election_elapsed);

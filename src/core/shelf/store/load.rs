@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Shelf;
+use crate::replay_log;
 use crate::shelf::ShelfError;
 use crate::shelf::prefetch::{Place, Prefetch, Prefetched};
 use crate::shelf::record_cache::RecordCache;
 use crate::shelf::step_reads::Wait;
 use crate::storage::DiskError;
-use crate::tape;
 use crate::types::{Oid, Seq};
 
 /// Distance of the samples of `is_cached`. Linux reads ahead by as much.
@@ -36,7 +36,7 @@ impl Shelf {
 
     /// Calls `take` with the record if `load_cached` has kept it in memory, which saves a copy.
     pub fn with_kept(&self, oid: Oid, take: &mut dyn FnMut(&[u8])) {
-        if let Some(record) = tape::borrowed(self.records.borrow().get(oid)) {
+        if let Some(record) = replay_log::borrowed(self.records.borrow().get(oid)) {
             take(&record);
         }
     }
@@ -113,7 +113,7 @@ impl Shelf {
         let before = self.before.as_ref().filter(|before| before.knows(seq));
         let place = |oid| match before.and_then(|before| before.place(oid, seq)) {
             Some(place) => place,
-            None => tape::read(|| self.index.get(oid)),
+            None => replay_log::read(|| self.index.get(oid)),
         };
         let limit = self.written();
         let wanted = oids.iter().map(|oid| (*oid, place(*oid)));
@@ -150,7 +150,7 @@ impl Shelf {
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
     pub fn give(&self, prefetched: Prefetched) {
-        if tape::read(|| Arc::ptr_eq(&prefetched.lineage, &self.lineage)) {
+        if replay_log::read(|| Arc::ptr_eq(&prefetched.lineage, &self.lineage)) {
             self.step_reads.give(prefetched);
         }
     }
@@ -162,11 +162,11 @@ impl Shelf {
 
     /// Whether there is such an object as of `indexed`. Does not need the disk.
     pub fn contains(&self, oid: Oid) -> bool {
-        tape::read(|| self.index.contains(oid))
+        replay_log::read(|| self.index.contains(oid))
     }
 
     fn offset_of(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
-        match tape::read(|| self.index.get(oid)) {
+        match replay_log::read(|| self.index.get(oid)) {
             Some(offset) => Ok(Some(offset)),
             None => self.offset_on_disk(oid, wait),
         }
@@ -175,7 +175,8 @@ impl Shelf {
     /// The place according to the saved index, or else the base's offset map.
     fn offset_on_disk(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
         let prefetched = self.step_reads.place(oid);
-        let saved = || tape::read(|| Some(self.index.saved_with(oid)?.get(oid, wait).map(Some)));
+        let saved =
+            || replay_log::read(|| Some(self.index.saved_with(oid)?.get(oid, wait).map(Some)));
         let place = prefetched.or_else(saved).unwrap_or_else(|| match wait {
             Wait::Yes => self.map.get(oid),
             Wait::No => self.map.get_cached(oid),

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use super::Shelf;
 use crate::mutants::{self, Mutant};
+use crate::replay_log;
 use crate::shelf::{OidMap, Written, is_lost_page};
 use crate::storage::DiskError;
-use crate::tape;
 use crate::types::Tip;
 
 impl Shelf {
     /// A job is about to save the index up to `until`. False if `rely_on` could not use the result.
     pub fn expect_index(&mut self, until: &Tip) -> bool {
-        tape::read(|| self.index.expect_saved(until.offset))
+        replay_log::read(|| self.index.expect_saved(until.offset))
     }
 
     /// The job has ended without a result.
     pub fn expect_no_index(&mut self) {
-        tape::read(|| self.index.expect_nothing());
+        replay_log::read(|| self.index.expect_nothing());
     }
 
     /// Whether nobody reads a state any more that is older than this index, whose places it lacks.
@@ -32,7 +32,7 @@ impl Shelf {
     pub fn rely_on(&mut self, index: Written) -> Option<OidMap> {
         let mut freed = None;
         let is_used = self.find(&index.saved.tip).unwrap_or(false)
-            && tape::read(|| {
+            && replay_log::read(|| {
                 freed = index.places.and_then(|places| self.index.rely_on(places));
                 freed.is_some()
             });
@@ -46,7 +46,7 @@ impl Shelf {
 
     /// The end of the saved index in use, if a part of it could not be read. Some loads fail until it is saved again.
     pub fn lost_index(&self) -> Option<Tip> {
-        let end = || tape::read(|| self.index.saved().map(|saved| saved.tip));
+        let end = || replay_log::read(|| self.index.saved().map(|saved| saved.tip));
         self.has_lost_page.get().then(end).flatten()
     }
 

@@ -37,8 +37,8 @@ struct Run {
     since: Now,
     /// Bytes of file data that were received from other nodes.
     bytes: u64,
-    #[serde(deserialize_with = "crate::tape::literal")]
-    doing: crate::tape::Literal,
+    #[serde(deserialize_with = "crate::replay_log::literal")]
+    doing: crate::replay_log::Literal,
     done: u64,
     total: u64,
     /// The progress of the present activity at different times, oldest first.

@@ -17,7 +17,7 @@ pub struct LongTransaction {
     from: Tip,
     len: usize,
     /// What was read so far.
-    #[serde(serialize_with = "crate::tape::at_once")]
+    #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
     /// The old chain proves that the right bytes were read. The new chain is for the next file.
     old: ChainSoFar,

@@ -21,13 +21,13 @@ enum Mode {
 
 thread_local! {
     static MODE: Cell<Mode> = const { Cell::new(Mode::Off) };
-    static WRITTEN: RefCell<Tape> = const { RefCell::new(Tape::new(Vec::new(), 0)) };
+    static WRITTEN: RefCell<ReplayLog> = const { RefCell::new(ReplayLog::new(Vec::new(), 0)) };
     static UNREAD: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
 }
 
 /// Encoded values, up to a limit.
 #[derive(Default)]
-pub struct Tape {
+pub struct ReplayLog {
     pub bytes: Vec<u8>,
     bytes_max: usize,
     /// A value did not fit, or could not be encoded. The end of `bytes` is useless.
@@ -35,11 +35,11 @@ pub struct Tape {
 }
 
 /// Ends a replayed step that reads other things than the recorded one did.
-pub struct Diverged;
+pub struct Divergence;
 
-impl Tape {
-    pub const fn new(bytes: Vec<u8>, bytes_max: usize) -> Tape {
-        Tape { bytes, bytes_max, is_spoilt: false }
+impl ReplayLog {
+    pub const fn new(bytes: Vec<u8>, bytes_max: usize) -> ReplayLog {
+        ReplayLog { bytes, bytes_max, is_spoilt: false }
     }
 
     pub fn put<T: Serialize + ?Sized>(&mut self, value: &T) {
@@ -48,7 +48,7 @@ impl Tape {
     }
 }
 
-impl Flavor for &mut Tape {
+impl Flavor for &mut ReplayLog {
     type Output = ();
 
     #[inline]
@@ -81,13 +81,13 @@ pub fn take<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
     Ok(value)
 }
 
-/// This thread's reads go onto `tape`, until `end_recording`.
-pub fn record(tape: Tape) {
+/// This thread's reads go onto `replay_log`, until `end_recording`.
+pub fn record(tape: ReplayLog) {
     WRITTEN.set(tape);
     MODE.set(Mode::Recording);
 }
 
-pub fn end_recording() -> Tape {
+pub fn end_recording() -> ReplayLog {
     MODE.set(Mode::Off);
     WRITTEN.take()
 }
@@ -124,7 +124,7 @@ pub fn filled(buf: &mut [u8]) {
         Mode::Recording => WRITTEN.with_borrow_mut(|tape| tape.put(&Raw(buf))),
         Mode::Replaying => match next::<Bytes>() {
             bytes if bytes.len() == buf.len() => buf.copy_from_slice(&bytes),
-            _ => resume_unwind(Box::new(Diverged)),
+            _ => resume_unwind(Box::new(Divergence)),
         },
     }
 }
@@ -141,7 +141,7 @@ pub fn borrowed(found: Option<&[u8]>) -> Option<Cow<'_, [u8]>> {
 }
 
 fn next<T: DeserializeOwned>() -> T {
-    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(Diverged)))
+    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(Divergence)))
 }
 
 /// serde would encode a slice byte by byte.
@@ -155,7 +155,7 @@ impl Serialize for Raw<'_> {
 
 // ---- types that serde cannot derive ----
 
-/// A constant text in a recorded type. Its field needs `#[serde(deserialize_with = "tape::literal")]`.
+/// A constant text in a recorded type. Its field needs `#[serde(deserialize_with = "replay_log::literal")]`.
 pub type Literal = &'static str;
 
 /// Only replays call this, so the leak is bounded by a recording.

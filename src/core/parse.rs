@@ -12,7 +12,7 @@ pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// Why a text is not understood. The message does not repeat the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
-pub enum TypedError {
+pub enum ParseError {
     #[error("expected a size, such as 500MB, 1.5GiB or 1G (which is 1 GiB)")]
     Size,
     #[error("this size is too large")]
@@ -40,33 +40,33 @@ pub enum TypedError {
 }
 
 /// Reads "17", "500MB" (powers of 1000), or "1.5 GiB" and "20G" (powers of 1024), in either case.
-pub fn bytes(text: &str) -> Result<u64, TypedError> {
+pub fn bytes(text: &str) -> Result<u64, ParseError> {
     let text = text.trim();
     // No size has more, and the library overflows.
     if text.bytes().filter(u8::is_ascii_digit).count() > 20 {
-        return Err(TypedError::TooLarge);
+        return Err(ParseError::TooLarge);
     }
     let is_bare = text.ends_with(|c: char| "kmgtp".contains(c.to_ascii_lowercase()));
     let parsed =
         parse_size::parse_size(if is_bare { format!("{text}iB") } else { text.to_owned() });
     parsed.map_err(|error| match error {
-        parse_size::Error::PosOverflow => TypedError::TooLarge,
-        _ => TypedError::Size,
+        parse_size::Error::PosOverflow => ParseError::TooLarge,
+        _ => ParseError::Size,
     })
 }
 
 /// Reads "500ms", "1H", "1h 30min" or "7 days".
-pub fn duration(text: &str) -> Result<Duration, TypedError> {
+pub fn duration(text: &str) -> Result<Duration, ParseError> {
     let text = text.trim();
     match text.parse() {
         Ok(0) => return Ok(Duration::ZERO),
-        Ok(number) => return Err(TypedError::NoUnit(number)),
+        Ok(number) => return Err(ParseError::NoUnit(number)),
         Err(_) => {}
     }
     let lower = text.to_lowercase();
     let time = humantime::parse_duration(&lower).map_err(|error| match error {
-        humantime::DurationError::NumberOverflow => TypedError::TooLong,
-        _ => TypedError::Duration,
+        humantime::DurationError::NumberOverflow => ParseError::TooLong,
+        _ => ParseError::Duration,
     })?;
     let pieces =
         || text.as_bytes().chunk_by(|a, b| a.is_ascii_alphabetic() == b.is_ascii_alphabetic());
@@ -75,9 +75,9 @@ pub fn duration(text: &str) -> Result<Duration, TypedError> {
             let pieces = pieces().map(|piece| if piece == b"M" { unit.as_bytes() } else { piece });
             String::from_utf8_lossy(&pieces.collect::<Vec<_>>().concat()).into_owned()
         };
-        return Err(TypedError::MinutesOrMonths { minutes: with("min"), months: with("months") });
+        return Err(ParseError::MinutesOrMonths { minutes: with("min"), months: with("months") });
     }
-    if time > DURATION_MAX { Err(TypedError::TooLong) } else { Ok(time) }
+    if time > DURATION_MAX { Err(ParseError::TooLong) } else { Ok(time) }
 }
 
 /// On which side of the present a bare duration lies.
@@ -91,7 +91,7 @@ pub enum Side {
 
 /// Reads a date with an optional time and zone (UTC without one), the stamp in the name of a backup, or a duration from
 /// `now_us`. Times are microseconds since 1970, and earlier ones count as 0.
-pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, TypedError> {
+pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, ParseError> {
     let text = text.trim();
     let lower = text.to_ascii_lowercase();
     let (span, side) = match text {
@@ -102,8 +102,8 @@ pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, TypedError>
     };
     let span_us = match duration(span) {
         Ok(span) => span.as_micros() as u64,
-        Err(TypedError::Duration) => return date_us(&text.to_ascii_uppercase()),
-        Err(TypedError::NoUnit(_)) if let Ok(time_us) = date_us(text) => return Ok(time_us),
+        Err(ParseError::Duration) => return date_us(&text.to_ascii_uppercase()),
+        Err(ParseError::NoUnit(_)) if let Ok(time_us) = date_us(text) => return Ok(time_us),
         Err(other) => return Err(other),
     };
     Ok(if side == Side::Past {
@@ -113,7 +113,7 @@ pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, TypedError>
     })
 }
 
-fn date_us(text: &str) -> Result<u64, TypedError> {
+fn date_us(text: &str) -> Result<u64, ParseError> {
     const DAY: StaticFormatDescription =
         format_description!(version = 2, "[year][optional [-]][month][optional [-]][day]");
     const CLOCK: StaticFormatDescription = format_description!(
@@ -126,13 +126,13 @@ fn date_us(text: &str) -> Result<u64, TypedError> {
     );
     let (day, rest) = text.split_at(text.find(['T', ' ', '_', 'Z']).unwrap_or(text.len()));
     let day = Date::parse(day, DAY).map_err(|_| match day {
-        _ if day.contains(':') && !day.contains('-') => TypedError::NoDay,
+        _ if day.contains(':') && !day.contains('-') => ParseError::NoDay,
         _ if day.split(['/', '.', '-']).next().is_some_and(|first| first.len() <= 2)
             && day.len() >= 6 =>
         {
-            TypedError::DayOrMonth
+            ParseError::DayOrMonth
         }
-        _ => TypedError::Moment,
+        _ => ParseError::Moment,
     })?;
     let rest = rest.trim_start_matches(['T', ' ', '_']).replace(',', ".");
     let (clock, zone) = rest.split_at(
@@ -143,13 +143,13 @@ fn date_us(text: &str) -> Result<u64, TypedError> {
     let offset =
         match ["Z", "UTC", "GMT"].iter().find_map(|name| zone.strip_prefix(name)).unwrap_or(zone) {
             "" => UtcOffset::UTC,
-            "AM" | "PM" => return Err(TypedError::Moment),
+            "AM" | "PM" => return Err(ParseError::Moment),
             name if name.starts_with(|c: char| c.is_ascii_alphabetic()) => {
-                return Err(TypedError::ZoneName);
+                return Err(ParseError::ZoneName);
             }
-            offset => UtcOffset::parse(offset, OFFSET).map_err(|_| TypedError::Moment)?,
+            offset => UtcOffset::parse(offset, OFFSET).map_err(|_| ParseError::Moment)?,
         };
-    let time = day.with_time(clock.map_err(|_| TypedError::Moment)?).assume_offset(offset);
+    let time = day.with_time(clock.map_err(|_| ParseError::Moment)?).assume_offset(offset);
     Ok(u64::try_from(time.unix_timestamp_nanos() / 1000).unwrap_or(0))
 }
 
@@ -168,9 +168,9 @@ mod tests {
         assert_eq!(bytes("500MB"), Ok(500_000_000));
         assert_eq!(bytes("1.5K"), Ok(1536));
         assert_eq!(bytes("18446744073709551615"), Ok(u64::MAX));
-        assert_eq!(bytes("99999999T"), Err(TypedError::TooLarge));
+        assert_eq!(bytes("99999999T"), Err(ParseError::TooLarge));
         for text in ["", "G", "-1", "1,5G", "1 apple"] {
-            assert_eq!(bytes(text), Err(TypedError::Size), "{text}");
+            assert_eq!(bytes(text), Err(ParseError::Size), "{text}");
         }
     }
 
@@ -185,7 +185,7 @@ mod tests {
         assert!(said("1H30M").ends_with("write 1H30min or 1H30months"));
         assert!(said("30").ends_with("write 30s, 30min or 30h"));
         for text in ["100000y", "99999999999999999999999s"] {
-            assert_eq!(duration(text), Err(TypedError::TooLong));
+            assert_eq!(duration(text), Err(ParseError::TooLong));
         }
     }
 
@@ -221,13 +221,13 @@ mod tests {
     #[test]
     fn ambiguous_moments_are_refused_with_the_way_to_write_them() {
         for (text, error) in [
-            ("14:00", TypedError::NoDay),
-            ("01/02/2026", TypedError::DayOrMonth),
-            ("19.12.2026 14:00", TypedError::DayOrMonth),
-            ("2026-12-19 14:00 CST", TypedError::ZoneName),
-            ("2026-12-19 2:00 PM", TypedError::Moment),
-            ("2026-02-30", TypedError::Moment),
-            ("yesterday", TypedError::Moment),
+            ("14:00", ParseError::NoDay),
+            ("01/02/2026", ParseError::DayOrMonth),
+            ("19.12.2026 14:00", ParseError::DayOrMonth),
+            ("2026-12-19 14:00 CST", ParseError::ZoneName),
+            ("2026-12-19 2:00 PM", ParseError::Moment),
+            ("2026-02-30", ParseError::Moment),
+            ("yesterday", ParseError::Moment),
         ] {
             assert_eq!(moment_us(text, NOON_US, Side::Past), Err(error), "{text}");
         }
