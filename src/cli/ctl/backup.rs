@@ -24,7 +24,7 @@ use name::Kind;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
-    Options, Replica, ReplicaError, Report, Shared, note_name, part_name,
+    Options, Replica, ReplicaError, Report, SharedSource, note_name, part_name,
 };
 use packmaster_core::storage::view::ReadOnly;
 use packmaster_core::storage::{Disk, DiskError};
@@ -287,7 +287,11 @@ impl Answer {
 }
 
 /// Makes a single copy of any source. A failed one leaves no files.
-pub(super) fn take(source: &Shared, options: Options, dest: &Path) -> Result<Report, ReplicaError> {
+pub(super) fn take(
+    source: &SharedSource,
+    options: Options,
+    dest: &Path,
+) -> Result<Report, ReplicaError> {
     let refused = |error: anyhow::Error| ReplicaError::Refused(format!("{error:#}"));
     let (dir, name) = place(dest).map_err(refused)?;
     let disk = Arc::new(PosixDisk::new(dir).for_copies().writing_behind());

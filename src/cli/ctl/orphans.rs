@@ -11,7 +11,7 @@ use std::time::Duration;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::orphans::{Cut, FOLDER, HEAD_BYTES};
-use packmaster_core::replica::{Offered, Options, ReplicaError, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{Kind, parse, split_transactions};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb as Ask;
@@ -275,7 +275,7 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
 /// A node's file up to the cut, followed by the data that was cut off.
 struct Cutoff {
     node: Remote,
-    file: Offered,
+    file: FileOffer,
     cut: u64,
     tail: Vec<u8>,
 }
@@ -286,7 +286,7 @@ impl Cutoff {
         // The chain of the data that was cut off proves the bytes before it, so no majority is needed.
         node.allow_stale(true);
         let files = node.files()?;
-        let fits = |file: &Offered| {
+        let fits = |file: &FileOffer| {
             u64::from(file.id & !STALE_FILE) == cut.generation && file.len >= cut.after.1
         };
         let file = files.into_iter().find(fits).ok_or_else(|| {
@@ -300,10 +300,10 @@ impl Cutoff {
 }
 
 impl Source for Cutoff {
-    fn files(&mut self) -> Result<Vec<Offered>> {
+    fn files(&mut self) -> Result<Vec<FileOffer>> {
         let identity = format!("{} and {} bytes", self.file.identity, self.tail.len());
         let len = self.cut + self.tail.len() as u64;
-        Ok(vec![Offered { identity, len, ..self.file.clone() }])
+        Ok(vec![FileOffer { identity, len, ..self.file.clone() }])
     }
 
     fn read(&mut self, file: u32, offset: u64, buf: &mut [u8], upto: u64) -> Result<()> {

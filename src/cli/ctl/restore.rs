@@ -22,7 +22,7 @@ use self::interrupt::Interrupt;
 use self::plan::Planned;
 use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::{IdentityOption, UpTo, Wish};
+use crate::tools::archive::{IdentityOption, RestorePoint, UpTo};
 use crate::tools::from_archive::take_state;
 use crate::tools::shelf::past::At;
 use crate::tools::{command_with, error_text};
@@ -134,8 +134,9 @@ fn plan_from(
         tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
     interrupt.leftovers().scratch = Some(scratch.path().to_owned());
     let file: PathBuf = scratch.path().join("state.durus");
-    let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
-    let summary = take_state("ctl", place, wish, &args.identity, &file)
+    let restore_point =
+        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
+    let summary = take_state("ctl", place, restore_point, &args.identity, &file)
         .map_err(|error| refused(error_text(&error)))?;
     Planned::of_file(client, &file, None, place, Some(&summary), interrupt)
 }

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use indicatif::HumanBytes;
 use packmaster_core::admin::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
-    Current, IdentityOption, Keys, Reader, RestoreError, UpTo, Update, Whole, Wish, WriteError,
-    Writer, Written, newest_settings, open, restore,
+    Current, IdentityOption, Keys, Reader, RestoreError, RestorePoint, UpTo, Update, Whole,
+    WriteError, Writer, Written, newest_settings, open, restore,
 };
 use packmaster_server::archive::{Encryption, Findings, Point, Range, gap, inspect_with, words};
 use packmaster_server::errln;

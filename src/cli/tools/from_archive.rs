@@ -12,20 +12,21 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
-use super::archive::{self, IdentityOption, Reader, RestoreError, Wish};
+use super::archive::{self, IdentityOption, Reader, RestoreError, RestorePoint};
 use super::{command_replacing, place, progress};
 
 /// Returns what the archive says about the cluster of that state. `command` begins messages.
 pub(crate) fn take_state(
     command: &str,
     archive: &str,
-    wish: Wish,
+    restore_point: RestorePoint,
     identity: &IdentityOption,
     file: &Path,
 ) -> Result<Summary> {
-    let until = wish.moment;
+    let until = restore_point.moment;
     let (directory, name) = place(file)?;
-    let reader = Reader::new(archive::open(archive, false, identity.keys()?)?, archive, wish);
+    let reader =
+        Reader::new(archive::open(archive, false, identity.keys()?)?, archive, restore_point);
     let disk = Arc::new(PosixDisk::new(directory).for_copies().writing_behind());
     let mut replica = Replica::new(disk, name, Options { until, ..Options::default() }, progress())
         .hashed_by(HashBehind::start);

@@ -13,7 +13,7 @@ use anyhow::{anyhow, bail, ensure};
 use archiving::Archiver;
 use local::LocalFiles;
 use nodes::Nodes;
-use packmaster_core::replica::{Options, Replica, ReplicaError, Shared, SourceError};
+use packmaster_core::replica::{Options, Replica, ReplicaError, SharedSource, SourceError};
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
 use packmaster_server::disk::HashBehind;
@@ -23,7 +23,7 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::Remote;
 use serde_json::json;
 
-use crate::tools::archive::{self, IdentityOption, Keys, Reader, UpTo, Wish};
+use crate::tools::archive::{self, IdentityOption, Keys, Reader, RestorePoint, UpTo};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::At;
 use crate::tools::{command_with, error_text, place, print, progress};
@@ -294,12 +294,13 @@ fn archived(args: &Args) -> Option<&str> {
 
 fn read_archive(args: &Args, place: &str) -> Result<Arc<Mutex<Reader>>, SourceError> {
     let with_older = args.follow || args.dest.exists();
-    let wish = Wish { moment: args.at.moment(), up_to: args.up_to.clone(), with_older };
+    let restore_point =
+        RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), with_older };
     let keys = args.identity.keys().map_err(|error| SourceError::Refused(error_text(&error)))?;
-    Ok(Reader::new(archive::open(place, false, keys)?, place, wish))
+    Ok(Reader::new(archive::open(place, false, keys)?, place, restore_point))
 }
 
-fn reach(args: &Args) -> Result<Shared, SourceError> {
+fn reach(args: &Args) -> Result<SharedSource, SourceError> {
     if let Some(place) = archived(args) {
         return Ok(read_archive(args, place)?);
     }

@@ -3,14 +3,14 @@
 use std::io;
 use std::sync::Arc;
 
-use packmaster_core::replica::{Offered, Shared, locked};
+use packmaster_core::replica::{FileOffer, SharedSource, locked};
 use packmaster_core::shelf::Moment;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_server::false_times::{self, FalseTimes};
 use packmaster_server::system::disk_error;
 
-struct SourceFile(Shared, Offered);
+struct SourceFile(SharedSource, FileOffer);
 
 impl View for SourceFile {
     fn name(&self) -> &str {
@@ -28,10 +28,14 @@ impl View for SourceFile {
 }
 
 /// It ends where the source has offered it.
-pub fn open(source: &Shared, offer: &Offered) -> Arc<dyn DiskFile> {
+pub fn open(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
     Arc::new(ReadOnly(SourceFile(source.clone(), offer.clone())))
 }
 
-pub fn check_times(source: &Shared, offer: &Offered, moment: Moment) -> Result<(), FalseTimes> {
+pub fn check_times(
+    source: &SharedSource,
+    offer: &FileOffer,
+    moment: Moment,
+) -> Result<(), FalseTimes> {
     false_times::check(&open(source, offer), offer.len, Some(moment))
 }

@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::{Offered, Shared, SourceError, locked};
+use super::{FileOffer, SharedSource, SourceError, locked};
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{DiskError, DiskFile};
 
@@ -16,9 +16,9 @@ use crate::storage::{DiskError, DiskFile};
 const PENDING_MAX: usize = 64 << 20;
 
 /// A file of the source while it is copied.
-pub(super) struct Copying {
-    source: Shared,
-    offered: Offered,
+pub(super) struct FileCopy {
+    source: SharedSource,
+    offered: FileOffer,
     copy: Arc<dyn DiskFile>,
     state: Mutex<State>,
 }
@@ -32,20 +32,25 @@ struct State {
     moved: u64,
 }
 
-impl Copying {
+impl FileCopy {
     /// `copy` contains the first `written` bytes of the source's file.
     pub fn new(
-        source: &Shared,
-        offered: &Offered,
+        source: &SharedSource,
+        offered: &FileOffer,
         copy: Arc<dyn DiskFile>,
         written: u64,
-    ) -> Copying {
+    ) -> FileCopy {
         let state = State { written, pending: Vec::new(), moved: 0 };
-        Copying { source: source.clone(), offered: offered.clone(), copy, state: Mutex::new(state) }
+        FileCopy {
+            source: source.clone(),
+            offered: offered.clone(),
+            copy,
+            state: Mutex::new(state),
+        }
     }
 
     /// As a file that can only be read.
-    pub fn as_file(self: &Arc<Copying>) -> Arc<dyn DiskFile> {
+    pub fn as_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
         Arc::new(ReadOnly(self.clone()))
     }
 
@@ -97,7 +102,7 @@ impl Copying {
     }
 }
 
-impl View for Arc<Copying> {
+impl View for Arc<FileCopy> {
     fn name(&self) -> &str {
         &self.offered.name
     }

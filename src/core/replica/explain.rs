@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use super::{Offered, ReplicaError, Shared, locked};
+use super::{FileOffer, ReplicaError, SharedSource, locked};
 use crate::shelf::{Found, Reached, Scan, announced_len};
 use crate::storage::DiskFile;
 use crate::storage::view::Beginning;
@@ -17,7 +17,7 @@ const PIECES: [u64; 3] = [1 << 20, 1 << 12, 1 << 6];
 
 /// What two files have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Parting {
+pub(super) struct CommonPrefix {
     /// The end of the last common transaction, and its seq; None if even the base differs.
     common: Option<(u64, Option<Seq>)>,
     /// Number of transactions that only the replica has.
@@ -26,7 +26,7 @@ pub(super) struct Parting {
     pub is_source_whole: bool,
 }
 
-impl fmt::Display for Parting {
+impl fmt::Display for CommonPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.common {
             Some((_, Some(seq))) => write!(f, "They are the same up to seq {seq}")?,
@@ -73,11 +73,11 @@ pub(super) fn tips(file: &Arc<dyn DiskFile>, reached: &Reached) -> Result<Vec<Ti
 
 /// Compares a replica with a file that does not begin like it.
 pub(super) fn parting(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
     reached: &Reached,
-) -> Result<Parting, ReplicaError> {
+) -> Result<CommonPrefix, ReplicaError> {
     let ends = ends(file, reached)?;
     let common = match common_bytes(source, offer, file, reached.end)? {
         Some(bytes) => ends.partition_point(|end| end.offset <= bytes),
@@ -85,18 +85,18 @@ pub(super) fn parting(
     };
     let ours = (ends.len() - common) as u64;
     let Some(last) = common.checked_sub(1).map(|last| &ends[last]) else {
-        return Ok(Parting { ours, ..Parting::default() });
+        return Ok(CommonPrefix { ours, ..CommonPrefix::default() });
     };
     let is_source_whole = !has_transaction_at(source, offer, last.offset)?;
     let common = Some((last.offset, last.tip.map(|tip| tip.seq)));
-    Ok(Parting { common, ours, is_source_whole })
+    Ok(CommonPrefix { common, ours, is_source_whole })
 }
 
 /// The number of equal bytes at the beginning; None if the source cannot compute hashes. The first difference is found
 /// with hashes of smaller and smaller pieces, so that very little is read from the source.
 fn common_bytes(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<Option<u64>, ReplicaError> {
@@ -123,7 +123,11 @@ fn common_bytes(
 }
 
 /// The number of transactions that have the same chains.
-fn common_chain(source: &Shared, offer: &Offered, ends: &[End]) -> Result<usize, ReplicaError> {
+fn common_chain(
+    source: &SharedSource,
+    offer: &FileOffer,
+    ends: &[End],
+) -> Result<usize, ReplicaError> {
     let (mut same, mut other) = (0, ends.len());
     while same < other {
         let middle = same + (other - same) / 2;
@@ -142,7 +146,11 @@ fn common_chain(source: &Shared, offer: &Offered, ends: &[End]) -> Result<usize,
 }
 
 /// Whether the source has a complete transaction at `from`.
-fn has_transaction_at(source: &Shared, offer: &Offered, from: u64) -> Result<bool, ReplicaError> {
+fn has_transaction_at(
+    source: &SharedSource,
+    offer: &FileOffer,
+    from: u64,
+) -> Result<bool, ReplicaError> {
     if offer.len < from + 8 {
         return Ok(false);
     }

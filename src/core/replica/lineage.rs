@@ -4,9 +4,9 @@
 //! rollback that it records. So a later generation of the cluster that the replica was copied from follows it, unless
 //! the generations that the cluster remembers contradict that.
 
-use super::have::Have;
 use super::rebase::offered_seal;
-use super::{Offered, Provenance, ReplicaError, Shared, locked};
+use super::state::ReplicaState;
+use super::{FileOffer, Provenance, ReplicaError, SharedSource, locked};
 use crate::shelf::{Moment, Scan};
 use crate::types::{Seq, Tip};
 
@@ -15,7 +15,7 @@ const OPENED_WITHIN_US: u64 = 1_000_000;
 
 /// Whether a file follows the replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kinship {
+pub(super) enum Ancestry {
     Proved,
     /// The cluster has had the replica's generation, but the replica's note does not name its cluster: version 0.2.0
     /// has written it, or it is lost.
@@ -24,18 +24,20 @@ pub(super) enum Kinship {
 }
 
 /// `tips` are those of the replica.
-pub(super) fn kinship(
-    source: &Shared,
-    have: &Have,
+pub(super) fn ancestry(
+    source: &SharedSource,
+    have: &ReplicaState,
     tips: &[Tip],
-    offer: &Offered,
-) -> Result<Kinship, ReplicaError> {
+    offer: &FileOffer,
+) -> Result<Ancestry, ReplicaError> {
     let said = locked(source).provenance();
     let (Some(said), Some((ours, tip)), Some(first)) = (said, have.reached.sealed, tips.first())
     else {
-        return Ok(Kinship::Unknown);
+        return Ok(Ancestry::Unknown);
     };
-    let Some((theirs, meta, _)) = offered_seal(source, offer)? else { return Ok(Kinship::Unknown) };
+    let Some((theirs, meta, _)) = offered_seal(source, offer)? else {
+        return Ok(Ancestry::Unknown);
+    };
     let is_later =
         theirs.generation > ours.generation && theirs.cut >= tip.seq && meta.epoch >= tip.epoch;
     let known = |number: u64| said.bases.iter().find(|base| base.generation.0 == number);
@@ -49,7 +51,7 @@ pub(super) fn kinship(
         || same_cut == Some(false)
         || is_rolled_back(have, &said)
     {
-        return Ok(Kinship::Unknown);
+        return Ok(Ancestry::Unknown);
     }
     // Many clusters have the same first base. The time of their first election tells them apart.
     let is_own_base = match known(ours.generation.0).filter(|_| same_base == Some(true)) {
@@ -66,14 +68,14 @@ pub(super) fn kinship(
         base => base.is_some(),
     };
     Ok(match have.origin {
-        Some(origin) if said.origin == Some(origin) => Kinship::Proved,
-        None if is_own_base || same_cut == Some(true) => Kinship::Likely,
-        _ => Kinship::Unknown,
+        Some(origin) if said.origin == Some(origin) => Ancestry::Proved,
+        None if is_own_base || same_cut == Some(true) => Ancestry::Likely,
+        _ => Ancestry::Unknown,
     })
 }
 
 /// Whether the replica's cluster has given up commits on purpose since the replica's last transaction.
-pub(super) fn is_rolled_back(have: &Have, said: &Provenance) -> bool {
+pub(super) fn is_rolled_back(have: &ReplicaState, said: &Provenance) -> bool {
     let is_own = have.origin.is_some() && have.origin == said.origin;
     let epoch = have.reached.sealed.map(|(_, tip)| tip.epoch);
     is_own
@@ -82,7 +84,10 @@ pub(super) fn is_rolled_back(have: &Have, said: &Provenance) -> bool {
 }
 
 /// The cut of the generation after this file, if the source is a node that remembers it.
-pub(super) fn known_cut(source: &Shared, offer: &Offered) -> Result<Option<Seq>, ReplicaError> {
+pub(super) fn known_cut(
+    source: &SharedSource,
+    offer: &FileOffer,
+) -> Result<Option<Seq>, ReplicaError> {
     let Some(said) = locked(source).provenance() else { return Ok(None) };
     let generation = offered_seal(source, offer)?.map_or(1, |(seal, ..)| seal.generation.0);
     Ok(said.bases.iter().find(|base| base.generation.0 == generation + 1).map(|base| base.cut))

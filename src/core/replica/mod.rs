@@ -10,7 +10,7 @@
 //! only on request, and the old one is kept under another name.
 //!
 //! * `note`: a small file beside the replica, which says how far it is durable and which hash the next run compares
-//! * `have`: opens the replica
+//! * `state`: opens the replica
 //! * `pull`, `copying`: copy a file from the source in one pass, while a scan verifies it
 //! * `round`: one comparison, and the resulting changes
 //! * `rebase`: follows a source through its packs
@@ -23,13 +23,13 @@
 
 mod copying;
 mod explain;
-mod have;
 mod lineage;
 mod note;
 mod provenance;
 mod pull;
 mod rebase;
 mod round;
+mod state;
 mod watch;
 
 #[cfg(test)]
@@ -39,11 +39,11 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub use have::Held;
 pub use note::note_name;
 pub use provenance::{KnownBase, Origin, Provenance};
 pub use rebase::{base_of, file_at, first_state, seal_of};
-pub use round::{Options, Replica, Report, Way, part_name};
+pub use round::{Options, Replica, Report, UpdateMethod, part_name};
+pub use state::ReplicaFile;
 
 use crate::pack::JobError;
 use crate::shelf::ShelfError;
@@ -55,7 +55,7 @@ pub const TAIL_BYTES: u64 = 1 << 20;
 
 /// A file that a source offers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Offered {
+pub struct FileOffer {
     /// The number that names it in requests.
     pub id: u32,
     /// For messages.
@@ -70,7 +70,7 @@ pub struct Offered {
 pub trait Source: Send {
     /// The files of the source, the newest first. The older ones are those from before its packs. They can be read
     /// until the next call.
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError>;
+    fn files(&mut self) -> Result<Vec<FileOffer>, SourceError>;
 
     /// What the source has said about its database with the last list of files. None if it is no node, or one of
     /// version 0.2.0.
@@ -101,10 +101,10 @@ pub trait Source: Send {
 }
 
 /// A source that several readers share.
-pub type Shared = Arc<Mutex<dyn Source>>;
+pub type SharedSource = Arc<Mutex<dyn Source>>;
 
 /// A panic of another reader leaves the source in a valid state.
-pub fn locked(source: &Shared) -> MutexGuard<'_, dyn Source + 'static> {
+pub fn locked(source: &SharedSource) -> MutexGuard<'_, dyn Source + 'static> {
     source.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -172,3 +172,9 @@ impl From<JobError> for ReplicaError {
         }
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    FileOffer as Offered, ReplicaFile as Held, SharedSource as Shared, UpdateMethod as Way,
+};

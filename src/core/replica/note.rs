@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::{Offered, Shared, SourceError, TAIL_BYTES, locked};
+use super::{FileOffer, SharedSource, SourceError, TAIL_BYTES, locked};
 use crate::shelf::{Reached, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
@@ -34,7 +34,7 @@ pub(super) struct Note {
     /// Time of the newest chained transaction, in microseconds since 1970-01-01 UTC.
     time_us: u64,
     foreign: Option<u64>,
-    chained: Option<Chained>,
+    chained: Option<ChainEnd>,
     /// The cluster's origin: 32 hexadecimal digits. Version 0.2.0 neither writes nor reads this and the next fields.
     pub origin: Option<String>,
     /// What the file system said about the replica when it was last known to be sound.
@@ -45,7 +45,7 @@ pub(super) struct Note {
 
 /// The last seal, and the newest chained transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Chained {
+struct ChainEnd {
     generation: u64,
     cut: u64,
     previous_chain: String,
@@ -63,7 +63,7 @@ impl Note {
         synced: u64,
         reached: Option<&Reached>,
     ) -> Result<Note, DiskError> {
-        let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| Chained {
+        let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
             generation: info.generation.0,
             cut: info.cut.0,
             previous_chain: info.previous_chain.to_string(),
@@ -111,7 +111,11 @@ impl Note {
     }
 
     /// Whether a file of the source has the bytes with which the replica ended when the note was written.
-    pub fn fits_offer(&self, source: &Shared, offer: &Offered) -> Result<bool, SourceError> {
+    pub fn fits_offer(
+        &self,
+        source: &SharedSource,
+        offer: &FileOffer,
+    ) -> Result<bool, SourceError> {
         if offer.len < self.synced || self.source != offer.identity {
             return Ok(false);
         }
@@ -132,7 +136,7 @@ impl Note {
     }
 }
 
-impl Chained {
+impl ChainEnd {
     fn sealed(&self) -> Option<(SealInfo, Tip)> {
         let info = SealInfo {
             generation: Generation(self.generation),

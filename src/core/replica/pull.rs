@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use super::copying::Copying;
-use super::have::Have;
+use super::copying::FileCopy;
 use super::note::{Note, note_name, tail_hash};
 use super::rebase::file_at;
-use super::{Offered, Replica, ReplicaError, Report, Shared, TAIL_BYTES, Way, locked, part_name};
+use super::state::ReplicaState;
+use super::{
+    FileOffer, Replica, ReplicaError, Report, SharedSource, TAIL_BYTES, UpdateMethod, locked,
+    part_name,
+};
 use crate::admin::rfc3339;
 use crate::shelf::{Found, Moment, Progress, Reached, Scan, hash_before};
 use crate::storage::{DiskError, DiskFile};
@@ -19,7 +22,7 @@ const NOTE_BYTES: u64 = 32 << 20;
 
 /// The part of a source's file to copy.
 #[derive(Default)]
-pub(super) struct Wanted<'a> {
+pub(super) struct CopyRange<'a> {
     /// The copy contains this many bytes of it.
     pub written: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
@@ -31,7 +34,7 @@ pub(super) struct Wanted<'a> {
 }
 
 /// The result of copying from a file.
-pub(super) struct Pulled {
+pub(super) struct PullOutcome {
     pub reached: Reached,
     pub transactions: u64,
     pub moved: u64,
@@ -40,9 +43,9 @@ pub(super) struct Pulled {
     is_stopped: bool,
 }
 
-impl Pulled {
+impl PullOutcome {
     pub fn report(&self) -> Report {
-        let Pulled { transactions, moved, unfinished, .. } = *self;
+        let PullOutcome { transactions, moved, unfinished, .. } = *self;
         Report { transactions, moved, unfinished, ..Report::default() }
     }
 
@@ -78,8 +81,8 @@ impl Replica {
     /// Makes the first copy.
     pub(super) fn begin(
         &mut self,
-        source: &Shared,
-        offers: &[Offered],
+        source: &SharedSource,
+        offers: &[FileOffer],
     ) -> Result<Report, ReplicaError> {
         let until = self.options.until;
         let offer = match until {
@@ -95,18 +98,18 @@ impl Replica {
         have.compared_with(source, offer);
         self.copies += 1;
         self.take_name(&have)?;
-        Ok(self.in_step(have, Report { way: Way::Begun, ..pulled.report() }))
+        Ok(self.in_step(have, Report { way: UpdateMethod::Begun, ..pulled.report() }))
     }
 
     /// Copies a file under the name of an unfinished replica. Continues an interrupted copy.
     pub(super) fn copy(
         &mut self,
-        source: &Shared,
-        offer: &Offered,
+        source: &SharedSource,
+        offer: &FileOffer,
         until: Option<Moment>,
-    ) -> Result<(Have, Pulled), ReplicaError> {
+    ) -> Result<(ReplicaState, PullOutcome), ReplicaError> {
         let part = self.part();
-        let wanted = |written| Wanted { written, from: None, until, notes: Some(&part) };
+        let wanted = |written| CopyRange { written, from: None, until, notes: Some(&part) };
         if let Some(written) = self.begun(&part, source, offer)? {
             let file = self.disk.open(&part)?;
             match self.pull(source, offer, &file, wanted(written)) {
@@ -116,12 +119,14 @@ impl Replica {
                 Ok(pulled)
                     if pulled.reached.chain().is_none()
                         && !is_equal(source, offer, &file, written)? => {}
-                Ok(pulled) => return Ok((Have::fresh(file, pulled.reached, offer), pulled)),
+                Ok(pulled) => {
+                    return Ok((ReplicaState::fresh(file, pulled.reached, offer), pulled));
+                }
             }
         }
         let file = self.disk.create(&part)?;
         let pulled = self.pull(source, offer, &file, wanted(0))?;
-        Ok((Have::fresh(file, pulled.reached, offer), pulled))
+        Ok((ReplicaState::fresh(file, pulled.reached, offer), pulled))
     }
 
     /// Removes an unfinished copy, if there is one.
@@ -138,8 +143,8 @@ impl Replica {
     fn begun(
         &self,
         part: &str,
-        source: &Shared,
-        offer: &Offered,
+        source: &SharedSource,
+        offer: &FileOffer,
     ) -> Result<Option<u64>, ReplicaError> {
         if !self.disk.exists(part)? {
             return Ok(None);
@@ -160,13 +165,13 @@ impl Replica {
     /// Copies all complete transactions of `offer` after `written`. They are durable when this returns.
     pub(super) fn pull(
         &mut self,
-        source: &Shared,
-        offer: &Offered,
+        source: &SharedSource,
+        offer: &FileOffer,
         copy: &Arc<dyn DiskFile>,
-        wanted: Wanted<'_>,
-    ) -> Result<Pulled, ReplicaError> {
-        let Wanted { written, from, until, notes } = wanted;
-        let copying = Arc::new(Copying::new(source, offer, copy.clone(), written));
+        wanted: CopyRange<'_>,
+    ) -> Result<PullOutcome, ReplicaError> {
+        let CopyRange { written, from, until, notes } = wanted;
+        let copying = Arc::new(FileCopy::new(source, offer, copy.clone(), written));
         let mut scan = match &from {
             Some(reached) => Scan::going_on(copying.as_file(), offer.len, reached),
             None => Scan::up_to(copying.as_file(), offer.len)
@@ -204,11 +209,11 @@ impl Replica {
         }
         copy.sync()?;
         let unfinished = if is_stopped { 0 } else { offer.len - reached.end };
-        Ok(Pulled { reached, transactions, moved: copying.moved(), unfinished, is_stopped })
+        Ok(PullOutcome { reached, transactions, moved: copying.moved(), unfinished, is_stopped })
     }
 
     /// Gives the new file the replica's name. After a crash before that, the next run finds and uses it.
-    pub(super) fn take_name(&mut self, have: &Have) -> Result<(), ReplicaError> {
+    pub(super) fn take_name(&mut self, have: &ReplicaState) -> Result<(), ReplicaError> {
         let part = self.part();
         have.to_note()?.write(&*self.disk, &part)?;
         self.disk.rename(&part, &self.name)?;
@@ -235,8 +240,8 @@ impl Replica {
 
 /// Whether the first `end` bytes of a copy are those of the source, as far as that can tell.
 fn is_equal(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     copy: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<bool, ReplicaError> {

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use super::have::Have;
-use super::pull::Wanted;
-use super::{Offered, Replica, ReplicaError, Shared, SourceError, locked};
+use super::pull::CopyRange;
+use super::state::ReplicaState;
+use super::{FileOffer, Replica, ReplicaError, SharedSource, SourceError, locked};
 use crate::admin::rfc3339;
 use crate::pack::layout::Objects;
 use crate::shelf::{
@@ -44,8 +44,8 @@ pub(super) enum Proof {
 }
 
 /// The packed file, durable under its temporary name.
-pub(super) struct Rebased {
-    pub have: Have,
+pub(super) struct RebasedFile {
+    pub have: ReplicaState,
     pub moved: u64,
     pub unfinished: u64,
     /// Why the file could not be verified. It was made because the user has requested it.
@@ -66,7 +66,7 @@ impl Head {
         self.seal.map(|(info, ..)| info)
     }
 
-    fn read(source: &Shared, offer: &Offered) -> Result<Head, ReplicaError> {
+    fn read(source: &SharedSource, offer: &FileOffer) -> Result<Head, ReplicaError> {
         Head::of(&offer.name, offer.len, &mut |at, bytes| {
             let end = at + bytes.len() as u64;
             Ok(locked(source).read(offer.id, at, bytes, end)?)
@@ -149,16 +149,16 @@ pub fn seal_of(
 
 /// The same for a file of the source.
 pub(super) fn offered_seal(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
     Ok(Head::read(source, offer)?.seal)
 }
 
 /// Whether the seal of a file names one of these transactions.
 pub(super) fn seal_proof(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     tips: &[Tip],
 ) -> Result<Option<Proof>, ReplicaError> {
     if tips.is_empty() {
@@ -172,7 +172,10 @@ pub(super) fn seal_proof(
 }
 
 /// The last transaction of the previous generation that this file contains; None if its seal does not name one.
-pub(super) fn cut_of(source: &Shared, offer: &Offered) -> Result<Option<Moment>, ReplicaError> {
+pub(super) fn cut_of(
+    source: &SharedSource,
+    offer: &FileOffer,
+) -> Result<Option<Moment>, ReplicaError> {
     let seal = Head::read(source, offer)?.seal_info();
     let seal = seal.filter(|seal| seal.previous_chain != Chain::ZERO);
     Ok(seal.map(|seal| Moment::Seq(seal.cut)))
@@ -186,10 +189,10 @@ pub fn first_state(file: &Arc<dyn DiskFile>, len: u64) -> Result<Option<TxMeta>,
 
 /// The newest file that contains this state.
 pub fn file_at<'a>(
-    source: &Shared,
-    offers: &'a [Offered],
+    source: &SharedSource,
+    offers: &'a [FileOffer],
     moment: Moment,
-) -> Result<&'a Offered, ReplicaError> {
+) -> Result<&'a FileOffer, ReplicaError> {
     let mut oldest = None;
     for offer in offers {
         let mut read = |at, bytes: &mut [u8]| {
@@ -210,14 +213,14 @@ pub fn file_at<'a>(
 impl Replica {
     pub(super) fn rebase(
         &mut self,
-        source: &Shared,
-        have: &Have,
-        onto: &Offered,
+        source: &SharedSource,
+        have: &ReplicaState,
+        onto: &FileOffer,
         proof: &Proof,
-    ) -> Result<Rebased, ReplicaError> {
+    ) -> Result<RebasedFile, ReplicaError> {
         let rebased = self.build(source, have, onto, proof);
         let why = match &rebased {
-            Ok(Rebased { doubt: Some(why), .. }) if !self.options.rebase => why.clone(),
+            Ok(RebasedFile { doubt: Some(why), .. }) if !self.options.rebase => why.clone(),
             Err(ReplicaError::Diverged(why)) => why.clone(),
             _ => return rebased,
         };
@@ -228,11 +231,11 @@ impl Replica {
 
     fn build(
         &mut self,
-        source: &Shared,
-        have: &Have,
-        onto: &Offered,
+        source: &SharedSource,
+        have: &ReplicaState,
+        onto: &FileOffer,
         proof: &Proof,
-    ) -> Result<Rebased, ReplicaError> {
+    ) -> Result<RebasedFile, ReplicaError> {
         let Head { map, .. } = Head::read(source, onto)?;
         let until = match proof {
             Proof::Seal(info) => Some(Moment::Seq(info.cut)),
@@ -261,7 +264,7 @@ impl Replica {
         if *proof == Proof::Objects {
             moved += equalize(source, onto, &file, map.end())?;
         }
-        let laid_out = || Wanted { written: map.end(), ..Wanted::default() };
+        let laid_out = || CopyRange { written: map.end(), ..CopyRange::default() };
         let pulled = match self.pull(source, onto, &file, laid_out()) {
             Err(ReplicaError::Shelf(ShelfError::Corrupt { .. })) => {
                 moved += equalize(source, onto, &file, map.end())?;
@@ -279,16 +282,16 @@ impl Replica {
                 })
             }
         };
-        let have = Have::fresh(file, pulled.reached, onto);
+        let have = ReplicaState::fresh(file, pulled.reached, onto);
         let moved = moved + pulled.moved;
-        Ok(Rebased { have, moved, unfinished: pulled.unfinished, doubt })
+        Ok(RebasedFile { have, moved, unfinished: pulled.unfinished, doubt })
     }
 }
 
 /// Copies a range from the source. Returns its length.
 fn fetch(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     to: &dyn DiskFile,
     range: Range<u64>,
 ) -> Result<u64, ReplicaError> {
@@ -304,8 +307,8 @@ fn fetch(
 
 /// Copies the parts of the first `end` bytes that differ. Returns their length.
 fn equalize(
-    source: &Shared,
-    offer: &Offered,
+    source: &SharedSource,
+    offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
     end: u64,
 ) -> Result<u64, ReplicaError> {
@@ -328,7 +331,7 @@ fn equalize(
 /// The first transaction after the cut that is in the replica, but missing or different in the new file.
 fn lost_after(
     cut: Seq,
-    have: &Have,
+    have: &ReplicaState,
     new: &Arc<dyn DiskFile>,
     reached: &Reached,
 ) -> Result<Option<Seq>, ReplicaError> {

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use sha1::{Digest, Sha1};
 
-use super::explain::{self, Parting};
-use super::have::{Have, Held};
-use super::lineage::{self, Kinship};
+use super::explain::{self, CommonPrefix};
+use super::lineage::{self, Ancestry};
 use super::note::tail_hash;
-use super::pull::Wanted;
-use super::rebase::{Proof, Rebased, cut_of, seal_proof};
+use super::pull::CopyRange;
+use super::rebase::{Proof, RebasedFile, cut_of, seal_proof};
+use super::state::{ReplicaFile, ReplicaState};
 use super::watch::Watch;
-use super::{Offered, ReplicaError, Shared, SourceError, TAIL_BYTES, locked};
+use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
 use crate::shelf::{Hashing, Moment, Shelf, Torn, hash_before, trailing_zeros};
 use crate::storage::Disk;
 use crate::types::Chain;
@@ -33,7 +33,7 @@ pub struct Options {
 
 /// How a round has brought the replica up to date.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Way {
+pub enum UpdateMethod {
     /// The replica already had everything.
     #[default]
     InStep,
@@ -56,7 +56,7 @@ pub enum Way {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// What had to be done.
-    pub way: Way,
+    pub way: UpdateMethod,
     /// Number of appended transactions.
     pub transactions: u64,
     /// Number of bytes that were read from the source.
@@ -79,13 +79,13 @@ pub struct Replica {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) name: String,
     pub(super) options: Options,
-    pub(super) have: Option<Have>,
+    pub(super) have: Option<ReplicaState>,
     pub(super) progress: Box<dyn FnMut(u64, u64) + Send>,
     pub(super) hashing: fn() -> Box<dyn Hashing>,
     pub(super) watch: Watch,
     /// How often the replica has been created or replaced by this object.
     pub(super) copies: u64,
-    retire: Box<dyn FnMut(Held) + Send>,
+    retire: Box<dyn FnMut(ReplicaFile) + Send>,
     /// Something unusual that a round has found and dealt with.
     pub(super) remark: Option<String>,
 }
@@ -119,7 +119,7 @@ impl Replica {
     }
 
     /// Calls `retire` with each file of the replica just before another one takes its name.
-    pub fn retiring_to(self, retire: Box<dyn FnMut(Held) + Send>) -> Replica {
+    pub fn retiring_to(self, retire: Box<dyn FnMut(ReplicaFile) + Send>) -> Replica {
         Replica { retire, ..self }
     }
 
@@ -134,7 +134,7 @@ impl Replica {
     }
 
     /// Brings the replica up to date with the present files of the source.
-    pub fn round(&mut self, source: &Shared) -> Result<Report, ReplicaError> {
+    pub fn round(&mut self, source: &SharedSource) -> Result<Report, ReplicaError> {
         let offers = locked(source).files()?;
         if offers.is_empty() {
             return Err(SourceError::Lost("the source has no file".to_owned()).into());
@@ -150,9 +150,9 @@ impl Replica {
 
     fn follow(
         &mut self,
-        source: &Shared,
-        offers: &[Offered],
-        mut have: Have,
+        source: &SharedSource,
+        offers: &[FileOffer],
+        mut have: ReplicaState,
     ) -> Result<Report, ReplicaError> {
         for (nth, offer) in offers.iter().enumerate() {
             if have.reached.end > 0 && self.is_beginning_of(source, &have, offer)? {
@@ -188,7 +188,7 @@ impl Replica {
                 have.make_durable()?;
             }
             have.offer = None;
-            return Ok(self.in_step(have, Report { way: Way::Ahead, ..Report::default() }));
+            return Ok(self.in_step(have, Report { way: UpdateMethod::Ahead, ..Report::default() }));
         }
         let mut report = Report::default();
         match self.cross_pack(source, offers, &have, &mut report) {
@@ -205,7 +205,7 @@ impl Replica {
     }
 
     /// Whether the cluster has recorded that it gave up commits after the replica's last one. Leaves a remark if so.
-    fn is_rolled_back(&mut self, source: &Shared, have: &Have) -> bool {
+    fn is_rolled_back(&mut self, source: &SharedSource, have: &ReplicaState) -> bool {
         let provenance = locked(source).provenance();
         let is_rolled_back = provenance.is_some_and(|said| lineage::is_rolled_back(have, &said));
         if is_rolled_back {
@@ -220,11 +220,11 @@ impl Replica {
     /// Moves the replica onto one of these files, which are of later packs. Returns its index.
     fn cross_pack(
         &mut self,
-        source: &Shared,
-        offers: &[Offered],
-        have: &Have,
+        source: &SharedSource,
+        offers: &[FileOffer],
+        have: &ReplicaState,
         report: &mut Report,
-    ) -> Result<(Have, usize), ReplicaError> {
+    ) -> Result<(ReplicaState, usize), ReplicaError> {
         let tips = explain::tips(&have.file, &have.reached)?;
         for (nth, offer) in offers.iter().enumerate() {
             if let Some(proof) = seal_proof(source, offer, &tips)? {
@@ -233,12 +233,12 @@ impl Replica {
         }
         // The oldest file first, so that an archive gets as many transactions as are left.
         for (nth, offer) in offers.iter().enumerate().rev() {
-            let kinship = lineage::kinship(source, have, &tips, offer)?;
-            if kinship != Kinship::Unknown {
+            let ancestry = lineage::ancestry(source, have, &tips, offer)?;
+            if ancestry != Ancestry::Unknown {
                 let until = next_cut(source, offers, nth)?;
                 let (new, pulled) = self.copy(source, offer, until)?;
                 report.moved += pulled.moved;
-                return Ok((self.succeed(have, new, kinship, report)?, nth));
+                return Ok((self.succeed(have, new, ancestry, report)?, nth));
             }
         }
         Ok((self.move_onto(source, have, &offers[0], &Proof::Objects, report)?, 0))
@@ -246,10 +246,10 @@ impl Replica {
 
     fn parting(
         &self,
-        source: &Shared,
-        offer: &Offered,
-        have: &Have,
-    ) -> Result<Parting, ReplicaError> {
+        source: &SharedSource,
+        offer: &FileOffer,
+        have: &ReplicaState,
+    ) -> Result<CommonPrefix, ReplicaError> {
         explain::parting(source, offer, &have.file, &have.reached)
     }
 
@@ -257,9 +257,9 @@ impl Replica {
     /// which are followed one by one.
     fn advance(
         &mut self,
-        source: &Shared,
-        offers: &[Offered],
-        mut have: Have,
+        source: &SharedSource,
+        offers: &[FileOffer],
+        mut have: ReplicaState,
         mut nth: usize,
         mut report: Report,
     ) -> Result<Report, ReplicaError> {
@@ -278,9 +278,9 @@ impl Replica {
 
     fn append(
         &mut self,
-        source: &Shared,
-        offer: &Offered,
-        have: &mut Have,
+        source: &SharedSource,
+        offer: &FileOffer,
+        have: &mut ReplicaState,
         until: Option<Moment>,
         report: &mut Report,
     ) -> Result<(), ReplicaError> {
@@ -293,8 +293,12 @@ impl Replica {
         have.of = Some(offer.identity.clone());
         let before = have.reached;
         if offer.len > before.end {
-            let wanted =
-                Wanted { written: before.end, from: Some(before), until, ..Wanted::default() };
+            let wanted = CopyRange {
+                written: before.end,
+                from: Some(before),
+                until,
+                ..CopyRange::default()
+            };
             let pulled = self.pull(source, offer, &have.file, wanted)?;
             have.reached = pulled.reached;
             have.synced = pulled.reached.end;
@@ -302,8 +306,8 @@ impl Replica {
             report.moved += pulled.moved;
             report.unfinished = pulled.unfinished;
         }
-        if report.way == Way::InStep && have.reached.end > before.end {
-            report.way = Way::Appended;
+        if report.way == UpdateMethod::InStep && have.reached.end > before.end {
+            report.way = UpdateMethod::Appended;
         }
         Ok(())
     }
@@ -311,30 +315,30 @@ impl Replica {
     /// Follows a pack of the source: a new file gets the replica's name.
     fn move_onto(
         &mut self,
-        source: &Shared,
-        have: &Have,
-        onto: &Offered,
+        source: &SharedSource,
+        have: &ReplicaState,
+        onto: &FileOffer,
         proof: &Proof,
         report: &mut Report,
-    ) -> Result<Have, ReplicaError> {
-        let Rebased { have: new, moved, unfinished, doubt } =
+    ) -> Result<ReplicaState, ReplicaError> {
+        let RebasedFile { have: new, moved, unfinished, doubt } =
             self.rebase(source, have, onto, proof)?;
         report.moved += moved;
         report.unfinished = unfinished;
-        let kinship = if doubt.is_none() { Kinship::Proved } else { Kinship::Unknown };
-        self.succeed(have, new, kinship, report)
+        let ancestry = if doubt.is_none() { Ancestry::Proved } else { Ancestry::Unknown };
+        self.succeed(have, new, ancestry, report)
     }
 
     /// Copies a file of the source, and keeps the present replica under another name.
     fn replace(
         &mut self,
-        source: &Shared,
-        offer: &Offered,
-        have: &Have,
+        source: &SharedSource,
+        offer: &FileOffer,
+        have: &ReplicaState,
     ) -> Result<Report, ReplicaError> {
         let (new, pulled) = self.copy(source, offer, None)?;
         let mut report = pulled.report();
-        let mut new = self.succeed(have, new, Kinship::Unknown, &mut report)?;
+        let mut new = self.succeed(have, new, Ancestry::Unknown, &mut report)?;
         new.compared_with(source, offer);
         Ok(self.in_step(new, report))
     }
@@ -342,29 +346,29 @@ impl Replica {
     /// Gives a new, verified file the replica's name. The old one is kept unless the new one is proved to follow it.
     fn succeed(
         &mut self,
-        old: &Have,
-        mut new: Have,
-        kinship: Kinship,
+        old: &ReplicaState,
+        mut new: ReplicaState,
+        ancestry: Ancestry,
         report: &mut Report,
-    ) -> Result<Have, ReplicaError> {
+    ) -> Result<ReplicaState, ReplicaError> {
         if old.damage.is_none() {
             (self.retire)(old.held(self.copies));
         }
-        if kinship == Kinship::Unknown {
+        if ancestry == Ancestry::Unknown {
             self.copies += 1;
         } else {
             (new.origin, new.archived) = (old.origin, old.archived.clone());
         }
-        if kinship != Kinship::Proved {
-            report.way = Way::Replaced { kept: self.keep_aside()? };
-        } else if !matches!(report.way, Way::Replaced { .. }) {
-            report.way = Way::Rebased;
+        if ancestry != Ancestry::Proved {
+            report.way = UpdateMethod::Replaced { kept: self.keep_aside()? };
+        } else if !matches!(report.way, UpdateMethod::Replaced { .. }) {
+            report.way = UpdateMethod::Rebased;
         }
         self.take_name(&new)?;
         Ok(new)
     }
 
-    pub(super) fn in_step(&mut self, mut have: Have, report: Report) -> Report {
+    pub(super) fn in_step(&mut self, mut have: ReplicaState, report: Report) -> Report {
         let report = Report { len: have.reached.end, newest: have.newest(), ..report };
         // Once is enough; the next rounds compare only the last bytes.
         self.options.verify_all = false;
@@ -380,9 +384,9 @@ impl Replica {
 
     fn is_beginning_of(
         &self,
-        source: &Shared,
-        have: &Have,
-        offer: &Offered,
+        source: &SharedSource,
+        have: &ReplicaState,
+        offer: &FileOffer,
     ) -> Result<bool, ReplicaError> {
         let (end, chain) = (have.reached.end, have.reached.chain());
         if offer.len < end {
@@ -418,9 +422,9 @@ impl Replica {
     /// returns the name of the new file.
     fn clear_rest(
         &mut self,
-        source: &Shared,
-        offer: &Offered,
-        have: &Have,
+        source: &SharedSource,
+        offer: &FileOffer,
+        have: &ReplicaState,
     ) -> Result<Option<String>, ReplicaError> {
         let (from, to) = (have.reached.end, have.file.len()?);
         if from == to {
@@ -452,8 +456,8 @@ impl Replica {
 /// How far to copy `offers[nth]`: up to the cut of the next generation. Later transactions are in that one, if they
 /// were committed.
 fn next_cut(
-    source: &Shared,
-    offers: &[Offered],
+    source: &SharedSource,
+    offers: &[FileOffer],
     nth: usize,
 ) -> Result<Option<Moment>, ReplicaError> {
     let Some(next) = nth.checked_sub(1) else { return Ok(None) };

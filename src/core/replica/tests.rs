@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use sha1::{Digest, Sha1};
 
-use super::{Offered, Options, Replica, ReplicaError, Report, Shared, Source, SourceError, Way};
+use super::{
+    FileOffer, Options, Replica, ReplicaError, Report, SharedSource, Source, SourceError,
+    UpdateMethod,
+};
 use crate::pack::{Build, Job, JobOutcome};
 use crate::shelf::testing::{commit, plain_file, plain_transaction};
 use crate::shelf::{Moment, Shelf, adopt};
@@ -24,8 +27,8 @@ struct Files {
 }
 
 impl Source for Files {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
-        let offered = |(id, (identity, bytes)): (usize, &(String, Vec<u8>))| Offered {
+    fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
+        let offered = |(id, (identity, bytes)): (usize, &(String, Vec<u8>))| FileOffer {
             id: id as u32,
             name: "source".to_owned(),
             identity: identity.clone(),
@@ -95,7 +98,7 @@ impl Fixture {
 
     fn run(&self, options: Options) -> Result<Report, ReplicaError> {
         self.source().read = 0;
-        let source: Shared = self.files.clone();
+        let source: SharedSource = self.files.clone();
         let mut replica = self.replica(options);
         let report = replica.round(&source)?;
         replica.keep_note()?;
@@ -169,21 +172,21 @@ fn a_chained_file_is_copied_and_then_compared_by_20_bytes() {
     let mut file = Chained::new();
     let fixture = Fixture::new(file.bytes());
     let made = fixture.round();
-    assert_eq!((made.way, made.newest.unwrap().0), (Way::Begun, 2));
+    assert_eq!((made.way, made.newest.unwrap().0), (UpdateMethod::Begun, 2));
     assert_eq!(fixture.copy(), file.bytes());
-    assert_eq!(fixture.round().way, Way::InStep);
+    assert_eq!(fixture.round().way, UpdateMethod::InStep);
     assert_eq!(fixture.source().read, Chain::LEN);
     file.commit(b"more");
     file.commit(b"and more");
     let tail = file.bytes().len() - fixture.copy().len();
     fixture.set(file.bytes());
     let appended = fixture.round();
-    assert_eq!((appended.way, appended.transactions), (Way::Appended, 2));
+    assert_eq!((appended.way, appended.transactions), (UpdateMethod::Appended, 2));
     assert_eq!(fixture.copy(), file.bytes());
     assert_eq!(fixture.source().read, Chain::LEN + tail);
     // The same without the note. Then the replica is read.
     fixture.disk.remove("copy.replica").unwrap();
-    assert_eq!(fixture.round().way, Way::InStep);
+    assert_eq!(fixture.round().way, UpdateMethod::InStep);
 }
 
 #[test]
@@ -198,7 +201,11 @@ fn a_plain_file_is_followed_and_its_unfinished_commit_is_left_out() {
         let begun = [&plain[..], &[0; 8][..written.min(8)], &commit[8.min(written)..written]];
         fixture.set(begun.concat());
         let report = fixture.round();
-        assert_eq!((report.way, fixture.copy().len()), (Way::InStep, plain.len()), "{written}");
+        assert_eq!(
+            (report.way, fixture.copy().len()),
+            (UpdateMethod::InStep, plain.len()),
+            "{written}"
+        );
         assert_eq!(report.unfinished, written as u64);
     }
     let whole = [&plain[..], &commit].concat();
@@ -207,7 +214,7 @@ fn a_plain_file_is_followed_and_its_unfinished_commit_is_left_out() {
     assert_eq!(fixture.copy(), whole);
     // If the same file has another identity, all of it is compared once.
     fixture.source().files[0].0 = "restored".to_owned();
-    assert_eq!(fixture.round().way, Way::InStep);
+    assert_eq!(fixture.round().way, UpdateMethod::InStep);
     // If only the end is the same, it is another file.
     let mut other = whole;
     other[45] ^= 1;
@@ -225,7 +232,7 @@ fn a_plain_file_that_is_adopted_is_followed() {
     disk.create("f").unwrap().write_at(0, &plain).unwrap();
     adopt(&disk, "f").unwrap();
     fixture.set(read(&disk, "f"));
-    assert_eq!(fixture.round().way, Way::Appended);
+    assert_eq!(fixture.round().way, UpdateMethod::Appended);
     assert_eq!(fixture.copy(), read(&disk, "f"));
 }
 
@@ -272,10 +279,10 @@ fn packs_of_a_cluster_are_verified_by_their_seals() {
         file.commit(b"after");
         fixture.pack("g2", file.bytes(), keeps);
         let report = fixture.round();
-        assert_eq!(report.way, Way::Rebased);
+        assert_eq!(report.way, UpdateMethod::Rebased);
         assert_eq!(fixture.copy(), file.bytes());
         assert!(fixture.source().read < before.len(), "most records were copied from the replica");
-        assert_eq!(fixture.round().way, Way::InStep);
+        assert_eq!(fixture.round().way, UpdateMethod::InStep);
         assert_eq!(fixture.disk.list().unwrap(), ["copy", "copy.replica"]);
     }
 }
@@ -299,7 +306,7 @@ fn a_pack_without_the_transactions_after_the_cut_is_refused() {
     assert!(matches!(refused, ReplicaError::Diverged(_)), "{refused}");
     assert_eq!((fixture.copy(), fixture.disk.list().unwrap().len()), (copy, 2));
     fixture.set(file.bytes());
-    assert_eq!(fixture.round().way, Way::Rebased);
+    assert_eq!(fixture.round().way, UpdateMethod::Rebased);
     assert_eq!(fixture.copy(), file.bytes());
 }
 
@@ -320,7 +327,7 @@ fn packs_of_stock_durus_are_verified_by_their_objects() {
         let fixture = Fixture::new(old.clone());
         fixture.round();
         fixture.pack("packed", packed.clone(), keeps);
-        assert_eq!(fixture.round().way, Way::Rebased);
+        assert_eq!(fixture.round().way, UpdateMethod::Rebased);
         assert_eq!(fixture.copy(), packed);
         assert!(fixture.source().read < packed.len());
     }
@@ -336,7 +343,7 @@ fn packs_of_stock_durus_are_verified_by_their_objects() {
     assert!(refused.contains("does not have object 2 as it is in copy"), "{refused}");
     assert_eq!(fixture.copy(), copy);
     let report = fixture.run(Options { rebase: true, ..Options::default() }).unwrap();
-    assert_eq!(report.way, Way::Replaced { kept: "copy.aside-1".to_owned() });
+    assert_eq!(report.way, UpdateMethod::Replaced { kept: "copy.aside-1".to_owned() });
     assert_eq!((fixture.copy(), read(&fixture.disk, "copy.aside-1")), (lost, copy));
 }
 
@@ -360,7 +367,7 @@ fn another_database_is_copied_only_on_request() {
     // A source that has less, but nothing different, is not an error.
     fixture.disk.create("copy").unwrap().write_at(0, &mine.bytes()).unwrap();
     fixture.set(copy);
-    assert_eq!(fixture.round().way, Way::Ahead);
+    assert_eq!(fixture.round().way, UpdateMethod::Ahead);
     assert_eq!(fixture.copy(), mine.bytes());
 }
 

@@ -5,7 +5,7 @@
 
 use sha1::{Digest, Sha1};
 
-use super::{Replica, ReplicaError, Shared, locked};
+use super::{Replica, ReplicaError, SharedSource, locked};
 use crate::shelf::{Found, Progress, Scan};
 use crate::types::Chain;
 
@@ -85,7 +85,7 @@ impl Replica {
 
     /// Reads about `budget` more bytes of the replica; call it after a round. Returns whether that has ended a pass
     /// over the file. If it finds damage, the next round mends it.
-    pub fn reread(&mut self, source: &Shared, budget: u64) -> Result<bool, ReplicaError> {
+    pub fn reread(&mut self, source: &SharedSource, budget: u64) -> Result<bool, ReplicaError> {
         let Some(have) = &mut self.have else { return Ok(true) };
         let end = have.reached.end;
         let pass = have.pass.get_or_insert_with(|| Pass {

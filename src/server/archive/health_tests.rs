@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use age::secrecy::ExposeSecret;
 use fastrand::Rng;
-use packmaster_core::replica::Held;
+use packmaster_core::replica::ReplicaFile;
 use packmaster_core::shelf::Moment;
 use packmaster_core::shelf::testing::put;
 use packmaster_core::storage::Disk;
@@ -17,7 +17,7 @@ use packmaster_proto::control::ArchiveReport;
 use super::encoding::{Keys, identity};
 use super::health::Health;
 use super::names::Piece;
-use super::reader::Wish;
+use super::reader::RestorePoint;
 use super::store::Store;
 use super::testing::{Database, Flavor, MemStore, value_in};
 use super::writer::{Current, Update, WriteError, Writer, Written};
@@ -90,7 +90,8 @@ impl World {
         (writer.piece_bytes, writer.lanes) = (1000, 1);
         put(&disk, "file", self.database.bytes());
         let (file, end) = (disk.open("file").unwrap(), self.database.bytes().len() as u64);
-        let held = Held { file, end, origin: self.database.said.origin, copy: 0, archived: None };
+        let held =
+            ReplicaFile { file, end, origin: self.database.said.origin, copy: 0, archived: None };
         let current = Some(Current { at: Instant::now(), wall_us: self.now_us });
         let update = Update {
             held,
@@ -175,7 +176,9 @@ impl World {
         let identities = vec![identity(self.key.to_string().expose_secret()).unwrap()];
         let store = self.share.with_keys(Keys { identities, ..Keys::default() });
         let state_at = |moment| {
-            store.restore(Wish { moment, ..Wish::default() }).map(|(file, _)| value_in(&file))
+            store
+                .restore(RestorePoint { moment, ..RestorePoint::default() })
+                .map(|(file, _)| value_in(&file))
         };
         assert_eq!(state_at(None).unwrap(), Some(report.current_wall_us), "the newest state");
         assert!(report.first_wall_us > 0, "the status vouches for nothing");

@@ -52,6 +52,6 @@ pub use health::{Health, Review};
 pub use inspect::{Findings, Range, gap, inspect_with, newest_settings};
 pub use object::{Point, Summary};
 pub use prune::prune;
-pub use reader::{Reader, RestoreError, Wish, restore};
+pub use reader::{Reader, RestoreError, RestorePoint, restore};
 pub use store::{Store, local_path, open};
 pub use writer::{Current, Update, WriteError, Writer, Written};

@@ -12,7 +12,7 @@ use packmaster_core::types::Seq;
 
 use super::inspect::inspect;
 use super::names::{HEAD, NEXT};
-use super::reader::{RestoreError, Wish};
+use super::reader::{RestoreError, RestorePoint};
 use super::store::Store;
 use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
 use super::writer::{WriteError, Written};
@@ -145,7 +145,7 @@ impl World {
             if let Written::Added(_) = written.unwrap() {
                 (self.is_interrupted, self.head_may_lag) = (false, false);
                 self.attempted.clear();
-                let newest = self.store.restore(Wish::default());
+                let newest = self.store.restore(RestorePoint::default());
                 assert!(
                     newest.unwrap().0 == self.database.bytes(),
                     "success, but the restore differs"
@@ -299,7 +299,7 @@ impl World {
         moment: Option<Moment>,
         must_succeed: bool,
     ) -> Option<(u64, Option<String>)> {
-        let refusal = match store.restore(Wish { moment, ..Wish::default() }) {
+        let refusal = match store.restore(RestorePoint { moment, ..RestorePoint::default() }) {
             Ok((file, remark)) => {
                 return Some((value_in(&file).expect("a state with a root"), remark));
             }
@@ -308,9 +308,11 @@ impl World {
         assert!(!must_succeed, "{moment:?} is refused: {refusal:?}");
         if let RestoreError::Lacks { why, whole: Some(whole) } = refusal {
             let moment = whole.last.map(|last| Moment::Seq(Seq(last.seq)));
-            let wish = Wish { moment, up_to: Some(whole.up_to.clone()), with_older: false };
-            let (file, _) =
-                store.restore(wish).unwrap_or_else(|error| panic!("{why}; {whole:?}: {error:?}"));
+            let restore_point =
+                RestorePoint { moment, up_to: Some(whole.up_to.clone()), with_older: false };
+            let (file, _) = store
+                .restore(restore_point)
+                .unwrap_or_else(|error| panic!("{why}; {whole:?}: {error:?}"));
             assert_eq!(file.len() as u64, whole.bytes, "{why}");
             self.seen.insert("advice");
         }

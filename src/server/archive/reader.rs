@@ -9,7 +9,7 @@ use crate::false_times;
 use crate::system::lock;
 use indicatif::HumanBytes;
 use packmaster_core::replica::{
-    Offered, Origin, Provenance, Replica, ReplicaError, Report, Shared, Source, SourceError,
+    FileOffer, Origin, Provenance, Replica, ReplicaError, Report, SharedSource, Source, SourceError,
 };
 use packmaster_core::shelf::Moment;
 use packmaster_core::types::Chain;
@@ -28,7 +28,7 @@ const HASH_BYTES: u64 = 1 << 20;
 
 /// Which state of an archive to take; by default the newest.
 #[derive(Clone, Default)]
-pub struct Wish {
+pub struct RestorePoint {
     pub moment: Option<Moment>,
     pub up_to: Option<UpTo>,
     /// The replica exists, and may need the files from before packs.
@@ -57,7 +57,7 @@ pub struct Reader {
     store: Arc<dyn Store>,
     /// As the user has named it.
     place: String,
-    wish: Wish,
+    restore_point: RestorePoint,
     /// None: the next list of files comes from a new listing.
     survey: Option<Survey>,
     /// The offered folders by their index in the survey, the newest first.
@@ -66,9 +66,20 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(store: Arc<dyn Store>, place: &str, wish: Wish) -> Arc<Mutex<Reader>> {
+    pub fn new(
+        store: Arc<dyn Store>,
+        place: &str,
+        restore_point: RestorePoint,
+    ) -> Arc<Mutex<Reader>> {
         let (place, offered) = (place.to_owned(), Vec::new());
-        Arc::new(Mutex::new(Reader { store, place, wish, survey: None, offered, lack: None }))
+        Arc::new(Mutex::new(Reader {
+            store,
+            place,
+            restore_point,
+            survey: None,
+            offered,
+            lack: None,
+        }))
     }
 
     fn refused(&self, why: &str) -> SourceError {
@@ -94,7 +105,7 @@ impl Reader {
                 None => "this is not an archive: the setting archive.url or replicate --archive creates one".to_owned(),
             });
         }
-        let Some(up_to) = &self.wish.up_to else { return Ok(survey) };
+        let Some(up_to) = &self.restore_point.up_to else { return Ok(survey) };
         survey.folders.retain(|folder| folder.name == up_to.folder);
         survey.doubt = None;
         let exists = match (survey.folders.first_mut(), &up_to.piece) {
@@ -110,7 +121,7 @@ impl Reader {
             Some(survey) => survey,
             None => self.survey.insert(self.survey()?),
         };
-        let chosen = match choice::choose(survey, self.wish.moment)? {
+        let chosen = match choice::choose(survey, self.restore_point.moment)? {
             Ok(chosen) => chosen,
             // A follower waits: the writer may be in the middle of an upload, or mend the archive.
             Err(lack) => return Err(SourceError::Lost(self.lack.insert(lack).why.clone())),
@@ -119,10 +130,10 @@ impl Reader {
         if !folder.can_read(folder.summary()) {
             return Err(SourceError::Refused(NEEDS_IDENTITY.to_owned()));
         }
-        false_times::check(&folder.open().as_file(), folder.end(), self.wish.moment)
+        false_times::check(&folder.open().as_file(), folder.end(), self.restore_point.moment)
             .map_err(|why| SourceError::Refused(why.to_string()))?;
         let timeline = survey.folders[chosen].name.timeline;
-        let oldest = if self.wish.with_older { 0 } else { chosen };
+        let oldest = if self.restore_point.with_older { 0 } else { chosen };
         for nth in (oldest..=chosen).rev() {
             let folder = &mut survey.folders[nth];
             if folder.name.timeline == timeline {
@@ -170,7 +181,9 @@ impl Reader {
             ));
         }
         let later = survey.unfinished.iter().find(|folder| folder.name > *newest);
-        let later = later.filter(|_| self.wish.moment.is_none() && self.wish.up_to.is_none())?;
+        let later = later.filter(|_| {
+            self.restore_point.moment.is_none() && self.restore_point.up_to.is_none()
+        })?;
         Some(format!("the database has later states, whose upload to {} has not ended", later.name))
     }
 }
@@ -182,7 +195,7 @@ pub fn restore(
     replica: &mut Replica,
     tell: &mut dyn FnMut(&str),
 ) -> Result<Report, RestoreError> {
-    let source: Shared = reader.clone();
+    let source: SharedSource = reader.clone();
     let Lack { why, folders } = loop {
         let error = match replica.round(&source) {
             Ok(report) => return Ok(report),
@@ -213,10 +226,10 @@ impl std::fmt::Display for Whole {
 }
 
 impl Source for Reader {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
         self.offer().map_err(|error| self.located(error))?;
         let folders = self.survey.as_ref().map_or(&[][..], |survey| &survey.folders);
-        let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| Offered {
+        let offered = |(id, (nth, fetcher)): (usize, &(usize, Fetcher))| FileOffer {
             id: id as u32,
             name: format!("{}/{}", self.place, folders[*nth].name),
             identity: folders[*nth].name.to_string(),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use packmaster_core::replica::{Held, ReplicaError, base_of, seal_of};
+use packmaster_core::replica::{ReplicaError, ReplicaFile, base_of, seal_of};
 use packmaster_core::shelf::{Found, Moment, Scan, SealInfo, rechain};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
@@ -28,9 +28,9 @@ pub enum Relation {
 
 /// A file that is to be archived.
 pub struct Candidate<'a> {
-    pub held: &'a Held,
+    pub held: &'a ReplicaFile,
     pub base: &'a Base,
-    /// As `Held::archived`, or a later object.
+    /// As `ReplicaFile::archived`, or a later object.
     pub archived: Option<&'a str>,
     /// The folder's pieces up to this offset have been compared with the file.
     pub compared: u64,
@@ -42,7 +42,7 @@ pub fn base(file: &Arc<dyn DiskFile>) -> Result<Base, ReplicaError> {
 }
 
 /// Whether the file has the piece's bytes.
-pub fn contains(held: &Held, piece: &Piece) -> Result<bool, ReplicaError> {
+pub fn contains(held: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError> {
     Ok(piece.to <= held.end && piece.has(&upload::read(held, piece.from, piece.to)?))
 }
 

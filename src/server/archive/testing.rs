@@ -9,7 +9,7 @@ use crate::system::lock;
 use bytes::Bytes;
 use packmaster_core::pack::{Build, Job};
 use packmaster_core::replica::{
-    Held, Offered, Options, Origin, Provenance, Replica, Shared, Source, SourceError,
+    FileOffer, Options, Origin, Provenance, Replica, ReplicaFile, SharedSource, Source, SourceError,
 };
 use packmaster_core::shelf::testing::{get, plain_file, plain_transaction, put, record};
 use packmaster_core::shelf::{Kind, Shelf, TxMeta, build, rechain};
@@ -18,7 +18,7 @@ use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
 use super::encoding::Keys;
-use super::reader::{Reader, RestoreError, Wish, restore};
+use super::reader::{Reader, RestoreError, RestorePoint, restore};
 use super::store::Store;
 use super::writer::{Current, Update, WriteError, Writer, Written};
 
@@ -80,13 +80,13 @@ impl MemStore {
     /// The restored file, and the remark about it.
     pub fn restore(
         self: &Arc<Self>,
-        wish: Wish,
+        restore_point: RestorePoint,
     ) -> Result<(Vec<u8>, Option<String>), RestoreError> {
         let disk = MemDisk::new();
-        let options = Options { until: wish.moment, ..Options::default() };
+        let options = Options { until: restore_point.moment, ..Options::default() };
         let mut replica =
             Replica::new(Arc::new(disk.clone()), "back", options, Box::new(|_, _| {}));
-        let reader = Reader::new(self.clone(), "archive", wish);
+        let reader = Reader::new(self.clone(), "archive", restore_point);
         restore(&reader, &mut replica, &mut |_| {})?;
         Ok((get(&disk, "back"), lock(&reader).remark()))
     }
@@ -249,7 +249,7 @@ impl Database {
     }
 
     /// As a source that still has this many files.
-    pub fn source(&self, kept: usize) -> Shared {
+    pub fn source(&self, kept: usize) -> SharedSource {
         let files = self.files.iter().rev().take(kept).cloned().collect();
         let said = (self.flavor == Flavor::Cluster).then(|| self.said.clone());
         Arc::new(Mutex::new(Files { files, said }))
@@ -262,8 +262,8 @@ struct Files {
 }
 
 impl Source for Files {
-    fn files(&mut self) -> Result<Vec<Offered>> {
-        let offered = |(id, (identity, bytes)): (u32, &(String, Vec<u8>))| Offered {
+    fn files(&mut self) -> Result<Vec<FileOffer>> {
+        let offered = |(id, (identity, bytes)): (u32, &(String, Vec<u8>))| FileOffer {
             id,
             name: identity.clone(),
             identity: identity.clone(),
@@ -299,7 +299,7 @@ pub struct Standby {
     store: Arc<MemStore>,
     replica: Replica,
     writer: Writer,
-    retired: Arc<Mutex<Vec<Held>>>,
+    retired: Arc<Mutex<Vec<ReplicaFile>>>,
     rebase: bool,
     update: Option<Update>,
 }
@@ -312,7 +312,7 @@ impl Standby {
     fn start(
         disk: MemDisk,
         store: Arc<MemStore>,
-        retired: Arc<Mutex<Vec<Held>>>,
+        retired: Arc<Mutex<Vec<ReplicaFile>>>,
         piece_bytes: u64,
         rebase: bool,
     ) -> Standby {
@@ -338,7 +338,7 @@ impl Standby {
     }
 
     /// Returns false if the replica has diverged.
-    pub fn follow(&mut self, source: &Shared, now_us: u64) -> bool {
+    pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
         let current = Some(Current { at: Instant::now(), wall_us: now_us });
         match self.replica.round(source) {
             Err(packmaster_core::replica::ReplicaError::Diverged(_)) => return false,
@@ -380,7 +380,7 @@ impl Standby {
     }
 
     /// As `replicate --archive` does it. Returns the number of added bytes.
-    pub fn run(&mut self, source: &Shared, now_us: u64) -> Result<u64, WriteError> {
+    pub fn run(&mut self, source: &SharedSource, now_us: u64) -> Result<u64, WriteError> {
         for _ in 0..2 {
             assert!(self.follow(source, now_us), "the replica has diverged");
             if let Written::Added(bytes) = self.archive()? {

@@ -13,7 +13,7 @@ use super::inspect::inspect;
 use super::names::{FolderName, HEAD, Piece};
 use super::object::encode;
 use super::prune::prune;
-use super::reader::{RestoreError, Wish};
+use super::reader::{RestoreError, RestorePoint};
 use super::store::Store;
 use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
 use super::writer::WriteError;
@@ -48,7 +48,7 @@ impl Site {
     }
 
     fn value(&self, moment: Option<Moment>) -> Result<u64, String> {
-        match self.store.restore(Wish { moment, ..Wish::default() }) {
+        match self.store.restore(RestorePoint { moment, ..RestorePoint::default() }) {
             Ok((file, _)) => Ok(value_in(&file).unwrap()),
             Err(RestoreError::Lacks { why, .. }) => Err(why),
             Err(RestoreError::Other(error)) => Err(error.to_string()),
@@ -90,7 +90,8 @@ fn the_loss_of_any_one_object_is_named() {
         for key in site.keys() {
             let store = site.store.copy();
             store.objects().remove(&key);
-            let Err(RestoreError::Lacks { why, .. }) = store.restore(Wish::default()) else {
+            let Err(RestoreError::Lacks { why, .. }) = store.restore(RestorePoint::default())
+            else {
                 panic!("{flavor:?}: restored without {key:?}");
             };
             assert!(why.contains(&format!("{}/{}", key.0, key.1)), "{why}");
@@ -274,7 +275,8 @@ fn archives_of_version_1_are_restored_and_continued() {
         gap.objects().retain(|(_, name), _| Piece::parse(name).unwrap().from != ends[0] as u64);
         damaged.flip(&site.keys().pop().unwrap(), 80);
         for (store, end) in [(gap, ends[0]), (damaged, ends[2])] {
-            let Err(RestoreError::Lacks { whole, .. }) = store.restore(Wish::default()) else {
+            let Err(RestoreError::Lacks { whole, .. }) = store.restore(RestorePoint::default())
+            else {
                 panic!()
             };
             assert_eq!(whole.unwrap().bytes, end as u64);

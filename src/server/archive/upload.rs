@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use packmaster_core::replica::{Held, ReplicaError, seal_of};
+use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
 use packmaster_core::shelf::{Found, Progress, Scan, TxMeta};
 
 use super::names::{FolderName, Piece};
@@ -23,7 +23,7 @@ pub struct Plan {
 /// `after` is the last piece that the folder has. `summary` is its own, or that of an empty file. Pieces end at
 /// multiples of `piece_bytes`, so that an interrupted upload, or that of another writer, has the same ones.
 pub fn plan(
-    held: &Held,
+    held: &ReplicaFile,
     after: Option<Piece>,
     mut summary: Summary,
     piece_bytes: u64,
@@ -76,7 +76,7 @@ pub fn plan(
     Ok(plan)
 }
 
-pub fn read(held: &Held, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
+pub fn read(held: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>, ReplicaError> {
     let mut bytes = vec![0; (to - from) as usize];
     held.file.read_at(from, &mut bytes)?;
     Ok(bytes)
@@ -94,12 +94,16 @@ pub struct Upload<'a> {
 
 impl Upload<'_> {
     /// Returns the number of bytes that were new. The first piece of a file is written last.
-    pub fn run(&self, held: &Held, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
+    pub fn run(
+        &self,
+        held: &ReplicaFile,
+        pieces: &[(Piece, Summary)],
+    ) -> Result<u64, ReplicaError> {
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
         Ok(self.all(held, rest)? + self.all(held, first)?)
     }
 
-    fn all(&self, held: &Held, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
+    fn all(&self, held: &ReplicaFile, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
         let waiting = Mutex::new(pieces.iter());
         let waiting = || waiting.lock().expect("nothing panics while it holds the lock");
         let lane = || -> Result<u64, ReplicaError> {
@@ -119,7 +123,12 @@ impl Upload<'_> {
         })
     }
 
-    fn one(&self, held: &Held, piece: &Piece, summary: &Summary) -> Result<u64, ReplicaError> {
+    fn one(
+        &self,
+        held: &ReplicaFile,
+        piece: &Piece,
+        summary: &Summary,
+    ) -> Result<u64, ReplicaError> {
         if self.listed.contains(piece) {
             match get_piece(self.store, self.folder, piece) {
                 Ok(_) => return Ok(0),

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use crate::system::wall_us;
 use packmaster_core::clock::{JumpFilter, START_GRACE_US};
-use packmaster_core::replica::{Held, Origin, ReplicaError, SourceError};
+use packmaster_core::replica::{Origin, ReplicaError, ReplicaFile, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
@@ -32,7 +32,7 @@ const PAGE: usize = 1000;
 /// A file to archive, and what is known about its source.
 #[derive(Clone)]
 pub struct Update {
-    pub held: Held,
+    pub held: ReplicaFile,
     pub cluster: Option<String>,
     /// As in `Provenance`.
     pub rollback: Option<Epoch>,
@@ -355,7 +355,7 @@ impl Writer {
         Ok(written)
     }
 
-    fn base_of(&mut self, held: &Held) -> Result<Base, ReplicaError> {
+    fn base_of(&mut self, held: &ReplicaFile) -> Result<Base, ReplicaError> {
         match &self.base {
             Some((file, base)) if Arc::ptr_eq(file, &held.file) => Ok(base.clone()),
             _ => {

@@ -1,6 +1,6 @@
 //! Says how a chained file ends, from its last bytes alone. Nothing is verified.
 
-use packmaster_core::replica::{Offered, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, parse_chain_record};
 use packmaster_core::types::{Chain, Epoch, Seq};
 
@@ -35,7 +35,7 @@ impl Last {
     /// For the first `len` bytes of a source's file.
     pub fn offered(
         source: &mut dyn Source,
-        file: &Offered,
+        file: &FileOffer,
         len: u64,
     ) -> Result<Option<Last>, SourceError> {
         if len > file.len {

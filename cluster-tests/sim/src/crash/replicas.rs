@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::ensure;
-use packmaster_core::replica::{Offered, Options, Replica, Shared, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Options, Replica, SharedSource, Source, SourceError};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
@@ -37,10 +37,10 @@ pub fn operations() -> Vec<Operation> {
 struct Given(Vec<u8>);
 
 impl Source for Given {
-    fn files(&mut self) -> Result<Vec<Offered>, SourceError> {
+    fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
         let (name, identity) =
             ("source".to_owned(), Chain(Sha1::digest(&self.0).into()).to_string());
-        Ok(vec![Offered { id: 0, name, identity, len: self.0.len() as u64 }])
+        Ok(vec![FileOffer { id: 0, name, identity, len: self.0.len() as u64 }])
     }
 
     fn read(&mut self, _: u32, offset: u64, buf: &mut [u8], _: u64) -> Result<(), SourceError> {
@@ -66,7 +66,7 @@ impl Source for Given {
 fn replicate(disk: &Arc<dyn Disk>, source: &[u8], rebase: bool) -> anyhow::Result<()> {
     let options = Options { rebase, ..Options::default() };
     let mut replica = Replica::new(disk.clone(), COPY, options, Box::new(|_, _| {}));
-    let source: Shared = Arc::new(Mutex::new(Given(source.to_vec())));
+    let source: SharedSource = Arc::new(Mutex::new(Given(source.to_vec())));
     replica.round(&source)?;
     replica.keep_note()?;
     Ok(())

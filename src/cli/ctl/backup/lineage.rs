@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use packmaster_core::replica::{KnownBase, Origin, Shared, base_of, locked};
+use packmaster_core::replica::{KnownBase, Origin, SharedSource, base_of, locked};
 use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation, Seq};
@@ -27,7 +27,7 @@ pub(super) struct Backup {
 
 /// What the cluster has and remembers.
 pub(super) struct Lineage<'a> {
-    source: Shared,
+    source: SharedSource,
     plan: &'a Plan,
     restores: Restores,
 }
@@ -55,7 +55,7 @@ impl Backup {
 
 impl<'a> Lineage<'a> {
     /// `restores`: oldest first.
-    pub fn new(source: Shared, plan: &'a Plan, restores: &[Restore]) -> Lineage<'a> {
+    pub fn new(source: SharedSource, plan: &'a Plan, restores: &[Restore]) -> Lineage<'a> {
         let of = |restore: &Restore| {
             let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
             // The seq is 0 for a state from a file, which need not have any of the cluster's commits.

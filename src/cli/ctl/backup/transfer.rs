@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use packmaster_core::replica::{
-    Offered, Provenance, ReplicaError, Shared, Source, SourceError, file_at,
+    FileOffer, Provenance, ReplicaError, SharedSource, Source, SourceError, file_at,
 };
 use packmaster_core::shelf::{Moment, Progress, Reached, Scan};
 use packmaster_core::storage::DiskError;
@@ -45,10 +45,10 @@ pub(super) struct Plan {
     pub provenance: Provenance,
     pub moment: Option<Moment>,
     /// The newest first.
-    pub files: Vec<Offered>,
+    pub files: Vec<FileOffer>,
     /// How the newest file ends.
     pub newest: Last,
-    chosen: Offered,
+    chosen: FileOffer,
 }
 
 /// A complete and verified copy.
@@ -75,7 +75,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// The node that has provided the end of the copy.
-    pub fn source(&self) -> Shared {
+    pub fn source(&self) -> SharedSource {
         self.nodes.clone()
     }
 
@@ -180,7 +180,7 @@ impl<'a> Transfer<'a> {
         ))
     }
 
-    fn plan(&self, files: Vec<Offered>, provenance: Provenance) -> Result<Plan, Setback> {
+    fn plan(&self, files: Vec<FileOffer>, provenance: Provenance) -> Result<Plan, Setback> {
         let newest = Last::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
         let newest = newest.map_err(of_node)?;
         let newest = newest.ok_or_else(|| of_node("its file does not end with a transaction"))?;
@@ -270,7 +270,7 @@ impl Write for Stream<'_> {
 /// A node's file that keeps what is read of it until it is written. So the very bytes are written that were verified.
 struct Reading {
     nodes: Arc<Mutex<Nodes>>,
-    file: Offered,
+    file: FileOffer,
     /// The number by which the present node knows the file.
     id: AtomicU32,
     /// Another node has the same bytes if its file has this transaction at the same place.
@@ -286,7 +286,7 @@ struct Pending {
 }
 
 impl Reading {
-    fn of(nodes: &Arc<Mutex<Nodes>>, file: &Offered) -> Result<Reading, SourceError> {
+    fn of(nodes: &Arc<Mutex<Nodes>>, file: &FileOffer) -> Result<Reading, SourceError> {
         let last = Last::offered(&mut *lock(nodes), file, file.len)?;
         Ok(Reading {
             nodes: nodes.clone(),

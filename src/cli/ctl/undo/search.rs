@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Result, anyhow, bail, ensure};
-use packmaster_core::replica::{Shared, Source, seal_of};
+use packmaster_core::replica::{SharedSource, Source, seal_of};
 use packmaster_core::shelf::{Found, Moment, Scan, refs};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Oid, Seq};
@@ -113,7 +113,7 @@ fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)
         .map_err(|why| anyhow!("no node has a file that a majority confirms as current ({why})"))?;
     let bases = lock(&nodes).provenance().unwrap_or_default().bases;
     let newest = offers.first().map_or(0, |offer| u64::from(offer.id));
-    let (source, mut files, mut oldest): (Shared, _, _) = (nodes, Vec::new(), Seq(0));
+    let (source, mut files, mut oldest): (SharedSource, _, _) = (nodes, Vec::new(), Seq(0));
     for (offer, generation) in offers.iter().zip((1..=newest).rev()) {
         if u64::from(offer.id) != generation {
             break;

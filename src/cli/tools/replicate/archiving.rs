@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use packmaster_core::replica::{Held, Provenance, Replica, ReplicaError};
+use packmaster_core::replica::{Provenance, Replica, ReplicaError, ReplicaFile};
 use packmaster_server::disk::last::Last;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
@@ -148,7 +148,7 @@ impl Archiver {
     }
 
     /// A failure costs only space, and is reported.
-    fn prune_if_due(&mut self, held: &Held) {
+    fn prune_if_due(&mut self, held: &ReplicaFile) {
         let is_due =
             |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
         let Some(keep) = self.keep.filter(is_due) else { return };

@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use packmaster_core::replica::{
-    Provenance, Replica, ReplicaError, Report, Shared, SourceError, Way, locked,
+    Provenance, Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, locked,
 };
 use packmaster_server::errln;
 use packmaster_server::runtime::backoff::Backoff;
@@ -45,7 +45,7 @@ struct Follower {
     archive: Option<Handover>,
     lag: Lag,
     stops: Arc<AtomicBool>,
-    source: Option<Shared>,
+    source: Option<SharedSource>,
     /// Of the last round that has succeeded.
     said: Option<Provenance>,
     current: Option<Current>,
@@ -178,7 +178,7 @@ impl Follower {
 
     fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: Current) {
         // A source that was put back has not what the replica has, so the replica is not known to be current.
-        let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == Way::Ahead);
+        let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
         if self.is_ahead {
             self.lag.lost();
             if !was_ahead {
@@ -198,7 +198,8 @@ impl Follower {
             );
         }
         // After the first round, appended transactions are not reported one by one.
-        let is_news = !matches!(report.way, Way::InStep | Way::Appended) || was_ahead;
+        let is_news =
+            !matches!(report.way, UpdateMethod::InStep | UpdateMethod::Appended) || was_ahead;
         if is_news || report.cut.is_some() || self.pause.is_some() || self.current.is_none() {
             tell(&self.args, report, said.as_ref(), current.at.elapsed());
         }
@@ -239,7 +240,7 @@ impl Follower {
     }
 
     /// Reads as much of the replica as is due.
-    fn reread(&mut self, source: &Shared) -> Result<(), ReplicaError> {
+    fn reread(&mut self, source: &SharedSource) -> Result<(), ReplicaError> {
         let now = Instant::now();
         self.rereading = match self.rereading {
             Rereading::Resting { until } if now < until && !self.replica.is_doubtful() => {

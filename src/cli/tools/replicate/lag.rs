@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::http::header;
 use axum::routing::get;
-use packmaster_core::replica::{Report, Way};
+use packmaster_core::replica::{Report, UpdateMethod};
 use packmaster_server::metrics;
 use packmaster_server::system::lock;
 use packmaster_server::telemetry::metrics::Exposition;
@@ -48,7 +48,7 @@ impl Lag {
         state.bytes = report.len;
         state.newest = report.newest;
         state.transactions += report.transactions;
-        state.packs += u64::from(report.way == Way::Rebased);
+        state.packs += u64::from(report.way == UpdateMethod::Rebased);
     }
 
     pub fn lost(&self) {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use packmaster_core::replica::{Offered, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_core::storage::task::generation_of;
 use packmaster_core::types::Chain;
 use packmaster_server::system::with_suffix;
@@ -88,7 +88,7 @@ fn failed(path: &Path, error: &std::io::Error) -> SourceError {
 }
 
 impl Source for LocalFiles {
-    fn files(&mut self) -> Result<Vec<Offered>> {
+    fn files(&mut self) -> Result<Vec<FileOffer>> {
         let newest = self.newest()?;
         let before = std::mem::replace(&mut self.open, vec![(self.path.clone(), newest)]);
         for path in self.older() {
@@ -105,7 +105,7 @@ impl Source for LocalFiles {
         if self.open.len() > 1 && !self.open.iter().any(is_known) {
             self.open.extend(before.into_iter().next());
         }
-        let mut offers: Vec<Offered> = Vec::new();
+        let mut offers: Vec<FileOffer> = Vec::new();
         for (id, (path, file)) in self.open.iter().enumerate() {
             let meta = file.metadata().map_err(|error| failed(path, &error))?;
             if !meta.is_file() {
@@ -115,7 +115,7 @@ impl Source for LocalFiles {
             // During a pack one file may have two names.
             if offers.iter().all(|offer| offer.identity != identity) {
                 let name = path.display().to_string();
-                offers.push(Offered { id: id as u32, name, identity, len: meta.len() });
+                offers.push(FileOffer { id: id as u32, name, identity, len: meta.len() });
             }
         }
         Ok(offers)

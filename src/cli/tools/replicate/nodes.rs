@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use packmaster_core::control::Role;
-use packmaster_core::replica::{Offered, Origin, Provenance, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Origin, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::control::Hello;
 use packmaster_server::config::host_and_port;
@@ -66,7 +66,7 @@ struct Node {
 
 /// A node's list of files.
 struct Listing {
-    files: Vec<Offered>,
+    files: Vec<FileOffer>,
     provenance: Provenance,
 }
 
@@ -84,7 +84,7 @@ impl Nodes {
     }
 
     /// As `Source::files`, with the details of a failure.
-    pub fn list(&mut self) -> Result<Vec<Offered>, NoNode> {
+    pub fn list(&mut self) -> Result<Vec<FileOffer>, NoNode> {
         if let Some(node) = &mut self.current {
             match node.list(&self.credentials, false) {
                 Ok(listing) => return Ok(self.accept(listing)),
@@ -111,7 +111,7 @@ impl Nodes {
         self.given.len().max(self.learned.len())
     }
 
-    fn accept(&mut self, listing: Listing) -> Vec<Offered> {
+    fn accept(&mut self, listing: Listing) -> Vec<FileOffer> {
         let Listing { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
             let peers = usable(&node.address, provenance.peers.iter());
@@ -292,7 +292,7 @@ impl From<NoNode> for SourceError {
 }
 
 impl Source for Nodes {
-    fn files(&mut self) -> Result<Vec<Offered>> {
+    fn files(&mut self) -> Result<Vec<FileOffer>> {
         Ok(self.list()?)
     }
 

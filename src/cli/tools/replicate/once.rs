@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
-    Replica, ReplicaError, Report, Shared, SourceError, Way, file_at, locked,
+    Replica, ReplicaError, Report, SharedSource, SourceError, UpdateMethod, file_at, locked,
 };
 use packmaster_core::shelf::Moment;
 use packmaster_server::errln;
@@ -45,7 +45,7 @@ pub(super) fn run(
     replica.keep_note().map_err(ReplicaError::from)?;
     let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
     // A file may merely lag behind another source of the replica. A majority cannot, and no archive must go on from it.
-    if report.way == Way::Ahead && (is_confirmed || archiver.is_some()) {
+    if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
         let why =
             format!("{} is older than the replica: it lacks its last transactions", args.source);
         return Err(ReplicaError::Diverged(why).into());
@@ -54,7 +54,7 @@ pub(super) fn run(
     archiver.map_or(Ok(()), |archiver| update_archive(&source, &mut replica, archiver, current))
 }
 
-fn copy(args: &Args, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
+fn copy(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Failure> {
     let source = reach(args).map_err(ReplicaError::from)?;
     // The round reports a source that fails.
     if let Some(moment @ Moment::Time(_)) = args.at.moment() {
@@ -96,7 +96,11 @@ fn no_majority(args: &Args, causes: &str) -> Failure {
     Failure::Advised { why, advice }
 }
 
-fn restore(args: &Args, place: &str, replica: &mut Replica) -> Result<(Shared, Report), Failure> {
+fn restore(
+    args: &Args,
+    place: &str,
+    replica: &mut Replica,
+) -> Result<(SharedSource, Report), Failure> {
     let reader = read_archive(args, place).map_err(ReplicaError::from)?;
     match archive::restore(&reader, replica, &mut |why| errln!("packmaster replicate: {why}")) {
         Ok(report) => {
@@ -133,7 +137,7 @@ fn advice(args: &Args, place: &str, whole: Option<&Whole>) -> String {
 }
 
 fn update_archive(
-    source: &Shared,
+    source: &SharedSource,
     replica: &mut Replica,
     mut archiver: Archiver,
     mut current: Current,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes};
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::replica::{Offered, Provenance, Source, SourceError};
+use packmaster_core::replica::{FileOffer, Provenance, Source, SourceError};
 use packmaster_core::types::Chain;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{
@@ -294,12 +294,12 @@ fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) ->
 }
 
 impl Source for Remote {
-    fn files(&mut self) -> Result<Vec<Offered>> {
+    fn files(&mut self) -> Result<Vec<FileOffer>> {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
         let reply = self.ask(Verb::ListFiles(list))?;
         self.provenance = reply.provenance.map(Provenance::from);
         let files = reply.files.into_iter();
-        let offered = |file: packmaster_proto::admin::OfferedFile| Offered {
+        let offered = |file: packmaster_proto::admin::OfferedFile| FileOffer {
             id: file.id,
             name: file.name,
             identity: file.identity,

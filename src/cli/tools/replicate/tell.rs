@@ -5,7 +5,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanDuration};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
-use packmaster_core::replica::{Provenance, Report, Way};
+use packmaster_core::replica::{Provenance, Report, UpdateMethod};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use serde_json::json;
@@ -23,12 +23,12 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     }
     if args.output == Output::Json {
         let (way, kept) = match &report.way {
-            Way::InStep => ("in step", None),
-            Way::Ahead => ("ahead", None),
-            Way::Begun => ("begun", None),
-            Way::Appended => ("appended", None),
-            Way::Rebased => ("rebased", None),
-            Way::Replaced { kept } => ("replaced", Some(kept)),
+            UpdateMethod::InStep => ("in step", None),
+            UpdateMethod::Ahead => ("ahead", None),
+            UpdateMethod::Begun => ("begun", None),
+            UpdateMethod::Appended => ("appended", None),
+            UpdateMethod::Rebased => ("rebased", None),
+            UpdateMethod::Replaced { kept } => ("replaced", Some(kept)),
         };
         let line = json!({
             "outcome": if stale.is_some() { "stale" } else { "in step" }, "stale": stale.is_some(),
@@ -39,14 +39,16 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         return print(&line.to_string());
     }
     let how = match &report.way {
-        Way::InStep if stale.is_some() => "unchanged".to_owned(),
-        Way::InStep => "already in step".to_owned(),
-        Way::Ahead => format!("has everything that {} has, and more", args.source),
-        Way::Begun => "created".to_owned(),
-        Way::Appended if report.transactions == 1 => "1 transaction appended".to_owned(),
-        Way::Appended => format!("{} transactions appended", report.transactions),
-        Way::Rebased => format!("{} was packed, and the replica has followed", args.source),
-        Way::Replaced { kept } => format!("created again; the old replica is {kept}"),
+        UpdateMethod::InStep if stale.is_some() => "unchanged".to_owned(),
+        UpdateMethod::InStep => "already in step".to_owned(),
+        UpdateMethod::Ahead => format!("has everything that {} has, and more", args.source),
+        UpdateMethod::Begun => "created".to_owned(),
+        UpdateMethod::Appended if report.transactions == 1 => "1 transaction appended".to_owned(),
+        UpdateMethod::Appended => format!("{} transactions appended", report.transactions),
+        UpdateMethod::Rebased => {
+            format!("{} was packed, and the replica has followed", args.source)
+        }
+        UpdateMethod::Replaced { kept } => format!("created again; the old replica is {kept}"),
     };
     let newest = match (newest, time) {
         (Some((seq, _)), Some(time)) => format!(", seq {seq} of {time}"),
@@ -62,7 +64,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         HumanBytes(saved),
         took.as_secs_f64(),
     ));
-    if report.way == Way::Ahead && !args.allow_stale {
+    if report.way == UpdateMethod::Ahead && !args.allow_stale {
         errln!(
             "if the source was put back on purpose, take its state, and keep the present replica beside it:\nnext: {}",
             command_with("--rebase")

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
-use packmaster_core::replica::Held;
+use packmaster_core::replica::ReplicaFile;
 use packmaster_core::storage::Disk;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
@@ -53,7 +53,7 @@ pub enum Call {
 
 struct Retired {
     number: u64,
-    held: Held,
+    held: ReplicaFile,
     link: Option<PathBuf>,
 }
 
@@ -84,7 +84,8 @@ impl Waiting {
             if let Some(number) = name.strip_prefix(&prefix).and_then(|number| number.parse().ok())
             {
                 let file = PosixDisk::read_only(dir).open(&name)?;
-                let held = Held { end: file.len()?, file, origin: None, copy: 0, archived: None };
+                let held =
+                    ReplicaFile { end: file.len()?, file, origin: None, copy: 0, archived: None };
                 left.push(Retired { number, held, link: Some(dir.join(name)) });
             }
         }
@@ -99,7 +100,7 @@ impl Waiting {
     }
 
     /// Takes the replica's file just before it loses its name.
-    pub fn retire(&self, held: Held) {
+    pub fn retire(&self, held: ReplicaFile) {
         let mut state = lock(&self.0.state);
         let free = place(&self.0.replica)
             .ok()

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, Settings, check_setting};
 use packmaster_server::outln;
 
-use crate::tools::archive::{self, IdentityOption, UpTo, Wish};
+use crate::tools::archive::{self, IdentityOption, RestorePoint, UpTo};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
 use crate::tools::last::Last;
@@ -75,8 +75,10 @@ impl Restore {
             file.display()
         );
         let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;
-        let wish = Wish { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
-        let mut settings = take_state("serve", archive, wish, &self.identity, file)?.settings;
+        let restore_point =
+            RestorePoint { moment: self.at.moment(), up_to: self.up_to.clone(), with_older: false };
+        let mut settings =
+            take_state("serve", archive, restore_point, &self.identity, file)?.settings;
         settings.retain(|name, _| !name.starts_with(ARCHIVE));
         if self.take_over_archive {
             // Those of an earlier state could remove what is kept now, or encrypt to a key that was replaced.

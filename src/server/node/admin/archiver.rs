@@ -18,7 +18,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use packmaster_core::admin::generations::Generations;
 use packmaster_core::control::{ARCHIVE_URL, Settings};
 use packmaster_core::delays::ARCHIVE_FAILED_MS;
-use packmaster_core::replica::{Held, ReplicaError};
+use packmaster_core::replica::{ReplicaError, ReplicaFile};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::{Generation, Seq};
 use packmaster_proto::admin::admin_request::Verb;
@@ -415,8 +415,13 @@ impl Uploads {
         current: Option<Current>,
     ) -> Result<Written, WriteError> {
         let said = &files.provenance;
-        let held =
-            Held { file: file.file.clone(), end, origin: said.origin, copy: 0, archived: None };
+        let held = ReplicaFile {
+            file: file.file.clone(),
+            end,
+            origin: said.origin,
+            copy: 0,
+            archived: None,
+        };
         let cluster = Some(said.cluster.clone());
         let update = Update {
             held,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use super::note::Note;
 use super::pull::STEP_BYTES;
 use super::watch::Pass;
-use super::{Offered, Origin, Replica, ReplicaError, Shared, locked};
+use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
 use crate::shelf::{Found, Progress, Reached, Scan, ShelfError};
 use crate::storage::again::write_again;
 use crate::storage::{DiskError, DiskFile};
 
 /// A file that is or was the replica, for the writer of an archive.
 #[derive(Clone)]
-pub struct Held {
+pub struct ReplicaFile {
     /// It may be longer than `end`.
     pub file: Arc<dyn DiskFile>,
     /// The end of the last complete transaction.
@@ -26,14 +26,14 @@ pub struct Held {
 }
 
 /// The state of a replica.
-pub(super) struct Have {
+pub(super) struct ReplicaState {
     pub file: Arc<dyn DiskFile>,
     /// Its end is 0 if the file cannot be read at all.
     pub reached: Reached,
     /// The identity of the source's file with which it was last compared.
     pub of: Option<String>,
     /// That file, if the last round has found the replica to be its beginning.
-    pub offer: Option<Offered>,
+    pub offer: Option<FileOffer>,
     pub origin: Option<Origin>,
     pub archived: Option<String>,
     /// It is certainly durable up to this offset.
@@ -71,15 +71,15 @@ impl Replica {
     }
 
     /// The open replica, unless it may be damaged.
-    pub fn held(&self) -> Option<Held> {
+    pub fn held(&self) -> Option<ReplicaFile> {
         // Only the source can tell whether a plain file has the right bytes.
-        let is_sound = |have: &&Have| {
+        let is_sound = |have: &&ReplicaState| {
             have.damage.is_none() && (!have.is_changed || have.reached.chain().is_some())
         };
         self.have.as_ref().filter(is_sound).map(|have| have.held(self.copies))
     }
 
-    /// Sets `Held::archived`, unless the replica has been replaced since `copy`.
+    /// Sets `ReplicaFile::archived`, unless the replica has been replaced since `copy`.
     pub fn note_archived(&mut self, copy: u64, object: String) {
         if let Some(have) = self.have.as_mut().filter(|_| copy == self.copies) {
             have.archived = Some(object);
@@ -88,7 +88,8 @@ impl Replica {
 
     /// Writes the note, unless it is up to date.
     pub fn keep_note(&mut self) -> Result<(), DiskError> {
-        let is_known = |have: &&mut Have| have.synced == have.reached.end && have.damage.is_none();
+        let is_known =
+            |have: &&mut ReplicaState| have.synced == have.reached.end && have.damage.is_none();
         let Some(have) = self.have.as_mut().filter(is_known) else { return Ok(()) };
         let stamp = self.watch.trusted_stamp().filter(|_| !have.is_changed);
         let is_current = have.noted.as_ref().is_some_and(|noted| {
@@ -105,7 +106,7 @@ impl Replica {
     }
 
     /// Opens the existing replica; None if there is none.
-    fn open(&mut self) -> Result<Option<Have>, ReplicaError> {
+    fn open(&mut self) -> Result<Option<ReplicaState>, ReplicaError> {
         if !self.disk.exists(&self.name)? {
             return Ok(None);
         }
@@ -144,7 +145,7 @@ impl Replica {
             Some(error) => error.to_string(),
             None => format!("the transaction at offset {} is not complete any more", reached.end),
         });
-        Ok(Some(Have {
+        Ok(Some(ReplicaState {
             file,
             reached,
             of: fitting.as_ref().map(|note| note.source.clone()),
@@ -165,10 +166,10 @@ fn origin_of(note: &Note) -> Option<Origin> {
     Origin::from_hex(note.origin.as_deref()?)
 }
 
-impl Have {
+impl ReplicaState {
     /// For a file that is durable up to the end of `reached`.
-    pub fn fresh(file: Arc<dyn DiskFile>, reached: Reached, offer: &Offered) -> Have {
-        Have {
+    pub fn fresh(file: Arc<dyn DiskFile>, reached: Reached, offer: &FileOffer) -> ReplicaState {
+        ReplicaState {
             file,
             reached,
             of: Some(offer.identity.clone()),
@@ -184,9 +185,9 @@ impl Have {
         }
     }
 
-    pub fn held(&self, copy: u64) -> Held {
-        let Have { file, reached, origin, archived, .. } = self;
-        Held {
+    pub fn held(&self, copy: u64) -> ReplicaFile {
+        let ReplicaState { file, reached, origin, archived, .. } = self;
+        ReplicaFile {
             file: file.clone(),
             end: reached.end,
             origin: *origin,
@@ -204,7 +205,7 @@ impl Have {
     }
 
     /// Records that the replica is the beginning of this file.
-    pub fn compared_with(&mut self, source: &Shared, offer: &Offered) {
+    pub fn compared_with(&mut self, source: &SharedSource, offer: &FileOffer) {
         self.offer = Some(offer.clone());
         self.origin = locked(source).provenance().and_then(|said| said.origin).or(self.origin);
     }
@@ -213,8 +214,8 @@ impl Have {
     /// source is still the same.
     pub fn damage_beside(
         &self,
-        source: &Shared,
-        offers: &[Offered],
+        source: &SharedSource,
+        offers: &[FileOffer],
     ) -> Result<Option<String>, ReplicaError> {
         let Some(note) = &self.note else { return Ok(None) };
         let is_plain = self.reached.chain().is_none();
@@ -232,7 +233,7 @@ impl Have {
     }
 
     /// For a replica that is longer than this file: whether it has got the rest from somewhere else.
-    pub fn was_extended(&self, offer: &Offered) -> bool {
+    pub fn was_extended(&self, offer: &FileOffer) -> bool {
         let is_explained = |note: &Note| note.source != offer.identity || note.synced > offer.len;
         self.is_changed && !self.note.as_ref().is_none_or(is_explained)
     }
