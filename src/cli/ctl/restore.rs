@@ -22,7 +22,7 @@ use self::interrupt::Interrupt;
 use self::plan::Planned;
 use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::{IdentityOption, RestorePoint, UpTo};
+use crate::tools::archive::{FolderPrefix, IdentityOption, RestorePoint};
 use crate::tools::from_archive::take_state;
 use crate::tools::shelf::past::At;
 use crate::tools::{command_with, error_text};
@@ -52,7 +52,7 @@ pub struct Args {
     from: Option<String>,
     /// Take the file in this folder of the archive, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
-    up_to: Option<UpTo>,
+    up_to: Option<FolderPrefix>,
     #[command(flatten)]
     identity: IdentityOption,
     /// Show what would change, and change nothing

@@ -5,10 +5,12 @@ use std::process::ExitCode;
 use indicatif::HumanBytes;
 use packmaster_core::admin::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
-    Current, IdentityOption, Keys, Reader, RestoreError, RestorePoint, UpTo, Update, Whole,
-    WriteError, Writer, Written, newest_settings, open, restore,
+    CurrentState, FolderPrefix, IdentityOption, Keys, Reader, RestoreError, RestorePoint, Update,
+    VerifiedState, WriteError, WriteOutcome, Writer, newest_settings, open, restore,
 };
-use packmaster_server::archive::{Encryption, Findings, Point, Range, gap, inspect_with, words};
+use packmaster_server::archive::{
+    Encryption, Inventory, Range, TransactionRef, gap, inspect_with, words,
+};
 use packmaster_server::errln;
 use serde_json::json;
 
@@ -70,7 +72,7 @@ pub fn run(verb: Verb) -> ExitCode {
     ExitCode::from(u8::from(!found.is_ok_and(|found| found.is_sound())))
 }
 
-fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
+fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
     let mut lines = Vec::new();
     let newest = found.ranges.last().map(|range| range.timeline);
     for (nth, range) in found.ranges.iter().enumerate() {
@@ -94,7 +96,7 @@ fn as_text(found: &Findings, place: &str, reads_all: bool) -> String {
         }
         lines.push(format!("  {}", range.folder));
         match (&range.whole, range.first) {
-            (Some(Whole { last: Some(last), bytes, .. }), Some(first)) => {
+            (Some(VerifiedState { last: Some(last), bytes, .. }), Some(first)) => {
                 lines.push(format!("    from {}", words::point(first)));
                 lines.push(format!("    to   {}, {}", words::point(*last), HumanBytes(*bytes)));
             }
@@ -150,8 +152,8 @@ fn encryption_text(encryption: &Encryption) -> String {
     }
 }
 
-fn as_json(found: &Findings, reads_all: bool) -> serde_json::Value {
-    let time = |point: Option<Point>| {
+fn as_json(found: &Inventory, reads_all: bool) -> serde_json::Value {
+    let time = |point: Option<TransactionRef>| {
         point.filter(|point| point.time_us > 0).map(|point| words::time(point.time_us))
     };
     let range = |range: &Range| {

@@ -23,7 +23,7 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::Remote;
 use serde_json::json;
 
-use crate::tools::archive::{self, IdentityOption, Keys, Reader, RestorePoint, UpTo};
+use crate::tools::archive::{self, FolderPrefix, IdentityOption, Keys, Reader, RestorePoint};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::At;
 use crate::tools::{command_with, error_text, place, print, progress};
@@ -106,7 +106,7 @@ pub struct Args {
     identity: IdentityOption,
     /// With an archive as source: take the file in this folder, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
-    up_to: Option<UpTo>,
+    up_to: Option<FolderPrefix>,
     /// Only for a new replica.
     #[command(flatten)]
     at: At,

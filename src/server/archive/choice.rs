@@ -5,7 +5,7 @@ use packmaster_core::shelf::Moment;
 
 use super::folder::Folder;
 use super::names::{FolderName, Piece};
-use super::object::Point;
+use super::object::TransactionRef;
 use super::survey::Survey;
 use super::words;
 use crate::false_times::FUTURE_US;
@@ -13,19 +13,21 @@ use crate::system::wall_us;
 
 /// A folder, and perhaps the piece at which its file is to end.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct UpTo {
+pub struct FolderPrefix {
     pub folder: FolderName,
     pub piece: Option<Piece>,
 }
 
-impl std::str::FromStr for UpTo {
+impl std::str::FromStr for FolderPrefix {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<UpTo, String> {
+    fn from_str(text: &str) -> Result<FolderPrefix, String> {
         let (folder, piece) = text.split_once('/').unwrap_or((text, ""));
         let piece = (!piece.is_empty()).then(|| Piece::parse(piece));
         match FolderName::parse(folder) {
-            Some(folder) if piece != Some(None) => Ok(UpTo { folder, piece: piece.flatten() }),
+            Some(folder) if piece != Some(None) => {
+                Ok(FolderPrefix { folder, piece: piece.flatten() })
+            }
             _ => {
                 Err("expected FOLDER or FOLDER/OBJECT, as `packmaster archive list` names them"
                     .into())
@@ -34,7 +36,7 @@ impl std::str::FromStr for UpTo {
     }
 }
 
-impl std::fmt::Display for UpTo {
+impl std::fmt::Display for FolderPrefix {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.folder)?;
         self.piece.iter().try_for_each(|piece| write!(f, "/{piece}"))
@@ -43,7 +45,7 @@ impl std::fmt::Display for UpTo {
 
 /// Why a state cannot be restored.
 #[derive(Debug)]
-pub struct Lack {
+pub struct RestoreObstacle {
     pub why: String,
     /// The newest whole state before it is in one of this many folders, from the oldest on.
     pub folders: usize,
@@ -51,14 +53,14 @@ pub struct Lack {
 
 /// A state whose objects have all been read and found sound.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Whole {
-    pub up_to: UpTo,
+pub struct VerifiedState {
+    pub up_to: FolderPrefix,
     /// None for a plain file.
-    pub last: Option<Point>,
+    pub last: Option<TransactionRef>,
     pub bytes: u64,
 }
 
-impl Whole {
+impl VerifiedState {
     /// The options that restore it.
     pub fn options(&self) -> String {
         let seq = self.last.map(|last| format!(" --at-seq {}", last.seq));
@@ -67,25 +69,25 @@ impl Whole {
 }
 
 /// The index of a folder.
-pub type Choice = Result<usize, Lack>;
+pub type Choice = Result<usize, RestoreObstacle>;
 
 /// Without a moment: the newest state.
 pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, SourceError> {
     let folders = survey.folders.len();
     if let Some(why) = survey.tie() {
         let why = format!("{why}: choose one with --up-to FOLDER");
-        return Ok(Err(Lack { why, folders: 0 }));
+        return Ok(Err(RestoreObstacle { why, folders: 0 }));
     }
     let Some(moment) = moment else {
         let newest = survey.folders.last_mut().expect("an archive has a folder");
         newest.examine()?;
         let fault = newest.fault().or(survey.doubt.clone());
-        return Ok(fault.map_or(Ok(folders - 1), |why| Err(Lack { why, folders })));
+        return Ok(fault.map_or(Ok(folders - 1), |why| Err(RestoreObstacle { why, folders })));
     };
     let folders = in_effect(survey, moment)?;
-    let mut lack: Option<(u32, Lack)> = None;
+    let mut lack: Option<(u32, RestoreObstacle)> = None;
     // Where the folder after the present one begins, and its timeline.
-    let (mut first, mut first_timeline) = (None::<Point>, 0);
+    let (mut first, mut first_timeline) = (None::<TransactionRef>, 0);
     for nth in (0..folders).rev() {
         let is_last = nth + 1 == survey.folders.len();
         let folder = &mut survey.folders[nth];
@@ -110,14 +112,14 @@ pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, Sou
         let why = fault.or(survey.doubt.clone().filter(|_| is_last));
         let why = why.unwrap_or_else(|| beyond(&survey.folders[nth], moment, first));
         let timeline = survey.folders[nth].name.timeline;
-        lack.get_or_insert((timeline, Lack { why, folders: nth + 1 }));
+        lack.get_or_insert((timeline, RestoreObstacle { why, folders: nth + 1 }));
         if begins.is_some() && survey.folders[nth].fault().is_none() {
             break;
         }
     }
     Ok(Err(lack.map(|(_, lack)| lack).unwrap_or_else(|| {
         let first = words::point(first.unwrap_or_default());
-        Lack { why: format!("the oldest available state is {first}"), folders: 0 }
+        RestoreObstacle { why: format!("the oldest available state is {first}"), folders: 0 }
     })))
 }
 
@@ -150,7 +152,7 @@ fn in_effect(survey: &mut Survey, moment: Moment) -> Result<usize, SourceError> 
     Ok(folders)
 }
 
-fn is_before(moment: Moment, point: Point) -> bool {
+fn is_before(moment: Moment, point: TransactionRef) -> bool {
     match moment {
         Moment::Seq(seq) => seq.0 < point.seq,
         Moment::Time(time_us) => time_us < point.time_us,
@@ -169,7 +171,7 @@ fn has(folder: &Folder, moment: Moment) -> bool {
 }
 
 /// Why a sound folder that begins before the moment does not have it. `next` is where the next folder begins.
-fn beyond(folder: &Folder, moment: Moment, next: Option<Point>) -> String {
+fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> String {
     let summary = folder.summary();
     let Some(last) = summary.last() else {
         return "the archive has a plain Durus file there, which contains neither seqs nor times"
@@ -199,8 +201,8 @@ fn beyond(folder: &Folder, moment: Moment, next: Option<Point>) -> String {
 }
 
 /// The newest state in these folders that is whole. Reads all of its objects.
-pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<Whole>, ReplicaError> {
-    let mut best: Option<(u32, Whole)> = None;
+pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<VerifiedState>, ReplicaError> {
+    let mut best: Option<(u32, VerifiedState)> = None;
     for folder in folders.iter_mut().rev() {
         // The file before a pack may go further than the remains of the file after it.
         if let Some((timeline, whole)) = &best {
@@ -223,19 +225,19 @@ pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<Whole>, ReplicaErro
     Ok(best.map(|(_, whole)| whole))
 }
 
-fn seq_of(point: Option<Point>) -> Option<u64> {
+fn seq_of(point: Option<TransactionRef>) -> Option<u64> {
     point.map(|point| point.seq)
 }
 
 /// The state at the end of the row; None if that is before the seal, which alone proves the base.
-pub fn whole_part(folder: &Folder) -> Option<Whole> {
+pub fn whole_part(folder: &Folder) -> Option<VerifiedState> {
     let summary = folder.summary();
     let state = summary.state.as_ref()?;
     if folder.name.base.generation.is_some() && state.chained.is_none() {
         return None;
     }
-    let up_to = UpTo { folder: folder.name.clone(), piece: folder.row().last().copied() };
-    Some(Whole {
+    let up_to = FolderPrefix { folder: folder.name.clone(), piece: folder.row().last().copied() };
+    Some(VerifiedState {
         up_to,
         last: summary.last().filter(|_| state.foreign.is_none()),
         bytes: state.end,

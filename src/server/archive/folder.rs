@@ -11,7 +11,7 @@ use packmaster_core::types::Chain;
 use super::encoding::key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, Next, ObjectError, Summary, get_piece};
+use super::object::{self, Head, NextFolder, ObjectError, Summary, get_piece};
 use super::store::Store;
 use super::version_1;
 
@@ -110,7 +110,7 @@ impl Folder {
         of_object(object::get(&*self.store, &self.name, HEAD))
     }
 
-    pub fn read_next(&self) -> Result<Result<Next, ObjectError>, SourceError> {
+    pub fn read_next(&self) -> Result<Result<NextFolder, ObjectError>, SourceError> {
         of_object(object::get(&*self.store, &self.name, NEXT))
     }
 

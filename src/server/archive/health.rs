@@ -11,12 +11,12 @@ use packmaster_proto::control::ArchiveReport;
 
 use super::encoding::key_names;
 use super::folder::{Encryption, Folder};
-use super::inspect::{Findings, gap, inspect_survey};
+use super::inspect::{Inventory, gap, inspect_survey};
 use super::names::FolderName;
 use super::store::Store;
 use super::survey::Survey;
 use super::words;
-use super::writer::{Expected, Writer};
+use super::writer::{ExpectedEnd, Writer};
 use crate::system::lock;
 
 /// A longer text is cut, since every heartbeat's report carries it.
@@ -30,7 +30,7 @@ pub struct Health {
 /// One listing of the archive, with its findings.
 pub struct Review {
     pub(super) survey: Survey,
-    pub(super) findings: Findings,
+    pub(super) findings: Inventory,
 }
 
 impl Review {
@@ -102,9 +102,9 @@ impl Health {
     }
 
     /// For the next update.
-    pub fn expected(&self) -> Option<Expected> {
+    pub fn expected(&self) -> Option<ExpectedEnd> {
         let report = self.lock();
-        let expected = Expected { folder: FolderName::parse(&report.folder), end: report.end };
+        let expected = ExpectedEnd { folder: FolderName::parse(&report.folder), end: report.end };
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
@@ -180,7 +180,7 @@ impl Health {
         kept_since_us: u64,
     ) -> Result<Review, ReplicaError> {
         let (review, is_of_all) = Review::of(store)?;
-        let Findings { ranges, faults, .. } = &review.findings;
+        let Inventory { ranges, faults, .. } = &review.findings;
         let fault = ranges.iter().rev().find_map(|range| range.fault.as_ref()).or(faults.first());
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
         let gap = gap.map(|(last, first)| {

@@ -20,7 +20,7 @@ use super::names::Piece;
 use super::reader::RestorePoint;
 use super::store::Store;
 use super::testing::{Database, Flavor, MemStore, value_in};
-use super::writer::{Current, Update, WriteError, Writer, Written};
+use super::writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};
 
 const DAY_US: u64 = 86_400_000_000;
 
@@ -92,7 +92,7 @@ impl World {
         let (file, end) = (disk.open("file").unwrap(), self.database.bytes().len() as u64);
         let held =
             ReplicaFile { file, end, origin: self.database.said.origin, copy: 0, archived: None };
-        let current = Some(Current { at: Instant::now(), wall_us: self.now_us });
+        let current = Some(CurrentState { at: Instant::now(), wall_us: self.now_us });
         let update = Update {
             held,
             cluster: None,
@@ -105,7 +105,7 @@ impl World {
             writer.expected =
                 health.expected().filter(|_| self.mutant != Some(Mutant::ExpectsNothing));
             match writer.update(&update, 0) {
-                Ok(Written::Added(_)) => break,
+                Ok(WriteOutcome::Added(_)) => break,
                 Err(WriteError::Missing(why)) if self.local.is_none() => health.note_lost(&why),
                 Err(WriteError::Missing(why)) => {
                     health.note_missing(&why);

@@ -7,10 +7,10 @@ use packmaster_core::admin::shell::printable;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Found, Progress, Scan};
 
-use super::choice::{Whole, whole_part};
+use super::choice::{VerifiedState, whole_part};
 use super::folder::{Encryption, Folder};
 use super::names::NEXT;
-use super::object::{ObjectError, Point, get_piece};
+use super::object::{ObjectError, TransactionRef, get_piece};
 use super::store::Store;
 use super::survey::Survey;
 use crate::disk::HashBehind;
@@ -24,9 +24,9 @@ pub struct Range {
     pub timeline: u32,
     pub cluster: Option<String>,
     pub origin: Option<String>,
-    pub first: Option<Point>,
+    pub first: Option<TransactionRef>,
     /// Its end; None if nothing can be restored.
-    pub whole: Option<Whole>,
+    pub whole: Option<VerifiedState>,
     pub current_us: Option<u64>,
     pub fault: Option<String>,
     /// It is encrypted, and there is no identity.
@@ -35,7 +35,7 @@ pub struct Range {
 }
 
 /// What can be restored from an archive.
-pub struct Findings {
+pub struct Inventory {
     pub ranges: Vec<Range>,
     /// Faults of the archive as a whole.
     pub faults: Vec<String>,
@@ -43,14 +43,14 @@ pub struct Findings {
     pub remarks: Vec<String>,
 }
 
-impl Findings {
+impl Inventory {
     pub fn is_sound(&self) -> bool {
         self.faults.is_empty() && self.ranges.iter().all(|range| range.fault.is_none())
     }
 }
 
 #[cfg(test)]
-pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Findings, ReplicaError> {
+pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Inventory, ReplicaError> {
     inspect_with(store, reads_all, &mut |_, _| {})
 }
 
@@ -59,7 +59,7 @@ pub fn inspect_with(
     store: &Arc<dyn Store>,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Findings, ReplicaError> {
+) -> Result<Inventory, ReplicaError> {
     inspect_survey(store, &mut Survey::of(store)?, reads_all, progress)
 }
 
@@ -69,7 +69,7 @@ pub(super) fn inspect_survey(
     survey: &mut Survey,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Findings, ReplicaError> {
+) -> Result<Inventory, ReplicaError> {
     if survey.folders.is_empty() && survey.unfinished.is_empty() {
         let why =
             "this is not an archive: the setting archive.url or replicate --archive creates one";
@@ -112,7 +112,7 @@ pub(super) fn inspect_survey(
             encryption: folder.encryption()?,
         });
     }
-    Ok(Findings { ranges, faults, remarks })
+    Ok(Inventory { ranges, faults, remarks })
 }
 
 /// Reads the folder's file as a restore does, and verifies its chain.
@@ -154,7 +154,7 @@ fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, Sou
 }
 
 /// The states that lie between two ranges and are in neither.
-pub fn gap(before: &Range, after: &Range) -> Option<(Point, Point)> {
+pub fn gap(before: &Range, after: &Range) -> Option<(TransactionRef, TransactionRef)> {
     let (last, first) = (before.whole.as_ref()?.last?, after.first?);
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
 }

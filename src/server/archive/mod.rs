@@ -45,13 +45,13 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{UpTo, Whole};
+pub use choice::{FolderPrefix, VerifiedState};
 pub use encoding::{IdentityOption, Keys};
 pub use folder::Encryption;
 pub use health::{Health, Review};
-pub use inspect::{Findings, Range, gap, inspect_with, newest_settings};
-pub use object::{Point, Summary};
+pub use inspect::{Inventory, Range, gap, inspect_with, newest_settings};
+pub use object::{Summary, TransactionRef};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};
 pub use store::{Store, local_path, open};
-pub use writer::{Current, Update, WriteError, Writer, Written};
+pub use writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};

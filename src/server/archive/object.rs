@@ -43,7 +43,7 @@ pub struct Summary {
     pub origin: Option<String>,
     pub cluster: Option<String>,
     /// The seq of the first seal, and the first time that is not 0.
-    pub first: Option<Point>,
+    pub first: Option<TransactionRef>,
     /// None inside the base.
     pub state: Option<State>,
     /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
@@ -61,7 +61,7 @@ pub struct Summary {
 
 /// A transaction as people name it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Point {
+pub struct TransactionRef {
     pub seq: u64,
     pub time_us: u64,
 }
@@ -72,12 +72,12 @@ pub struct State {
     pub end: u64,
     /// Where transactions of stock Durus begin after the last seal.
     pub foreign: Option<u64>,
-    pub chained: Option<Chained>,
+    pub chained: Option<ChainEnd>,
 }
 
 /// The last seal, and the newest chained transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Chained {
+pub struct ChainEnd {
     pub generation: u64,
     pub cut: u64,
     pub previous_chain: String,
@@ -97,7 +97,7 @@ pub struct Head {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Next {
+pub struct NextFolder {
     pub folder: String,
     /// If that folder begins a timeline: the time of its first transaction after the rollback.
     pub since_us: Option<u64>,
@@ -105,18 +105,18 @@ pub struct Next {
 
 impl Summary {
     /// The newest chained transaction.
-    pub fn chained(&self) -> Option<&Chained> {
+    pub fn chained(&self) -> Option<&ChainEnd> {
         self.state.as_ref()?.chained.as_ref()
     }
 
-    pub fn last(&self) -> Option<Point> {
-        self.chained().map(|last| Point { seq: last.seq, time_us: last.time_us })
+    pub fn last(&self) -> Option<TransactionRef> {
+        self.chained().map(|last| TransactionRef { seq: last.seq, time_us: last.time_us })
     }
 }
 
 impl State {
     pub fn of(reached: &Reached) -> State {
-        let chained = reached.sealed.map(|(seal, tip)| Chained {
+        let chained = reached.sealed.map(|(seal, tip)| ChainEnd {
             generation: seal.generation.0,
             cut: seal.cut.0,
             previous_chain: seal.previous_chain.to_string(),

@@ -15,7 +15,7 @@ use super::names::{HEAD, NEXT};
 use super::reader::{RestoreError, RestorePoint};
 use super::store::Store;
 use super::testing::{Database, Event, Flavor, MemStore, Standby, value_in};
-use super::writer::{WriteError, Written};
+use super::writer::{WriteError, WriteOutcome};
 
 const STEPS: usize = 40;
 
@@ -122,15 +122,15 @@ impl World {
         self.attempted.push(self.copied[nth].clone());
     }
 
-    fn on_written(&mut self, nth: usize, written: &Result<Written, WriteError>) {
+    fn on_written(&mut self, nth: usize, written: &Result<WriteOutcome, WriteError>) {
         match written {
-            Ok(Written::Added(_)) => {
+            Ok(WriteOutcome::Added(_)) => {
                 self.ever_promised.extend(&self.copied[nth]);
                 if !self.promised.starts_with(&self.copied[nth]) {
                     self.promised = self.copied[nth].clone();
                 }
             }
-            Ok(Written::Undecided) => {}
+            Ok(WriteOutcome::Undecided) => {}
             Err(WriteError::Failed(_)) => self.is_interrupted = true,
             Err(refusal) => panic!("a writer of the archive's own history was refused: {refusal}"),
         }
@@ -142,7 +142,7 @@ impl World {
             self.follow(nth);
             let written = self.standbys[nth].lock().unwrap().archive();
             self.on_written(nth, &written);
-            if let Written::Added(_) = written.unwrap() {
+            if let WriteOutcome::Added(_) = written.unwrap() {
                 (self.is_interrupted, self.head_may_lag) = (false, false);
                 self.attempted.clear();
                 let newest = self.store.restore(RestorePoint::default());

@@ -10,7 +10,7 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use super::choice::whole_part;
 use super::folder::Folder;
 use super::names::{HEAD, NEXT};
-use super::object::Point;
+use super::object::TransactionRef;
 use super::store::Store;
 use super::survey::Survey;
 
@@ -18,7 +18,7 @@ use super::survey::Survey;
 pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
-) -> Result<Option<(usize, Point)>, ReplicaError> {
+) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {
     let mut survey = Survey::of(store)?;
     if survey.doubt.is_some() || survey.tie().is_some() {
         return Ok(None);
@@ -47,7 +47,7 @@ pub fn would_remove(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, Sourc
 fn first_needed(
     folders: &mut [Folder],
     since_us: u64,
-) -> Result<Option<(usize, Point)>, SourceError> {
+) -> Result<Option<(usize, TransactionRef)>, SourceError> {
     for nth in (0..folders.len()).rev() {
         folders[nth].examine()?;
         let first = whole_part(&folders[nth]).and(folders[nth].summary().first);

@@ -15,7 +15,7 @@ use packmaster_core::shelf::Moment;
 use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
-use super::choice::{self, Lack, UpTo, Whole};
+use super::choice::{self, FolderPrefix, RestoreObstacle, VerifiedState};
 use super::encoding::NEEDS_IDENTITY;
 use super::fetch::Fetcher;
 use super::object::Summary;
@@ -30,7 +30,7 @@ const HASH_BYTES: u64 = 1 << 20;
 #[derive(Clone, Default)]
 pub struct RestorePoint {
     pub moment: Option<Moment>,
-    pub up_to: Option<UpTo>,
+    pub up_to: Option<FolderPrefix>,
     /// The replica exists, and may need the files from before packs.
     pub with_older: bool,
 }
@@ -41,7 +41,7 @@ pub enum RestoreError {
     /// The archive lacks the state. `whole` is the newest one before it that it has.
     Lacks {
         why: String,
-        whole: Option<Box<Whole>>,
+        whole: Option<Box<VerifiedState>>,
     },
     Other(ReplicaError),
 }
@@ -62,7 +62,7 @@ pub struct Reader {
     survey: Option<Survey>,
     /// The offered folders by their index in the survey, the newest first.
     offered: Vec<(usize, Fetcher)>,
-    lack: Option<Lack>,
+    lack: Option<RestoreObstacle>,
 }
 
 impl Reader {
@@ -196,7 +196,7 @@ pub fn restore(
     tell: &mut dyn FnMut(&str),
 ) -> Result<Report, RestoreError> {
     let source: SharedSource = reader.clone();
-    let Lack { why, folders } = loop {
+    let RestoreObstacle { why, folders } = loop {
         let error = match replica.round(&source) {
             Ok(report) => return Ok(report),
             Err(error) => error,
@@ -216,7 +216,7 @@ pub fn restore(
     Err(RestoreError::Lacks { why, whole: whole.map(Box::new) })
 }
 
-impl std::fmt::Display for Whole {
+impl std::fmt::Display for VerifiedState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.last {
             Some(last) => f.write_str(&words::point(last)),

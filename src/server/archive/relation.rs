@@ -9,7 +9,7 @@ use packmaster_core::types::Seq;
 
 use super::folder::Folder;
 use super::names::{Base, FolderName, Piece};
-use super::object::Chained;
+use super::object::ChainEnd;
 use super::upload;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -140,7 +140,7 @@ impl Candidate<'_> {
 
     /// For the generation after the folder's, if the folder reaches its cut. The transactions after the cut are in both
     /// files. Chained onto the cut of the old one, they must give the folder's last chain.
-    fn overlap(&self, seal: &SealInfo, last: &Chained) -> Result<Relation, ReplicaError> {
+    fn overlap(&self, seal: &SealInfo, last: &ChainEnd) -> Result<Relation, ReplicaError> {
         let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
         let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
         scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {

@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::encoding::Keys;
 use super::reader::{Reader, RestoreError, RestorePoint, restore};
 use super::store::Store;
-use super::writer::{Current, Update, WriteError, Writer, Written};
+use super::writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -339,7 +339,7 @@ impl Standby {
 
     /// Returns false if the replica has diverged.
     pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
-        let current = Some(Current { at: Instant::now(), wall_us: now_us });
+        let current = Some(CurrentState { at: Instant::now(), wall_us: now_us });
         match self.replica.round(source) {
             Err(packmaster_core::replica::ReplicaError::Diverged(_)) => return false,
             round => _ = round.unwrap(),
@@ -354,8 +354,8 @@ impl Standby {
     }
 
     /// Archives what the last `follow` has copied.
-    pub fn archive(&mut self) -> Result<Written, WriteError> {
-        let Some(update) = self.update.clone() else { return Ok(Written::Undecided) };
+    pub fn archive(&mut self) -> Result<WriteOutcome, WriteError> {
+        let Some(update) = self.update.clone() else { return Ok(WriteOutcome::Undecided) };
         loop {
             let Some(held) = self.retired.lock().unwrap().first().cloned() else { break };
             let is_replaced = held.copy != update.held.copy;
@@ -375,7 +375,7 @@ impl Standby {
             self.replica.note_archived(copy, object);
         }
         self.replica.keep_note().unwrap();
-        self.rebase &= !matches!(written, Ok(Written::Added(_)));
+        self.rebase &= !matches!(written, Ok(WriteOutcome::Added(_)));
         written
     }
 
@@ -383,7 +383,7 @@ impl Standby {
     pub fn run(&mut self, source: &SharedSource, now_us: u64) -> Result<u64, WriteError> {
         for _ in 0..2 {
             assert!(self.follow(source, now_us), "the replica has diverged");
-            if let Written::Added(bytes) = self.archive()? {
+            if let WriteOutcome::Added(bytes) = self.archive()? {
                 return Ok(bytes);
             }
         }

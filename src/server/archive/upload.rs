@@ -10,7 +10,7 @@ use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
 use packmaster_core::shelf::{Found, Progress, Scan, TxMeta};
 
 use super::names::{FolderName, Piece};
-use super::object::{self, ObjectError, Point, State, Summary, get_piece};
+use super::object::{self, ObjectError, State, Summary, TransactionRef, get_piece};
 use super::store::Store;
 
 /// The pieces that a folder lacks.
@@ -52,7 +52,7 @@ pub fn plan(
                 if let Found::Seal { meta, .. } | Found::Chained { meta, .. } = found
                     && restore.is_none_or(|seal| meta.epoch > seal.epoch)
                 {
-                    let first = first.get_or_insert(Point { seq: meta.seq.0, time_us: 0 });
+                    let first = first.get_or_insert(TransactionRef { seq: meta.seq.0, time_us: 0 });
                     if first.time_us == 0 {
                         first.time_us = meta.time_us;
                     }

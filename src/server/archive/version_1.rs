@@ -6,7 +6,7 @@ use packmaster_core::replica::{ReplicaError, SourceError, seal_of};
 
 use super::fetch::Fetcher;
 use super::names::{FolderName, Piece};
-use super::object::{Chained, Point, State, Summary};
+use super::object::{ChainEnd, State, Summary, TransactionRef};
 use crate::disk::last::Last;
 
 /// A piece of this length may end anywhere. All others end with a transaction.
@@ -38,17 +38,17 @@ pub fn summary(name: &FolderName, row: &[Piece], file: &Fetcher) -> Result<Summa
     };
     let last = row.iter().rev().find(|piece| piece.len() < FULL_BYTES).or(row.last());
     let end = last.map_or(0, |piece| piece.to);
-    let chained = Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| Chained {
+    let chained = Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| ChainEnd {
         generation: name.base.generation.unwrap_or(1),
         epoch: last.epoch.0,
         seq: last.seq.0,
         time_us: last.time_us,
         offset: end,
         chain: last.chain.to_string(),
-        ..Chained::default()
+        ..ChainEnd::default()
     });
     let state = State { end, foreign: None, chained };
-    let first = seal.map(|(_, meta, _)| Point { seq: meta.seq.0, time_us: meta.time_us });
-    let first = first.or(state.chained.as_ref().map(|_| Point::default()));
+    let first = seal.map(|(_, meta, _)| TransactionRef { seq: meta.seq.0, time_us: meta.time_us });
+    let first = first.or(state.chained.as_ref().map(|_| TransactionRef::default()));
     Ok(Summary { first, state: Some(state), ..Summary::default() })
 }

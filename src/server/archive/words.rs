@@ -3,7 +3,7 @@
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::object::Point;
+use super::object::TransactionRef;
 
 /// With microseconds, so that the first and the last time of a range are inside it when they are typed.
 pub fn time(time_us: u64) -> String {
@@ -12,7 +12,7 @@ pub fn time(time_us: u64) -> String {
 }
 
 /// "seq 12 of 2026-12-19T14:00:00.123456Z". The seal of the first generation has no time.
-pub fn point(point: Point) -> String {
+pub fn point(point: TransactionRef) -> String {
     if point.time_us == 0 {
         format!("seq {}", point.seq)
     } else {

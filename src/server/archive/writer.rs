@@ -15,7 +15,7 @@ use packmaster_core::types::{Epoch, Now};
 
 use super::folder::{Encryption, Folder};
 use super::names::{Base, FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, Next, Summary};
+use super::object::{self, Head, NextFolder, Summary};
 use super::relation::{self, Candidate, Relation};
 use super::store::Store;
 use super::survey::Survey;
@@ -37,7 +37,7 @@ pub struct Update {
     /// As in `Provenance`.
     pub rollback: Option<Epoch>,
     /// When the source had nothing more than the file.
-    pub current: Option<Current>,
+    pub current: Option<CurrentState>,
     /// The user has asked for a rollback.
     pub rebase: bool,
     /// The replica has since been replaced by another copy, so this one does not begin an archive.
@@ -45,21 +45,21 @@ pub struct Update {
 }
 
 #[derive(Clone, Copy)]
-pub struct Current {
+pub struct CurrentState {
     pub at: Instant,
     /// Microseconds since 1970-01-01 UTC.
     pub wall_us: u64,
 }
 
-impl Current {
+impl CurrentState {
     /// To be taken before the source is asked.
-    pub fn now() -> Current {
-        Current { at: Instant::now(), wall_us: wall_us() }
+    pub fn now() -> CurrentState {
+        CurrentState { at: Instant::now(), wall_us: wall_us() }
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteOutcome {
     /// The archive has the whole file; this many bytes were new.
     Added(u64),
     /// The file does not continue the archive, but another writer may just have been faster. The next call decides,
@@ -88,13 +88,13 @@ impl From<SourceError> for WriteError {
 }
 
 /// How far some writer is known to have brought the archive.
-pub struct Expected {
+pub struct ExpectedEnd {
     /// None if that writer has not recorded it.
     pub(super) folder: Option<FolderName>,
     pub(super) end: u64,
 }
 
-impl Expected {
+impl ExpectedEnd {
     /// Why this is not that archive any more. One that has only lost some objects of its newest folder still is.
     fn why_missing(&self, survey: &Survey) -> Option<String> {
         let Some(newest) = survey.folders.last() else {
@@ -120,7 +120,7 @@ pub struct Writer {
     /// The database was restored from this archive, and may begin a timeline under any name.
     pub takes_over: bool,
     /// If the archive lacks this, nothing is written. None: an empty or older archive is simply written again.
-    pub expected: Option<Expected>,
+    pub expected: Option<ExpectedEnd>,
     /// The newest time in the archive when it was first listed.
     first_seen_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
@@ -232,11 +232,11 @@ impl Writer {
 
     /// Adds what the archive lacks. If nothing is new, the head is written only to say that the archive is current at
     /// least `idle_us` later than it says now.
-    pub fn update(&mut self, update: &Update, idle_us: u64) -> Result<Written, WriteError> {
+    pub fn update(&mut self, update: &Update, idle_us: u64) -> Result<WriteOutcome, WriteError> {
         let written =
             self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
-        self.is_undecided = matches!(written, Ok(Written::Undecided));
-        self.verifies_all &= !matches!(written, Ok(Written::Added(_)));
+        self.is_undecided = matches!(written, Ok(WriteOutcome::Undecided));
+        self.verifies_all &= !matches!(written, Ok(WriteOutcome::Added(_)));
         self.has_failed = matches!(written, Err(WriteError::Failed(_)));
         written
     }
@@ -273,7 +273,7 @@ impl Writer {
         survey: Survey,
         update: &Update,
         idle_us: u64,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<WriteOutcome, WriteError> {
         if let Some(why) = self.expected.as_ref().and_then(|expected| expected.why_missing(&survey))
         {
             return Err(WriteError::Missing(why));
@@ -285,7 +285,7 @@ impl Writer {
         let mut file = Candidate { held, base: &base, archived: archived.as_deref(), compared: 0 };
         let Some(newest) = survey.folders.last() else {
             if update.is_replaced {
-                return Ok(Written::Undecided);
+                return Ok(WriteOutcome::Undecided);
             }
             if self.archived.is_some() {
                 self.remarks.push("its objects were removed, so it is begun again".to_owned());
@@ -334,7 +334,7 @@ impl Writer {
         }
         if update.current.is_none_or(|current| current.at <= self.seen) {
             self.survey = Some(survey);
-            return Ok(Written::Undecided);
+            return Ok(WriteOutcome::Undecided);
         }
         if !is_rolled_back && !self.takes_over {
             let why = split.unwrap_or_else(|| why_not(newest, relation, is_other_cluster));
@@ -404,7 +404,7 @@ impl Writer {
         mut survey: Survey,
         update: &Update,
         idle_us: u64,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<WriteOutcome, WriteError> {
         let folder = survey.folders.last_mut().expect("the file continues this folder");
         let fault = folder.fault();
         let summary = self.summary_after(folder.summary(), folder.furthest().1, update);
@@ -438,7 +438,7 @@ impl Writer {
         self.remarks
             .extend(fault.map(|fault| format!("{fault}; it was written again from the replica")));
         self.finish(survey, update, None)?;
-        Ok(Written::Added(added))
+        Ok(WriteOutcome::Added(added))
     }
 
     /// Writes the whole file into a new folder.
@@ -447,7 +447,7 @@ impl Writer {
         mut survey: Survey,
         name: FolderName,
         update: &Update,
-    ) -> Result<Written, WriteError> {
+    ) -> Result<WriteOutcome, WriteError> {
         let before = survey.folders.last();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
         let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
@@ -496,7 +496,7 @@ impl Writer {
         self.finish(survey, update, since_us)?;
         // The next update looks for a rival folder.
         self.survey = None;
-        Ok(Written::Added(added))
+        Ok(WriteOutcome::Added(added))
     }
 
     fn upload(
@@ -540,7 +540,7 @@ impl Writer {
         if let [.., before, newest] = &mut survey.folders[..]
             && !before.lists_next
         {
-            let next = Next { folder: newest.name.to_string(), since_us };
+            let next = NextFolder { folder: newest.name.to_string(), since_us };
             let object = object::encode(&before.name, NEXT, &next);
             object::put(&*self.store, &before.name, NEXT, object)?;
             before.lists_next = true;

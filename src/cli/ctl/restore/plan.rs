@@ -16,7 +16,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, Upload};
 use packmaster_proto::control::RestoreSource;
-use packmaster_server::archive::{Point, Summary, words};
+use packmaster_server::archive::{Summary, TransactionRef, words};
 use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
 use serde_json::{Value, json};
@@ -149,7 +149,7 @@ impl Planned {
         let (file, reached) = read()
             .map_err(|error| refused(format!("cannot restore {name}: {}", error_text(&error))))?;
         let tip = reached.sealed.filter(|_| reached.foreign.is_none()).map(|(_, tip)| tip);
-        let last = tip.map(|tip| Point { seq: tip.seq.0, time_us: reached.time_us });
+        let last = tip.map(|tip| TransactionRef { seq: tip.seq.0, time_us: reached.time_us });
         let what =
             last.map_or(name.to_owned(), |last| format!("{} from {name}", words::point(last)));
         let own = tip.and_then(|tip| ask_any(client, State::AtSeq(tip.seq.0)).ok());
@@ -287,7 +287,7 @@ impl Planned {
 
     pub fn json(&self) -> Value {
         let (state, commits) = (self.plan.state.as_ref(), self.plan.given_up.as_ref());
-        let time = |point: Option<Point>| point.and_then(|point| rfc3339(point.time_us));
+        let time = |point: Option<TransactionRef>| point.and_then(|point| rfc3339(point.time_us));
         json!({
             "outcome": "done",
             "seq": state.map(|state| state.last.seq),

@@ -14,7 +14,7 @@ use packmaster_server::system::lock;
 use super::Failure;
 use super::lag::Lag;
 use super::waiting::{Call, Next, Waiting};
-use crate::tools::archive::{self, Current, Keys, Update, WriteError, Writer, Written};
+use crate::tools::archive::{self, CurrentState, Keys, Update, WriteError, WriteOutcome, Writer};
 use crate::tools::command_with;
 
 /// While nobody commits, the archive is told this often that it is still current.
@@ -53,7 +53,12 @@ pub struct Handover {
 
 impl Handover {
     /// Offers the replica's file to the writer. `said` and `current` are of the last round that has succeeded.
-    pub fn offer(&self, replica: &Replica, said: Option<&Provenance>, current: Option<Current>) {
+    pub fn offer(
+        &self,
+        replica: &Replica,
+        said: Option<&Provenance>,
+        current: Option<CurrentState>,
+    ) {
         let Some(held) = replica.held() else { return };
         let cluster = said.map(|said| said.cluster.clone());
         let rollback = said.filter(|said| said.confirmed).and_then(|said| said.rollback);
@@ -142,7 +147,7 @@ impl Archiver {
             errln!("{}: {remark}", self.place);
         }
         *lock(&self.handover.archived) = self.writer.archived();
-        let Written::Added(bytes) = written? else { return Ok(false) };
+        let WriteOutcome::Added(bytes) = written? else { return Ok(false) };
         self.added += bytes;
         Ok(true)
     }

@@ -22,7 +22,7 @@ use super::lag::Lag;
 use super::tell::tell;
 use super::waiting::Call;
 use super::{Args, Failure, node, reach};
-use crate::tools::archive::Current;
+use crate::tools::archive::CurrentState;
 
 /// Shortest time between two updates. Changes in between are copied together.
 const ROUNDS_APART: Duration = Duration::from_millis(50);
@@ -48,7 +48,7 @@ struct Follower {
     source: Option<SharedSource>,
     /// Of the last round that has succeeded.
     said: Option<Provenance>,
-    current: Option<Current>,
+    current: Option<CurrentState>,
     /// Some while the source is lost: the next pause.
     pause: Option<Backoff>,
     /// The source has had less than the replica in the last round.
@@ -156,7 +156,7 @@ impl Follower {
     }
 
     fn round(&mut self) -> Result<(), ReplicaError> {
-        let current = Current::now();
+        let current = CurrentState::now();
         let source = match &self.source {
             Some(source) => source.clone(),
             None => self.source.insert(reach(&self.args)?).clone(),
@@ -176,7 +176,7 @@ impl Follower {
         Ok(())
     }
 
-    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: Current) {
+    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: CurrentState) {
         // A source that was put back has not what the replica has, so the replica is not known to be current.
         let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
         if self.is_ahead {

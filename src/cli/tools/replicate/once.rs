@@ -13,7 +13,7 @@ use packmaster_server::system::lock;
 use super::archiving::Archiver;
 use super::tell::tell;
 use super::{Args, Failure, archived, node, reach, read_archive};
-use crate::tools::archive::{self, Current, RestoreError, Whole};
+use crate::tools::archive::{self, CurrentState, RestoreError, VerifiedState};
 use crate::tools::command_replacing;
 use crate::tools::source_file::check_times;
 
@@ -25,7 +25,7 @@ pub(super) fn run(
     mut replica: Replica,
     archiver: Option<Archiver>,
 ) -> Result<(), Failure> {
-    let current = Current::now();
+    let current = CurrentState::now();
     let copied = match archived(args) {
         Some(place) => restore(args, place, &mut replica),
         None => copy(args, &mut replica),
@@ -117,7 +117,7 @@ fn restore(
 }
 
 /// The way on from a restore that was refused.
-fn advice(args: &Args, place: &str, whole: Option<&Whole>) -> String {
+fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     let Some(whole) = whole else {
         let place = quoted(place);
         return format!(
@@ -140,7 +140,7 @@ fn update_archive(
     source: &SharedSource,
     replica: &mut Replica,
     mut archiver: Archiver,
-    mut current: Current,
+    mut current: CurrentState,
 ) -> Result<(), Failure> {
     let handover = archiver.handover();
     loop {
@@ -152,7 +152,7 @@ fn update_archive(
             Some(true) => break,
             // Either the source is older than the archive, or another writer has been faster. A second round tells.
             Some(false) => {
-                current = Current::now();
+                current = CurrentState::now();
                 replica.round(source)?;
             }
             None => {

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use packmaster_core::control::{ARCHIVE, ARCHIVE_URL, Settings, check_setting};
 use packmaster_server::outln;
 
-use crate::tools::archive::{self, IdentityOption, RestorePoint, UpTo};
+use crate::tools::archive::{self, FolderPrefix, IdentityOption, RestorePoint};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
 use crate::tools::last::Last;
@@ -26,7 +26,7 @@ pub(super) struct Restore {
     at: At,
     /// Take the file in this folder of the archive, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]")]
-    up_to: Option<UpTo>,
+    up_to: Option<FolderPrefix>,
     #[command(flatten)]
     identity: IdentityOption,
     /// Let the new cluster write to that archive, as a new timeline. The old cluster must be gone for good

@@ -32,7 +32,9 @@ use self::mount::MountCheck;
 use self::stored::StoredReport;
 use super::admin_gateway::AdminGateway;
 use super::files::{CoreClient, DataFile, Files};
-use crate::archive::{self, Current, Health, Keys, Store, Update, WriteError, Writer, Written};
+use crate::archive::{
+    self, CurrentState, Health, Keys, Store, Update, WriteError, WriteOutcome, Writer,
+};
 use crate::disk::last::Last;
 use crate::node::datadir::believed_time::BelievedTime;
 use crate::system::lock;
@@ -55,7 +57,7 @@ const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_0
 const SEARCH_FOR: Duration = Duration::from_secs(10);
 
 /// One term of this node as the archiver, with unchanged settings.
-struct Term {
+struct Assignment {
     orders: ArchiveOrders,
     settings: Settings,
     asker: CoreClient,
@@ -100,7 +102,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    let (mut term, mut reported) = (None::<Arc<Term>>, None);
+    let (mut term, mut reported) = (None::<Arc<Assignment>>, None);
     let (mut on_disk, mut stored) = StoredReport::read(directory);
     let (mut mount, mut believed_time) = (MountCheck::default(), BelievedTime::open(directory));
     while !asker.gateway.is_closed() {
@@ -138,7 +140,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             ended.is_over.store(true, Ordering::Relaxed);
         }
         if term.is_none() && orders.is_archiver {
-            term = Some(Term::begin(orders, known, time, asker, directory, log));
+            term = Some(Assignment::begin(orders, known, time, asker, directory, log));
         }
         term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
@@ -146,7 +148,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
 }
 
-impl Term {
+impl Assignment {
     fn begin(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
@@ -154,10 +156,10 @@ impl Term {
         asker: &CoreClient,
         directory: &Path,
         log: &Logger,
-    ) -> Arc<Term> {
+    ) -> Arc<Assignment> {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
         let settings = Settings::from_texts(&orders.settings);
-        let term = Arc::new(Term {
+        let term = Arc::new(Assignment {
             health: Health::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
@@ -213,7 +215,7 @@ impl Term {
         Ok(archive::open(&self.orders.url, true, keys)?)
     }
 
-    fn upload(self: Arc<Term>) {
+    fn upload(self: Arc<Assignment>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
         let (mut uploads, mut due) = (None, Instant::now());
         while self.rest_until(due) {
@@ -252,7 +254,7 @@ struct Uploads {
 }
 
 impl Uploads {
-    fn new(term: &Term, store: Arc<dyn Store>) -> Uploads {
+    fn new(term: &Assignment, store: Arc<dyn Store>) -> Uploads {
         let mut writer = Writer::new(store.clone());
         // More would take memory and processor time from the node.
         writer.lanes = 2;
@@ -272,9 +274,9 @@ impl Uploads {
     }
 
     /// Returns whether the archive has everything that was acknowledged before the call.
-    fn update(&mut self, term: &Arc<Term>) -> Result<bool> {
+    fn update(&mut self, term: &Arc<Assignment>) -> Result<bool> {
         let time = term.time();
-        let asked = Current { at: Instant::now(), wall_us: time.wall_us };
+        let asked = CurrentState { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
         let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
@@ -317,7 +319,12 @@ impl Uploads {
         Ok(true)
     }
 
-    fn write_all(&mut self, term: &Term, files: &Files, asked: Option<Current>) -> Result<bool> {
+    fn write_all(
+        &mut self,
+        term: &Assignment,
+        files: &Files,
+        asked: Option<CurrentState>,
+    ) -> Result<bool> {
         let newest = &files.all[0];
         self.writer.expected = term.health.expected();
         if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
@@ -334,7 +341,7 @@ impl Uploads {
     }
 
     /// If the archive lacks what was written, a directory may only be unmounted on this host. S3 is the same for all nodes.
-    fn on_failure(&mut self, term: &Term, error: anyhow::Error) -> Result<bool> {
+    fn on_failure(&mut self, term: &Assignment, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
         warn!(term.log, "the archive has lost its history, so a new copy begins"; "url" => &term.orders.url, "why" => why);
@@ -344,7 +351,7 @@ impl Uploads {
     }
 
     /// Adds what only the files from before packs have.
-    fn finish_older(&mut self, term: &Term, files: &Files) -> Result<()> {
+    fn finish_older(&mut self, term: &Assignment, files: &Files) -> Result<()> {
         // A store that has lost everything also gets the generations that the nodes have kept for it.
         let known = Some(term.health.report())
             .filter(|known| !known.lost.is_empty() && known.generation > 0);
@@ -381,7 +388,7 @@ impl Uploads {
     /// Returns the last transaction that it has of the cluster's history.
     fn add_older(
         &mut self,
-        term: &Term,
+        term: &Assignment,
         files: &Files,
         old: &DataFile,
     ) -> Result<Option<Seq>, WriteError> {
@@ -391,14 +398,14 @@ impl Uploads {
 
     fn write(
         &mut self,
-        term: &Term,
+        term: &Assignment,
         files: &Files,
         file: &DataFile,
         end: u64,
-        current: Option<Current>,
+        current: Option<CurrentState>,
     ) -> Result<bool> {
         match self.offer(term, files, file, end, current) {
-            Ok(written) => Ok(written != Written::Undecided),
+            Ok(written) => Ok(written != WriteOutcome::Undecided),
             Err(WriteError::NeedsRebase(why)) => bail!(
                 "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive continues it"
             ),
@@ -408,12 +415,12 @@ impl Uploads {
 
     fn offer(
         &mut self,
-        term: &Term,
+        term: &Assignment,
         files: &Files,
         file: &DataFile,
         end: u64,
-        current: Option<Current>,
-    ) -> Result<Written, WriteError> {
+        current: Option<CurrentState>,
+    ) -> Result<WriteOutcome, WriteError> {
         let said = &files.provenance;
         let held = ReplicaFile {
             file: file.file.clone(),
@@ -441,7 +448,7 @@ impl Uploads {
 
 /// Whether another node has a file of that generation. All searches of one update share the deadline `ends`.
 fn find_other_holder(
-    term: &Term,
+    term: &Assignment,
     generation: Generation,
     is_here: bool,
     ends: &mut Option<Instant>,
@@ -464,7 +471,7 @@ fn find_other_holder(
 }
 
 /// How many nodes answer and have a file of that generation.
-fn holders(term: &Term, generation: Generation) -> Result<usize> {
+fn holders(term: &Assignment, generation: Generation) -> Result<usize> {
     let reply = term.asker.ask(Verb::Generations(Default::default()))?;
     let all: Generations = serde_json::from_slice(&reply.json)?;
     let nodes = all.nodes.iter().filter(|node| node.answering);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use packmaster_core::replica::{ReplicaError, SourceError};
 use slog::{info, warn};
 
-use super::{IDLE_S3_EVERY, Term};
+use super::{Assignment, IDLE_S3_EVERY};
 use crate::archive::{self, Keys, Store, words};
 use crate::system::lock;
 
@@ -20,8 +20,8 @@ const AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// Old folders are removed at most this often. An attempt reads a whole folder, so after a failure it takes a day.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
-struct Upkeep<'a> {
-    term: &'a Term,
+struct ArchiveMaintenance<'a> {
+    term: &'a Assignment,
     store: Arc<dyn Store>,
     /// Of the last review.
     next_removal_us: Option<u64>,
@@ -38,11 +38,11 @@ struct Upkeep<'a> {
     verification_error: Option<String>,
 }
 
-pub(super) fn run(term: &Arc<Term>, store: Arc<dyn Store>) {
+pub(super) fn run(term: &Arc<Assignment>, store: Arc<dyn Store>) {
     let now = Instant::now();
-    let mut upkeep = Upkeep {
+    let mut upkeep = ArchiveMaintenance {
         term,
-        store: Arc::new(Paced { store, term: term.clone(), due: now.into() }),
+        store: Arc::new(PacedStore { store, term: term.clone(), due: now.into() }),
         next_removal_us: None,
         oldest_piece: None,
         lost_piece: None,
@@ -60,7 +60,7 @@ pub(super) fn run(term: &Arc<Term>, store: Arc<dyn Store>) {
     }
 }
 
-impl Upkeep<'_> {
+impl ArchiveMaintenance<'_> {
     /// At most `longest`, and no longer than `scrub.every`.
     fn pause(&self, longest: Duration) -> Duration {
         let every = Duration::from_millis(self.term.settings.scrub_every_ms);
@@ -183,14 +183,14 @@ impl Upkeep<'_> {
 }
 
 /// A store that is read no faster than `scrub.rate`, and not used after the term.
-struct Paced {
+struct PacedStore {
     store: Arc<dyn Store>,
-    term: Arc<Term>,
+    term: Arc<Assignment>,
     /// When the next read may begin.
     due: std::sync::Mutex<Instant>,
 }
 
-impl Paced {
+impl PacedStore {
     fn wait(&self, due: Instant) -> Result<(), SourceError> {
         self.term
             .rest_until(due)
@@ -199,7 +199,7 @@ impl Paced {
     }
 }
 
-impl Store for Paced {
+impl Store for PacedStore {
     fn list(
         &self,
         folder: Option<&str>,

@@ -14,7 +14,7 @@ use packmaster_proto::admin::plan_restore::State;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::{Point, words};
+use crate::archive::{TransactionRef, words};
 use crate::disk::last::Last;
 use crate::false_times;
 use crate::node::admin::files::{CoreClient, DataFile, Files};
@@ -56,7 +56,7 @@ pub struct PastState {
     pub generation: u64,
     pub base_hash: String,
     pub chain: String,
-    pub last: Point,
+    pub last: TransactionRef,
 }
 
 /// Numbers of objects.
@@ -70,15 +70,15 @@ pub struct Changes {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Commits {
     pub count: u64,
-    pub first: Option<Point>,
-    pub last: Option<Point>,
+    pub first: Option<TransactionRef>,
+    pub last: Option<TransactionRef>,
     /// The newest ones, if a list was asked for.
     pub listed: VecDeque<Commit>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Commit {
-    pub at: Point,
+    pub at: TransactionRef,
     pub objects: usize,
     pub classes: BTreeSet<String>,
     /// By a restore.
@@ -163,10 +163,10 @@ fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<Objects>
 
 /// The objects at that moment, and whether the current file has them.
 fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool)> {
-    let mut later: Option<(&DataFile, Point)> = None;
+    let mut later: Option<(&DataFile, TransactionRef)> = None;
     for file in &files.all {
         if let Some(first) = file.first_state()?.filter(|first| moment.is_before(first)) {
-            later = Some((file, Point { seq: first.seq.0, time_us: first.time_us }));
+            later = Some((file, TransactionRef { seq: first.seq.0, time_us: first.time_us }));
             continue;
         }
         let Some((end, last_seq)) =
@@ -177,7 +177,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         false_times::check(&file.file, end, Some(moment))?;
         let earlier = objects(file, end, Some(moment))?;
         let (_, tip) = earlier.reached().sealed.context("the file has no seal")?;
-        let last = Point { seq: tip.seq.0, time_us: earlier.reached().time_us };
+        let last = TransactionRef { seq: tip.seq.0, time_us: earlier.reached().time_us };
         match (moment, later) {
             // The seal of a first generation has no time, so every time seems to be after it.
             (Moment::Time(_), _) if last.time_us == 0 => {
@@ -262,7 +262,7 @@ fn commits(files: &Files, after: Moment) -> Result<Commits> {
             {
                 return;
             }
-            let at = Point { seq: meta.seq.0, time_us: meta.time_us };
+            let at = TransactionRef { seq: meta.seq.0, time_us: meta.time_us };
             (commits.count, commits.first, commits.last) =
                 (commits.count + 1, commits.first.or(Some(at)), Some(at));
             if state.is_none() {
