@@ -37,7 +37,7 @@ pub struct Position {
 }
 
 /// The answer to one load.
-pub struct Arrived {
+pub struct LoadAnswer {
     pub as_of: Seq,
     pub objects: BTreeMap<Oid, Version>,
     /// The object that cannot be read, and why.
@@ -89,7 +89,7 @@ impl Cache {
         self.ahead.iter().for_each(|ahead| ahead.borrow_mut().on_used(record, was_ahead));
     }
 
-    pub fn keep(&mut self, arrived: &Arrived) {
+    pub fn keep(&mut self, arrived: &LoadAnswer) {
         for (oid, Version { record, current }) in &arrived.objects {
             let is_ahead = arrived.only.is_some_and(|only| only != *oid);
             if let Some(ahead) = self.ahead.as_mut().filter(|_| is_ahead) {
@@ -136,7 +136,7 @@ impl Cache {
 pub struct ProxyView<'a> {
     pub position: Position,
     pub cache: &'a Cache,
-    pub arrived: Option<&'a Arrived>,
+    pub arrived: Option<&'a LoadAnswer>,
     pub allows_local_sync: bool,
 }
 
@@ -213,7 +213,7 @@ mod tests {
         let keep = |cache: &mut Cache, oid, len| {
             let objects =
                 [(Oid(oid), Version { record: vec![1; len].into(), current: true })].into();
-            cache.keep(&Arrived { as_of: Seq(1), objects, failed: None, only: None });
+            cache.keep(&LoadAnswer { as_of: Seq(1), objects, failed: None, only: None });
         };
         [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
         ProxyView {

@@ -6,8 +6,8 @@ use packmaster_proto::replication::{Register, RegisterReply};
 use packmaster_proto::{proxy as pb, replication};
 
 use super::cache::Position;
-use super::nodes::{Choice, Pending};
-use super::{Enrollment, Proxy, Stage, confirm};
+use super::nodes::{Choice, PendingWork};
+use super::{Proxy, ProxyRegistration, Stage, confirm};
 use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestKind};
 use crate::failover::watch::Finding;
 use crate::mutants::{self, Mutant};
@@ -111,7 +111,7 @@ impl Proxy {
     pub(super) fn ping(&mut self, link: LinkId) {
         let mut ping = pb::Ping { sent_us: self.now.mono_us, ..pb::Ping::default() };
         if self.nodes.followed() == Some(link) {
-            let Enrollment { sessions, loads, .. } = &mut self.enrollment;
+            let ProxyRegistration { sessions, loads, .. } = &mut self.enrollment;
             (ping.follows, ping.takes_busy) = (true, true);
             ping.clients = sessions.len() as u64;
             ping.oldest_seq = sessions.reads_before().unwrap_or(sessions.newest_shown()).0;
@@ -129,13 +129,13 @@ impl Proxy {
         while let Some(link) = self.nodes.dead_link(self.now) {
             self.close(link, &LinkError::Silent);
         }
-        let Enrollment { requests, loads, sessions, .. } = &self.enrollment;
+        let ProxyRegistration { requests, loads, sessions, .. } = &self.enrollment;
         let bytes = |(_, ask): (_, &RequestKind)| {
             if let RequestKind::Commit(commit) = ask { commit.bytes() } else { 0 }
         };
         let forwarded =
             requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
-        let pending = Pending {
+        let pending = PendingWork {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest: [forwarded, loads.oldest()],
             commit_bytes: requests.iter().map(bytes).sum(),
@@ -148,7 +148,7 @@ impl Proxy {
 
     /// Asks the followed node if it is silent while clients wait, and leaves it if it does not answer.
     pub(super) fn watch_node(&mut self) {
-        let Enrollment { requests, loads, .. } = &self.enrollment;
+        let ProxyRegistration { requests, loads, .. } = &self.enrollment;
         let clients_wait = !requests.is_empty() || loads.oldest().is_some();
         match self.nodes.watch(clients_wait, self.now).zip(self.nodes.followed()) {
             Some((Finding::Ask, link)) => self.ping(link),
@@ -185,7 +185,7 @@ impl Proxy {
 
     fn follow(&mut self) {
         let Some(link) = self.nodes.followed() else { return };
-        let Enrollment { id, index, position, .. } = &self.enrollment;
+        let ProxyRegistration { id, index, position, .. } = &self.enrollment;
         let Position { seq, generation, chain, commit_id, proved_from, .. } =
             position.unwrap_or_default();
         let name = self.setup.name.clone();
@@ -224,7 +224,7 @@ impl Proxy {
             self.ping(link);
         }
         let Some(epoch) = self.nodes.epoch() else { return };
-        let Enrollment { id, requests, sessions, .. } = &mut self.enrollment;
+        let ProxyRegistration { id, requests, sessions, .. } = &mut self.enrollment;
         if !requests.is_registered(epoch) {
             if requests.registers(epoch, sessions, self.now) {
                 self.send(link, Kind::Register(self.registration(epoch)));
@@ -262,7 +262,7 @@ impl Proxy {
     }
 
     fn registration(&self, epoch: Epoch) -> Register {
-        let Enrollment { id, index, sessions, block, .. } = &self.enrollment;
+        let ProxyRegistration { id, index, sessions, block, .. } = &self.enrollment;
         let leaves = matches!(self.stage, Stage::Leaving(_));
         let pools = block.pools(sessions.pools()).into_iter();
         Register {
@@ -316,13 +316,13 @@ impl Proxy {
         self.with_view(None, |sessions, _, _, actions| {
             sessions.end_all(&CloseReason::ProxyForgotten, actions)
         });
-        self.enrollment = Enrollment::new(self.enrollment.next_id(), &self.setup);
+        self.enrollment = ProxyRegistration::new(self.enrollment.next_id(), &self.setup);
         self.cache.clear();
         self.resume();
     }
 
     fn on_reply(&mut self, reply: Reply) {
-        let Enrollment { requests, sessions, block, early, .. } = &mut self.enrollment;
+        let ProxyRegistration { requests, sessions, block, early, .. } = &mut self.enrollment;
         if !requests.awaits(reply.epoch, reply.id) {
             return;
         }
@@ -353,7 +353,7 @@ impl Proxy {
         if let Some(gap) = feed.gap {
             self.on_gap(gap)?;
         }
-        let Enrollment { position, sessions, .. } = &mut self.enrollment;
+        let ProxyRegistration { position, sessions, .. } = &mut self.enrollment;
         let position = position.as_mut().ok_or(LinkError::OutOfOrder)?;
         for change in feed.changes {
             let commit_id = wire::commit_id(&change.commit_id)?;
@@ -384,7 +384,7 @@ impl Proxy {
             });
         }
         self.with_view(None, |sessions, now, view, actions| sessions.wake(now, view, actions));
-        let Enrollment { early, sessions, .. } = &mut self.enrollment;
+        let ProxyRegistration { early, sessions, .. } = &mut self.enrollment;
         let shown = sessions.newest_shown();
         let due: Vec<_> = early.extract_if(.., |_, (seq, _)| *seq <= shown).collect();
         due.into_iter().for_each(|(_, (_, reply))| self.on_reply(reply));

@@ -18,7 +18,7 @@ use crate::durus::{Access, RequestKind, SavedReferences, SavedSessions, SavedWai
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `Saved`, `Appendix` and `SavedReferences` in the encoding of postcard 1.
+/// The version of what [`Proxy::save`] returns: `SavedProxy`, `Appendix` and `SavedReferences` in the encoding of postcard 1.
 /// Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait ends early if clients send this much meanwhile.
@@ -48,7 +48,7 @@ pub(super) struct Hold {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Saved {
+struct SavedProxy {
     id: BootId,
     enrolled: u64,
     incarnation: u64,
@@ -65,7 +65,7 @@ struct Saved {
     sent: BTreeMap<ConnId, Vec<u8>>,
 }
 
-/// Follows `Saved`. Version 0.2.0 neither writes nor reads it.
+/// Follows `SavedProxy`. Version 0.2.0 neither writes nor reads it.
 #[derive(Default, Serialize, Deserialize)]
 struct Appendix {
     chain: Option<Chain>,
@@ -110,7 +110,7 @@ impl Proxy {
         let references = own.sessions.save_references();
         let (id, enrolled, incarnation, sessions) =
             (own.id, own.index, self.incarnation, own.sessions.save());
-        let saved = Saved {
+        let saved = SavedProxy {
             id,
             enrolled,
             incarnation,
@@ -157,12 +157,12 @@ impl Proxy {
     /// Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new ones need greater numbers than any before.
     /// The proxy that has saved the state must not do another step.
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
-        let (saved, rest): (Saved, _) =
+        let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
         let (Appendix { chain, commit_id, proved_from, learned, waits, notices }, rest) =
             take_optional(rest)?;
         let (references, _): (SavedReferences, _) = take_optional(rest)?;
-        let Saved { id, seq, generation, has_root, .. } = saved;
+        let SavedProxy { id, seq, generation, has_root, .. } = saved;
         let mut proxy = Proxy::new(Setup { id, ..setup });
         (proxy.incarnation, proxy.inherited) = (saved.incarnation, saved.sent);
         if !saved.origin.is_empty() {

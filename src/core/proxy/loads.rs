@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::proxy as pb;
 
-use super::cache::Arrived;
+use super::cache::LoadAnswer;
 use crate::durus::read_ahead::MARKER;
 use crate::durus::{OIDS_AT_ONCE, Sessions, TRANSACTION_BYTES_MOST};
 use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
@@ -16,7 +16,7 @@ const FAILURES_MAX: u32 = 32;
 /// The node sends only a few pieces before it hears that they have arrived.
 const PIECES_PER_REPORT: u32 = 2;
 
-struct Wanted {
+struct PendingLoad {
     conn: ConnId,
     oids: Vec<Oid>,
     as_of: Seq,
@@ -29,9 +29,9 @@ struct Wanted {
     begun: Vec<u8>,
 }
 
-impl Wanted {
-    fn new(conn: ConnId, oids: Vec<Oid>, as_of: Seq) -> Wanted {
-        Wanted {
+impl PendingLoad {
+    fn new(conn: ConnId, oids: Vec<Oid>, as_of: Seq) -> PendingLoad {
+        PendingLoad {
             conn,
             oids,
             as_of,
@@ -46,10 +46,10 @@ impl Wanted {
 #[derive(Default)]
 pub struct Loads {
     last_id: u64,
-    unsent: BTreeMap<u64, Wanted>,
-    sent: BTreeMap<u64, Wanted>,
+    unsent: BTreeMap<u64, PendingLoad>,
+    sent: BTreeMap<u64, PendingLoad>,
     /// The node is repairing their first objects, or could not read them.
-    put_off: BTreeMap<u64, Wanted>,
+    put_off: BTreeMap<u64, PendingLoad>,
     arrived_bytes: u64,
     reported_bytes: u64,
 
@@ -58,7 +58,7 @@ pub struct Loads {
 
 impl Loads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, is_ahead: bool) {
-        self.push(Wanted { is_ahead, ..Wanted::new(conn, oids, as_of) });
+        self.push(PendingLoad { is_ahead, ..PendingLoad::new(conn, oids, as_of) });
     }
 
     /// Asks for objects that a client only reads ahead. A node sends a long record only if it is the first of a load, so
@@ -66,10 +66,10 @@ impl Loads {
     pub fn add_optional(&mut self, conn: ConnId, mut oids: Vec<Oid>, as_of: Seq) {
         oids.insert(0, MARKER);
         oids.truncate(OIDS_AT_ONCE);
-        self.push(Wanted { is_optional: true, ..Wanted::new(conn, oids, as_of) });
+        self.push(PendingLoad { is_optional: true, ..PendingLoad::new(conn, oids, as_of) });
     }
 
-    fn push(&mut self, wanted: Wanted) {
+    fn push(&mut self, wanted: PendingLoad) {
         self.last_id += 1;
         self.unsent.insert(self.last_id, wanted);
     }
@@ -94,7 +94,7 @@ impl Loads {
     pub fn on_piece(&mut self, piece: &pb::Piece) -> bool {
         self.arrived_bytes += piece.data.len() as u64;
         self.unreported_pieces += 1;
-        let Some(Wanted { begun, .. }) = self.sent.get_mut(&piece.id) else { return true };
+        let Some(PendingLoad { begun, .. }) = self.sent.get_mut(&piece.id) else { return true };
         let follows = (piece.offset == 0 || piece.offset == begun.len() as u64)
             && piece.offset < TRANSACTION_BYTES_MOST;
         begun.truncate(piece.offset as usize);
@@ -111,7 +111,7 @@ impl Loads {
                 .is_none_or(|wanted| wanted.begun.len() as u64 == loaded.offset)
     }
 
-    pub fn on_loaded(&mut self, mut loaded: pb::Loaded) -> Option<(ConnId, Arrived)> {
+    pub fn on_loaded(&mut self, mut loaded: pb::Loaded) -> Option<(ConnId, LoadAnswer)> {
         self.arrived_bytes += loaded.objects.iter().map(|it| it.record.len() as u64).sum::<u64>();
         let mut wanted = self.sent.remove(&loaded.id)?;
         let mut begun = std::mem::take(&mut wanted.begun);
@@ -133,7 +133,7 @@ impl Loads {
         };
         let only = wanted.oids.first().copied().filter(|_| wanted.is_ahead);
         let objects = wanted.oids.into_iter().zip(loaded.objects).collect();
-        Some((wanted.conn, Arrived { as_of: Seq(loaded.seq), objects, failed, only }))
+        Some((wanted.conn, LoadAnswer { as_of: Seq(loaded.seq), objects, failed, only }))
     }
 
     pub fn ask_again(&mut self) {

@@ -40,7 +40,7 @@ use packmaster_proto::control::Member;
 use slog::Logger;
 
 use self::block::Block;
-use self::cache::{Arrived, Cache, Position, ProxyView};
+use self::cache::{Cache, LoadAnswer, Position, ProxyView};
 use self::confirm::Confirmations;
 pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::Loads;
@@ -89,8 +89,8 @@ pub struct Proxy {
     out: Vec<Action>,
     nodes: Nodes,
     incarnation: u64,
-    enrollment: Enrollment,
-    trial: Option<reset::Trial>,
+    enrollment: ProxyRegistration,
+    trial: Option<reset::ResetProbe>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused: bool,
     cache: Cache,
@@ -109,7 +109,7 @@ pub struct Proxy {
 }
 
 /// Everything that ends when the cluster forgets the proxy.
-struct Enrollment {
+struct ProxyRegistration {
     id: BootId,
     /// Its Raft index; 0 until a master has said it.
     index: u64,
@@ -132,9 +132,9 @@ enum Stage {
     Ended,
 }
 
-impl Enrollment {
-    fn new(id: BootId, setup: &Setup) -> Enrollment {
-        Enrollment {
+impl ProxyRegistration {
+    fn new(id: BootId, setup: &Setup) -> ProxyRegistration {
+        ProxyRegistration {
             id,
             index: 0,
             position: None,
@@ -160,7 +160,7 @@ impl Proxy {
             out: Vec::new(),
             nodes: Nodes::new(&setup.nodes, setup.id.0),
             incarnation: 0,
-            enrollment: Enrollment::new(setup.id.for_proxy(), &setup),
+            enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
             trial: None,
             is_refused: false,
             cache: Cache::new(setup.cache_bytes_max, setup.fetches_ahead),
@@ -320,7 +320,7 @@ impl Proxy {
     /// Calls the sessions, and passes on what they want. Without a position there are none.
     fn with_view(
         &mut self,
-        arrived: Option<&Arrived>,
+        arrived: Option<&LoadAnswer>,
         call: impl FnOnce(&mut Sessions, Now, &ProxyView<'_>, &mut Vec<SessionAction>),
     ) {
         let Some(position) = self.enrollment.position else { return };
@@ -333,7 +333,7 @@ impl Proxy {
 
     fn on_session_actions(&mut self, actions: Vec<SessionAction>) {
         for action in actions {
-            let Enrollment { requests, loads, block, position, .. } = &mut self.enrollment;
+            let ProxyRegistration { requests, loads, block, position, .. } = &mut self.enrollment;
             match Action::for_client(action) {
                 Ok(action) => self.out.push(action),
                 Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
@@ -376,7 +376,7 @@ impl Proxy {
                 sessions.oids(id, &oids, now, view, actions)
             });
         }
-        let Enrollment { block, sessions, requests, .. } = &mut self.enrollment;
+        let ProxyRegistration { block, sessions, requests, .. } = &mut self.enrollment;
         if let Some((id, ask)) = block.refill(|| sessions.new_id()) {
             requests.add(id, ask);
         }

@@ -109,7 +109,7 @@ impl Health {
 }
 
 /// What the proxy waits for.
-pub struct Pending {
+pub struct PendingWork {
     pub is_registered: bool,
     /// The ids of the oldest request and the oldest load.
     pub oldest: [Option<u64>; 2],
@@ -152,7 +152,7 @@ impl Progress {
         self.is_starved
     }
 
-    fn check_starved(&mut self, pending: &Pending, newest: Seq, now: Now) {
+    fn check_starved(&mut self, pending: &PendingWork, newest: Seq, now: Now) {
         let [request, load] = pending.oldest;
         let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
         for (unchanged, awaited) in self.unchanged.iter_mut().zip(awaited) {
@@ -168,7 +168,7 @@ impl Progress {
         (self.answer, self.record, self.feed) = (None, None, None);
     }
 
-    fn is_stuck(&mut self, pending: &Pending, newest: Seq, now: Now) -> bool {
+    fn is_stuck(&mut self, pending: &PendingWork, newest: Seq, now: Now) -> bool {
         let before = std::mem::replace(&mut self.oldest, pending.oldest);
         if before.iter().zip(pending.oldest).all(|(before, now)| now.is_none() || *before != now) {
             self.in_vain = 0;
@@ -369,7 +369,7 @@ impl Nodes {
     }
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
-    pub fn check_progress(&mut self, pending: &Pending, now: Now) {
+    pub fn check_progress(&mut self, pending: &PendingWork, now: Now) {
         let working = self.all.iter().filter(|it| self.health(it, now) < Health::NoMaster);
         let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
         // A link that hangs makes its node silent, but the transactions that it has announced still exist.

@@ -13,7 +13,7 @@ use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::types::{Epoch, LinkId};
 
 /// The question to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
-pub(super) struct Trial {
+pub(super) struct ResetProbe {
     epoch: Epoch,
     sent: Retry,
 }
@@ -33,18 +33,18 @@ impl Proxy {
             let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
             self.send(link, Kind::Follow(follow));
         }
-        let trial = self.trial.get_or_insert(Trial { epoch, sent: Retry::default() });
+        let trial = self.trial.get_or_insert(ResetProbe { epoch, sent: Retry::default() });
         if trial.sent.take(ASK_AGAIN_MS, self.now) {
             self.register_without_sessions(link, epoch, id, 0);
         }
     }
 
     pub(super) fn on_trial_reply(&mut self, reply: &RegisterReply) {
-        let is_answer = |trial: &mut Trial| {
+        let is_answer = |trial: &mut ResetProbe| {
             (reply.epoch, reply.boot) == (trial.epoch.0, self.enrollment.next_id().0)
                 && reply.enrolled != 0
         };
-        let Some(Trial { epoch, .. }) = self.trial.take_if(is_answer) else { return };
+        let Some(ResetProbe { epoch, .. }) = self.trial.take_if(is_answer) else { return };
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
             "before" => self.nodes.cluster().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.

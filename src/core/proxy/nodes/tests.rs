@@ -52,7 +52,7 @@ impl Setting {
                 self.nodes.on_pong(LinkId(at), pong, self.now);
                 self.nodes.choose(self.now);
             }
-            let pending = Pending {
+            let pending = PendingWork {
                 is_registered: true,
                 oldest: [self.waits.then_some(1), None],
                 commit_bytes: 0,

@@ -12,7 +12,7 @@ use packmaster_proto::proxy::link_message::Kind;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::pieces::{Long, Next, Pieces};
+use super::pieces::{LongRecord, NextPart, Pieces};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, Unread};
 use crate::mutants::{self, Mutant};
@@ -163,11 +163,11 @@ impl Feed {
         let shelf = cx.file.shelf();
         match self.pieces.next(self.sent_bytes - self.arrived_bytes) {
             None => return false,
-            Some(Next::Piece(piece)) => {
+            Some(NextPart::Piece(piece)) => {
                 self.sent_bytes += piece.data.len() as u64;
                 self.send(Kind::Piece(piece), cx);
             }
-            Some(Next::End(Long { load, generation, at, rest, offset }))
+            Some(NextPart::End(LongRecord { load, generation, at, rest, offset }))
                 if generation == shelf.generation() && shelf.knows_state(at) =>
             {
                 self.sent_bytes += rest.len() as u64;
@@ -187,7 +187,7 @@ impl Feed {
                 );
             }
             // It is not known any more whether the record is current.
-            Some(Next::End(long)) => self.loads.push_front(long.load),
+            Some(NextPart::End(long)) => self.loads.push_front(long.load),
         }
         true
     }
@@ -237,7 +237,7 @@ impl Feed {
             match found.map_err(|error| cx.damage.unread(shelf.generation(), &error)) {
                 Ok(Some(Some(rest))) if self.pieces.is_long(&rest) => {
                     if loaded.objects.is_empty() {
-                        return self.pieces.add(Long {
+                        return self.pieces.add(LongRecord {
                             load,
                             generation: shelf.generation(),
                             at,

@@ -19,7 +19,7 @@ const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// The first record of a load, as of `at`.
 #[derive(Serialize, Deserialize)]
-pub struct Long {
+pub struct LongRecord {
     pub(super) load: pb::Load,
     pub(super) generation: Generation,
     pub(super) at: Seq,
@@ -28,17 +28,17 @@ pub struct Long {
     pub(super) offset: u64,
 }
 
-pub enum Next {
+pub enum NextPart {
     Piece(pb::Piece),
     /// The rest fits into the answer.
-    End(Long),
+    End(LongRecord),
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Pieces {
     /// None: the proxy takes records whole.
     piece_bytes: Option<usize>,
-    held: VecDeque<Long>,
+    held: VecDeque<LongRecord>,
     put_off: VecDeque<pb::Load>,
 }
 
@@ -57,7 +57,7 @@ impl Pieces {
         self.piece_bytes.is_some_and(|bytes| record.len() > bytes)
     }
 
-    pub fn add(&mut self, long: Long) {
+    pub fn add(&mut self, long: LongRecord) {
         let held: usize = self.held.iter().map(|long| long.rest.len()).sum();
         match held < HELD_MAX * self.piece_bytes.unwrap_or_default() {
             true => self.held.push_back(long),
@@ -71,15 +71,15 @@ impl Pieces {
     }
 
     /// `on_their_way`: bytes of records of which the proxy has not said that they have arrived.
-    pub fn next(&mut self, on_their_way: u64) -> Option<Next> {
+    pub fn next(&mut self, on_their_way: u64) -> Option<NextPart> {
         let bytes = self.piece_bytes.filter(|bytes| on_their_way < WINDOW * *bytes as u64)?;
         let long = self.held.front_mut()?;
         if long.rest.len() <= bytes {
-            return self.held.pop_front().map(Next::End);
+            return self.held.pop_front().map(NextPart::End);
         }
         let piece =
             pb::Piece { id: long.load.id, offset: long.offset, data: long.rest.split_to(bytes) };
         long.offset += bytes as u64;
-        Some(Next::Piece(piece))
+        Some(NextPart::Piece(piece))
     }
 }
