@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::clock::{TOLERANCE_US, is_marked_false};
-use packmaster_core::shelf::{Found, Moment, Progress, Scan};
+use packmaster_core::shelf::{Moment, Progress, Scan, ScanItem};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Oid;
 
@@ -137,10 +137,10 @@ fn check_at(file: &Arc<dyn DiskFile>, len: u64, wanted_us: u64, now_us: u64) -> 
     let mut scan = Scan::up_to(file.clone(), len).skipping_base().believing();
     while !judge.is_done {
         let step = scan.step(STEP_BYTES, &mut |found| match found {
-            Found::Seal { meta, .. } => {
+            ScanItem::Seal { meta, .. } => {
                 judge.previous = TransactionTime { seq: meta.seq.0, time_us: meta.time_us }
             }
-            Found::Chained { meta, records, .. } if !judge.is_done => {
+            ScanItem::Chained { meta, records, .. } if !judge.is_done => {
                 let this = TransactionTime { seq: meta.seq.0, time_us: meta.time_us };
                 judge.take(this, records.iter().map(|record| record.oid));
             }

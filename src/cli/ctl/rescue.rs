@@ -16,7 +16,7 @@ use packmaster_core::datadir::survivors::{Consent, MissingData, OIDS_AHEAD, Surv
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::identity;
-use search::{Found, Unread};
+use search::{SearchResult, SilentNode};
 use serde_json::json;
 
 use super::Answer;
@@ -53,21 +53,21 @@ Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     match verb {
-        Verb::Show { places } => show(&Found::read(client, places)?),
+        Verb::Show { places } => show(&SearchResult::read(client, places)?),
         Verb::Apply { dir, others, accept_loss } => {
             let places: Vec<String> = [dir].into_iter().chain(others).cloned().collect();
-            apply(client, &Found::read(client, &places)?.remains, accept_loss.as_deref())
+            apply(client, &SearchResult::read(client, &places)?.remains, accept_loss.as_deref())
         }
     }
 }
 
-fn show(found: &Found) -> Result<Answer, Failure> {
+fn show(found: &SearchResult) -> Result<Answer, Failure> {
     let remains = &found.remains;
     let mut text = table(remains);
     if !found.missing.is_empty() {
         let _ = write!(text, "\nno answer from {}", found.missing.join(", "));
     }
-    for Unread { name, why, .. } in &found.unread {
+    for SilentNode { name, why, .. } in &found.unread {
         let _ = write!(text, "\n{name} is running, but cannot be asked: {why}");
     }
     let (mut loss, mut next) = (serde_json::Value::Null, None);

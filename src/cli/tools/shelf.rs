@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use packmaster_core::shelf::{End, Found, Progress, Scan};
+use packmaster_core::shelf::{End, Progress, Scan, ScanItem};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::errln;
 use past::At;
@@ -147,7 +147,7 @@ fn scan_at(
     file: &Arc<dyn DiskFile>,
     at: &At,
     bar: &ProgressBar,
-    visit: &mut dyn FnMut(Found<'_>),
+    visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<(Scan, End)> {
     let mut scan = Scan::new(file.clone(), None)?.at_moment(at.moment());
     bar.set_length(scan.position().1);

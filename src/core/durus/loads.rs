@@ -49,13 +49,13 @@ impl Sessions {
         };
         let loaded = load_share(session, &oids, 0, &mut optional_bytes, &self.limits, &mut find)?;
         let (done, waits_for_disk) = match loaded {
-            Loaded::Answers(answers, done) => {
+            ShareOutcome::Answers(answers, done) => {
                 self.outcomes.at(now).conflicts += u64::from(answers.has_conflict);
                 answers.send(conn, out);
                 (done, false)
             }
-            Loaded::NotCached => (0, true),
-            Loaded::Damaged => {
+            ShareOutcome::NotCached => (0, true),
+            ShareOutcome::Damaged => {
                 self.wait_for_repair(conn, Unanswered::All(Reading::Bulk(oids.into_owned())), now);
                 return Ok(());
             }
@@ -118,15 +118,15 @@ impl Sessions {
         self.in_bulk.remove(&(as_of, conn));
         let optional_bytes = &mut bulk.optional_bytes;
         match load_share(session, &bulk.oids, bulk.done, optional_bytes, &self.limits, &mut find)? {
-            Loaded::Answers(answers, done) => {
+            ShareOutcome::Answers(answers, done) => {
                 answers.send(conn, out);
                 bulk.done = done;
                 if bulk.done < bulk.oids.len() {
                     self.wait(conn, Waiting::Bulk(bulk), now);
                 }
             }
-            Loaded::NotCached => self.wait_prefetch(conn, bulk, now, out),
-            Loaded::Damaged => self.wait_for_repair(conn, Unanswered::Rest(bulk), now),
+            ShareOutcome::NotCached => self.wait_prefetch(conn, bulk, now, out),
+            ShareOutcome::Damaged => self.wait_for_repair(conn, Unanswered::Rest(bulk), now),
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ struct Answers {
 
 impl Answers {
     /// Adds the visible record of an object.
-    fn load(&mut self, session: &mut Session, oid: Oid, view: &dyn View) -> Found {
+    fn load(&mut self, session: &mut Session, oid: Oid, view: &dyn View) -> LoadResult {
         let mut kept = None;
         view.with_kept(oid, &mut |record| {
             kept = Some(self.admit(session, oid, record).map(|()| self.copy(record)));
@@ -227,7 +227,7 @@ impl Answers {
 }
 
 /// The result of one share of a load.
-enum Loaded {
+enum ShareOutcome {
     /// The answers, and how many objects of the whole load are done.
     Answers(Answers, usize),
     /// The first object is damaged on the disk.
@@ -237,7 +237,7 @@ enum Loaded {
 }
 
 /// The length of the record that was added to the answers, or the status to answer instead.
-type Found = Result<Result<usize, u8>, Unread>;
+type LoadResult = Result<Result<usize, u8>, Unread>;
 
 /// Loads the objects from the index `first` on, up to the limits of a share. Objects that are not sent do not count as
 /// read. `optional_bytes` is as in `Bulk`.
@@ -247,8 +247,8 @@ fn load_share(
     first: usize,
     optional_bytes: &mut Option<usize>,
     limits: &Limits,
-    find: &mut impl FnMut(&mut Session, Oid, &mut Answers) -> Found,
-) -> Result<Loaded, CloseReason> {
+    find: &mut impl FnMut(&mut Session, Oid, &mut Answers) -> LoadResult,
+) -> Result<ShareOutcome, CloseReason> {
     let mut answers = Answers::default();
     for (done, oid) in oids.iter().enumerate().skip(first) {
         let is_optional = optional_bytes.is_some() && done > 0;
@@ -259,7 +259,7 @@ fn load_share(
         }
         let over = session.spent.is_all() || session.must_drain(limits);
         if done > first && over {
-            return Ok(Loaded::Answers(answers, done));
+            return Ok(ShareOutcome::Answers(answers, done));
         }
         session.spent.oids += 1;
         answers.left = (oids.len() - done).min(OIDS_AT_ONCE);
@@ -269,10 +269,10 @@ fn load_share(
             Err(Unread::Damaged | Unread::Failed(_)) if is_optional => Err(wire::SKIPPED),
             // The objects before this one are answered. This one is loaded again in the next share.
             Err(Unread::Damaged | Unread::NotCached) if done > first => {
-                return Ok(Loaded::Answers(answers, done));
+                return Ok(ShareOutcome::Answers(answers, done));
             }
-            Err(Unread::Damaged) => return Ok(Loaded::Damaged),
-            Err(Unread::NotCached) => return Ok(Loaded::NotCached),
+            Err(Unread::Damaged) => return Ok(ShareOutcome::Damaged),
+            Err(Unread::NotCached) => return Ok(ShareOutcome::NotCached),
             Err(Unread::Failed(why)) => return Err(CloseReason::Read(why)),
         };
         match found {
@@ -299,5 +299,5 @@ fn load_share(
             }
         }
     }
-    Ok(Loaded::Answers(answers, oids.len()))
+    Ok(ShareOutcome::Answers(answers, oids.len()))
 }

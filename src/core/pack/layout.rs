@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 use super::JobError;
 use super::walk::{Records, Walk, place};
-use crate::shelf::{Found, Moment, OffsetMap, OidMap, Progress, Reached, Scan, refs};
+use crate::shelf::{Moment, OffsetMap, OidMap, Progress, Scan, ScanItem, ScanState, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -27,7 +27,7 @@ pub struct Objects {
     file: Arc<dyn DiskFile>,
     index: OidMap,
     records: Records,
-    reached: Reached,
+    reached: ScanState,
 }
 
 /// The result of arranging a base.
@@ -63,7 +63,7 @@ impl Objects {
     }
 
     /// The end of the last transaction that was read.
-    pub fn reached(&self) -> &Reached {
+    pub fn reached(&self) -> &ScanState {
         &self.reached
     }
 
@@ -120,9 +120,10 @@ impl Objects {
         loop {
             let mut found = Vec::new();
             let progress = scan.step(STEP_BYTES, &mut |what| match what {
-                Found::Base { oid, offset } => found.push((oid, offset)),
-                Found::Seal { .. } => {}
-                Found::Plain { offset, records, .. } | Found::Chained { offset, records, .. } => {
+                ScanItem::Base { oid, offset } => found.push((oid, offset)),
+                ScanItem::Seal { .. } => {}
+                ScanItem::Plain { offset, records, .. }
+                | ScanItem::Chained { offset, records, .. } => {
                     found.extend(records.iter().map(|at| (at.oid, offset + at.offset)));
                 }
             })?;

@@ -18,7 +18,7 @@ use super::walk::place;
 use super::{JobError, STEP_BYTES};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, DamageMap, Gap, OidMap, PREFIX, Progress, Reached, Reader, Scan, ShelfError, blocks_of,
+    self, DamageMap, Gap, OidMap, PREFIX, Progress, Reader, Scan, ScanState, ShelfError, blocks_of,
     u64_at,
 };
 use crate::storage::block_repair::read_unchecked;
@@ -133,7 +133,7 @@ impl DamagedScan {
 
     fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
         let sealed = Some((self.damage_map.seal, tip));
-        let reached = Reached { end: tip.offset, sealed, time_us, foreign: None };
+        let reached = ScanState { end: tip.offset, sealed, time_us, foreign: None };
         Scan::going_on(self.file.clone(), end, &reached)
     }
 

@@ -8,7 +8,7 @@ use roaring::RoaringTreemap;
 
 use super::skip_damage::{DamagedScan, LostRanges};
 use super::{JobError, STEP_BYTES};
-use crate::shelf::{self, DamageMap, Found, OidMap, Progress, Scan, ShelfError, Torn, u64_at};
+use crate::shelf::{self, DamageMap, OidMap, Progress, Scan, ScanItem, ShelfError, Torn, u64_at};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
 
@@ -101,7 +101,8 @@ impl History {
         let History { scan, index, touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             place(index, &found);
-            if let (Found::Chained { bytes, records, .. }, Some(touched)) = (&found, &mut *touched)
+            if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
+                (&found, &mut *touched)
             {
                 for at in *records {
                     touched.insert(at.oid.0);
@@ -142,11 +143,11 @@ impl History {
 }
 
 /// Records the places of the objects that a scan has found.
-pub(super) fn place(index: &mut OidMap, found: &Found<'_>) {
+pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
     match found {
-        Found::Base { oid, offset } => drop(index.insert(*oid, *offset)),
-        Found::Seal { .. } => {}
-        Found::Plain { offset, records, .. } | Found::Chained { offset, records, .. } => {
+        ScanItem::Base { oid, offset } => drop(index.insert(*oid, *offset)),
+        ScanItem::Seal { .. } => {}
+        ScanItem::Plain { offset, records, .. } | ScanItem::Chained { offset, records, .. } => {
             for at in *records {
                 index.insert(at.oid, offset + at.offset);
             }

@@ -167,7 +167,7 @@ impl RaftLog {
             let log = RaftLog::rewritten(disk, LogImage::default(), 1, 1)?;
             return Ok((log, Recovered { fresh: true, ..Default::default() }));
         }
-        let Found { generation, contents, image, newest } = find(&a, &b)?;
+        let LogCopy { generation, contents, image, newest } = find(&a, &b)?;
         let mut repaired = None;
         let log = if contents.whole && !left_over {
             let end = contents.end as u64;
@@ -303,7 +303,7 @@ fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
     Ok(Some(bytes))
 }
 
-struct Found<'a> {
+struct LogCopy<'a> {
     generation: u64,
     contents: Contents<'a>,
     image: LogImage,
@@ -312,7 +312,7 @@ struct Found<'a> {
 }
 
 /// Decides which file of which generation is the log.
-fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<Found<'a>, RaftLogError> {
+fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<LogCopy<'a>, RaftLogError> {
     let [a, b] = [a, b].map(|file| file.as_deref().unwrap_or_default());
     let stated = [a, b].map(format::generation_of);
     let Some(newest) = stated.into_iter().flatten().max() else {
@@ -327,7 +327,7 @@ fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<Found<'a>,
             return Err(RaftLogError::Corrupt { offset: 0, why });
         }
         let image = replay(&contents)?;
-        Ok(Found { generation, contents, image, newest })
+        Ok(LogCopy { generation, contents, image, newest })
     };
     match stated {
         // A crash between the two renames: a is the rewritten log, b the old one.

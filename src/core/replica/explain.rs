@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sha1::{Digest, Sha1};
 
 use super::{FileOffer, ReplicaError, SharedSource, locked};
-use crate::shelf::{Found, Reached, Scan, announced_len};
+use crate::shelf::{Scan, ScanItem, ScanState, announced_len};
 use crate::storage::DiskFile;
 use crate::storage::view::Beginning;
 use crate::types::{Chain, Seq, Tip};
@@ -49,14 +49,16 @@ struct End {
     tip: Option<Tip>,
 }
 
-fn ends(file: &Arc<dyn DiskFile>, reached: &Reached) -> Result<Vec<End>, ReplicaError> {
+fn ends(file: &Arc<dyn DiskFile>, reached: &ScanState) -> Result<Vec<End>, ReplicaError> {
     let mut ends = Vec::new();
     let part = Beginning::of(file.clone(), reached.end);
     let mut scan = Scan::up_to(part, reached.end).skipping_base();
     scan.finish(&mut |found| match found {
-        Found::Base { .. } => {}
-        Found::Plain { offset, bytes, .. } => ends.push(End { offset: offset + bytes, tip: None }),
-        Found::Seal { tip, .. } | Found::Chained { tip, .. } => {
+        ScanItem::Base { .. } => {}
+        ScanItem::Plain { offset, bytes, .. } => {
+            ends.push(End { offset: offset + bytes, tip: None })
+        }
+        ScanItem::Seal { tip, .. } | ScanItem::Chained { tip, .. } => {
             ends.push(End { offset: tip.offset, tip: Some(tip) });
         }
     })?;
@@ -64,7 +66,10 @@ fn ends(file: &Arc<dyn DiskFile>, reached: &Reached) -> Result<Vec<End>, Replica
 }
 
 /// The tips after all chained transactions of a replica. Empty if stock Durus has appended to it.
-pub(super) fn tips(file: &Arc<dyn DiskFile>, reached: &Reached) -> Result<Vec<Tip>, ReplicaError> {
+pub(super) fn tips(
+    file: &Arc<dyn DiskFile>,
+    reached: &ScanState,
+) -> Result<Vec<Tip>, ReplicaError> {
     match reached.chain() {
         Some(_) => Ok(ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect()),
         None => Ok(Vec::new()),
@@ -76,7 +81,7 @@ pub(super) fn parting(
     source: &SharedSource,
     offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
-    reached: &Reached,
+    reached: &ScanState,
 ) -> Result<CommonPrefix, ReplicaError> {
     let ends = ends(file, reached)?;
     let common = match common_bytes(source, offer, file, reached.end)? {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::{FileOffer, SharedSource, SourceError, TAIL_BYTES, locked};
-use crate::shelf::{Reached, SealInfo};
+use crate::shelf::{ScanState, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
@@ -61,7 +61,7 @@ impl Note {
         file: &dyn DiskFile,
         source: &str,
         synced: u64,
-        reached: Option<&Reached>,
+        reached: Option<&ScanState>,
     ) -> Result<Note, DiskError> {
         let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
             generation: info.generation.0,
@@ -126,13 +126,13 @@ impl Note {
     }
 
     /// The state of the scan; None if the copy ends inside the base, or if the note contradicts itself.
-    pub fn reached(&self) -> Option<Reached> {
+    pub fn reached(&self) -> Option<ScanState> {
         let end = self.end.filter(|end| *end <= self.synced)?;
         let sealed = match &self.chained {
             Some(chained) => Some(chained.sealed()?),
             None => None,
         };
-        Some(Reached { end, sealed, time_us: self.time_us, foreign: self.foreign })
+        Some(ScanState { end, sealed, time_us: self.time_us, foreign: self.foreign })
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     part_name,
 };
 use crate::admin::rfc3339;
-use crate::shelf::{Found, Moment, Progress, Reached, Scan, hash_before};
+use crate::shelf::{Moment, Progress, Scan, ScanItem, ScanState, hash_before};
 use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
@@ -26,7 +26,7 @@ pub(super) struct CopyRange<'a> {
     /// The copy contains this many bytes of it.
     pub written: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
-    pub from: Option<Reached>,
+    pub from: Option<ScanState>,
     /// Copy nothing after this state.
     pub until: Option<Moment>,
     /// While copying, record under this name how much is durable.
@@ -35,7 +35,7 @@ pub(super) struct CopyRange<'a> {
 
 /// The result of copying from a file.
 pub(super) struct PullOutcome {
-    pub reached: Reached,
+    pub reached: ScanState,
     pub transactions: u64,
     pub moved: u64,
     pub unfinished: u64,
@@ -183,7 +183,7 @@ impl Replica {
         let (reached, is_stopped) = loop {
             let progress = scan.step(STEP_BYTES, &mut |found| {
                 transactions +=
-                    u64::from(matches!(found, Found::Plain { .. } | Found::Chained { .. }));
+                    u64::from(matches!(found, ScanItem::Plain { .. } | ScanItem::Chained { .. }));
             });
             let reached = scan.reached();
             let settled = reached.map_or(scan.position().0, |reached| reached.end);

@@ -22,8 +22,8 @@ use super::{FileOffer, Replica, ReplicaError, SharedSource, SourceError, locked}
 use crate::admin::rfc3339;
 use crate::pack::layout::Objects;
 use crate::shelf::{
-    CHAIN_RECORD_LEN, Found, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, Reached,
-    SEAL_RECORD_LEN, Scan, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
+    CHAIN_RECORD_LEN, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, SEAL_RECORD_LEN, Scan,
+    ScanItem, ScanState, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
 };
 use crate::storage::DiskFile;
 use crate::storage::view::Beginning;
@@ -333,7 +333,7 @@ fn lost_after(
     cut: Seq,
     have: &ReplicaState,
     new: &Arc<dyn DiskFile>,
-    reached: &Reached,
+    reached: &ScanState,
 ) -> Result<Option<Seq>, ReplicaError> {
     let Some((_, tip)) = have.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);
@@ -356,7 +356,7 @@ fn contents(
     let mut contents = BTreeMap::new();
     let mut scan = Scan::up_to(Beginning::of(file.clone(), end), end).skipping_base();
     scan.finish(&mut |found| {
-        if let Found::Chained { bytes, meta, .. } = found
+        if let ScanItem::Chained { bytes, meta, .. } = found
             && meta.seq > after
             && meta.seq <= upto
         {

@@ -6,7 +6,7 @@ use super::note::Note;
 use super::pull::STEP_BYTES;
 use super::watch::Pass;
 use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
-use crate::shelf::{Found, Progress, Reached, Scan, ShelfError};
+use crate::shelf::{Progress, Scan, ScanItem, ScanState, ShelfError};
 use crate::storage::again::write_again;
 use crate::storage::{DiskError, DiskFile};
 
@@ -29,7 +29,7 @@ pub struct ReplicaFile {
 pub(super) struct ReplicaState {
     pub file: Arc<dyn DiskFile>,
     /// Its end is 0 if the file cannot be read at all.
-    pub reached: Reached,
+    pub reached: ScanState,
     /// The identity of the source's file with which it was last compared.
     pub of: Option<String>,
     /// That file, if the last round has found the replica to be its beginning.
@@ -128,7 +128,7 @@ impl Replica {
             None => Scan::up_to(file.clone(), len),
         };
         let error = loop {
-            match scan.step(STEP_BYTES, &mut |_: Found<'_>| {}) {
+            match scan.step(STEP_BYTES, &mut |_: ScanItem<'_>| {}) {
                 Ok(Progress::More) => (self.progress)(scan.position().0, len),
                 Ok(_) => break None,
                 Err(error) => break Some(error),
@@ -138,7 +138,7 @@ impl Replica {
             // After a power failure, some bytes may be missing, or the disk has damaged them. The source has the right
             // ones. The present ones are saved (`clear_rest`).
             None | Some(ShelfError::Corrupt { .. }) => scan.reached().unwrap_or_default(),
-            Some(_) => Reached::default(),
+            Some(_) => ScanState::default(),
         };
         let was_complete = note.as_ref().map_or(0, |note| note.synced.min(len));
         let damage = (reached.end == 0 || reached.end < was_complete).then(|| match error {
@@ -168,7 +168,7 @@ fn origin_of(note: &Note) -> Option<Origin> {
 
 impl ReplicaState {
     /// For a file that is durable up to the end of `reached`.
-    pub fn fresh(file: Arc<dyn DiskFile>, reached: Reached, offer: &FileOffer) -> ReplicaState {
+    pub fn fresh(file: Arc<dyn DiskFile>, reached: ScanState, offer: &FileOffer) -> ReplicaState {
         ReplicaState {
             file,
             reached,

@@ -6,7 +6,7 @@
 use sha1::{Digest, Sha1};
 
 use super::{Replica, ReplicaError, SharedSource, locked};
-use crate::shelf::{Found, Progress, Scan};
+use crate::shelf::{Progress, Scan, ScanItem};
 use crate::types::Chain;
 
 type Stamp = Box<dyn Fn() -> Option<String> + Send>;
@@ -96,7 +96,7 @@ impl Replica {
         });
         let is_sound = match (&mut pass.scan, &have.offer) {
             (Some(scan), _) => {
-                let progress = scan.step(budget, &mut |_: Found<'_>| {});
+                let progress = scan.step(budget, &mut |_: ScanItem<'_>| {});
                 pass.at = scan.position().0;
                 matches!(progress, Ok(Progress::More)) || (progress.is_ok() && pass.at == pass.end)
             }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::reader::hash_before;
 use super::{
-    End, Found, Kind, OidMap, Opened, Opening, Scan, SealInfo, ShelfError, Torn, TxMeta,
+    End, Kind, OidMap, Opened, Opening, Scan, ScanItem, SealInfo, ShelfError, Torn, TxMeta,
     index_file, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
@@ -92,16 +92,16 @@ struct Seen {
 }
 
 impl Seen {
-    fn note(&mut self, found: &Found<'_>) {
+    fn note(&mut self, found: &ScanItem<'_>) {
         match *found {
-            Found::Base { oid, offset } => {
+            ScanItem::Base { oid, offset } => {
                 if self.base.insert(oid, offset).is_some() {
                     self.twice.get_or_insert(oid);
                 }
             }
-            Found::Plain { .. } => self.plain_transactions += 1,
-            Found::Seal { .. } => self.plain_transactions = 0,
-            Found::Chained { .. } => {}
+            ScanItem::Plain { .. } => self.plain_transactions += 1,
+            ScanItem::Seal { .. } => self.plain_transactions = 0,
+            ScanItem::Chained { .. } => {}
         }
     }
 }

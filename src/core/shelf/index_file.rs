@@ -36,7 +36,7 @@ use super::open::Base;
 use super::saved_places::{Directory, PAGE, Pages, SavedPlaces};
 use super::store::{RECENT_MAX, Recent, Shelf};
 use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
-use super::{Reached, ShelfError};
+use super::{ScanState, ShelfError};
 use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -75,7 +75,7 @@ pub struct Written {
 /// The contents of an index.
 pub(super) struct Prefix {
     pub saved: SavedIndex,
-    pub reached: Reached,
+    pub reached: ScanState,
     pub seal: (TxMeta, Chain),
     pub ends: Vec<u64>,
     pub recent: Recent,
@@ -200,7 +200,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let index = Index::restored(places, used, garbage);
     (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| Prefix {
         saved: SavedIndex { tip, bytes },
-        reached: Reached { end, sealed, time_us: last.time_us, foreign: None },
+        reached: ScanState { end, sealed, time_us: last.time_us, foreign: None },
         seal,
         ends,
         recent,

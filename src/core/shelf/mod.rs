@@ -69,7 +69,7 @@ pub(crate) use reader::hash_before;
 pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
 pub(crate) use saved_places::is_lost_page;
-pub use scan::{End, Found, Hashing, PREFIX, Progress, Reached, Scan, Torn, trailing_zeros};
+pub use scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, ScanState, Torn, trailing_zeros};
 use serde::{Deserialize, Serialize};
 pub use store::{Opened, Shelf};
 pub(crate) use suspect_blocks::blocks_of;
@@ -187,4 +187,7 @@ pub mod testing;
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{DamageInfo as Doubtful, find_flipped_bit as turned_bit, reconstruct as restore};
+pub use self::{
+    DamageInfo as Doubtful, ScanItem as Found, ScanState as Reached,
+    find_flipped_bit as turned_bit, reconstruct as restore,
+};

@@ -8,7 +8,7 @@ use super::index::Index;
 use super::index_file::{Prefix, SavedIndex};
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
-use super::scan::{End, Found, Hashing, PREFIX, Progress, Scan, Torn};
+use super::scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, Torn};
 use super::store::{Opened, Parts, Recent, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
@@ -211,23 +211,23 @@ impl Opening {
     pub(super) fn advance(
         &mut self,
         budget: u64,
-        mut visit: impl FnMut(&Found<'_>),
+        mut visit: impl FnMut(&ScanItem<'_>),
     ) -> Result<Option<End>, ShelfError> {
         let Opening { scan, index, ends, recent, seal, .. } = self;
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
             match found {
-                Found::Base { oid, .. } => {
+                ScanItem::Base { oid, .. } => {
                     index.base.insert(oid.0);
                 }
-                Found::Plain { offset, records, .. } => index.add(offset, records),
-                Found::Seal { meta, tip, .. } => {
+                ScanItem::Plain { offset, records, .. } => index.add(offset, records),
+                ScanItem::Seal { meta, tip, .. } => {
                     *seal = Some((meta, tip.chain));
                     ends.clear();
                     ends.push(tip.offset);
                     recent.clear();
                 }
-                Found::Chained { offset, records, meta, tip, .. } => {
+                ScanItem::Chained { offset, records, meta, tip, .. } => {
                     ends.push(tip.offset);
                     remember(recent, meta, tip.chain);
                     index.add(offset, records);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::scan::{Found, Reached, Scan};
+use super::scan::{Scan, ScanItem, ScanState};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{End, ShelfError, Torn, blocks_of};
@@ -80,15 +80,15 @@ fn repair_with(
     let file = disk.open(name)?;
     make_durable(disk, &*file, name)?;
     let mut repaired = Repaired::default();
-    let mut from: Option<Reached> = None;
+    let mut from: Option<ScanState> = None;
     loop {
         let len = file.len()?;
         let mut scan = match &from {
             Some(reached) => Scan::going_on(file.clone(), len, reached),
             None => Scan::up_to(file.clone(), len),
         };
-        let scanned = scan.finish(&mut |_: Found<'_>| {});
-        let proved = scan.sealed().map(|(info, tip)| Reached {
+        let scanned = scan.finish(&mut |_: ScanItem<'_>| {});
+        let proved = scan.sealed().map(|(info, tip)| ScanState {
             end: tip.offset,
             sealed: Some((info, tip)),
             time_us: scan.time_us(),
@@ -130,7 +130,7 @@ fn repair_with(
 /// Finds the right bytes of the transaction that follows the verified ones.
 fn transaction(
     file: &Arc<dyn DiskFile>,
-    reached: &Reached,
+    reached: &ScanState,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Option<VerifiedPatches>, ShelfError> {
     let (at, Some(before)) = (reached.end, reached.chain()) else { return Ok(None) };
@@ -249,7 +249,7 @@ fn first_seal(file: &Arc<dyn DiskFile>) -> Option<(u64, Tip)> {
     let mut seal = None;
     while seal.is_none() {
         let step = scan.step(PIECE, &mut |found| {
-            if let Found::Seal { offset, tip, .. } = found {
+            if let ScanItem::Seal { offset, tip, .. } = found {
                 seal.get_or_insert((offset, tip));
             }
         });

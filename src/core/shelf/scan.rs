@@ -31,7 +31,7 @@ pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
 pub(super) const BASE_START: u64 = 16;
 
 /// What a scan shows to its visitor.
-pub enum Found<'a> {
+pub enum ScanItem<'a> {
     /// A record of the base transaction. `offset` is that of its length field.
     Base {
         /// The record's object.
@@ -74,7 +74,7 @@ pub enum Found<'a> {
 
 /// The state of a scan, from which another one can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Reached {
+pub struct ScanState {
     /// All transactions before this offset are complete, and nothing will be written there any more.
     pub end: u64,
     /// The last seal, and the newest verified tip after it.
@@ -85,7 +85,7 @@ pub struct Reached {
     pub foreign: Option<u64>,
 }
 
-impl Reached {
+impl ScanState {
     /// The chain at `end`; None if the transactions before it are of stock Durus.
     pub fn chain(&self) -> Option<Chain> {
         self.sealed.filter(|_| self.foreign.is_none()).map(|(_, tip)| tip.chain)
@@ -111,7 +111,7 @@ enum Phase {
 
 /// What becomes of the checksums of verified blocks. They are made from the same bytes that were hashed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Summing {
+enum ChecksumMode {
     /// None are made.
     Off,
     /// The file is given them.
@@ -150,7 +150,7 @@ pub struct Scan {
     map: Option<(MapShape, Sums)>,
     /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
     whole: Option<Box<dyn Hashing>>,
-    summing: Summing,
+    summing: ChecksumMode,
     /// The base is not read, and the chain of its seal is not checked: the caller verifies them.
     skips_base: bool,
     /// No chain is checked: the caller computes all hashes.
@@ -189,7 +189,7 @@ impl Scan {
             base_records: 0,
             map: None,
             whole: Some(Box::new(Sha1::new())),
-            summing: Summing::Off,
+            summing: ChecksumMode::Off,
             skips_base: false,
             believes: false,
             sums: BlockSums::new(0),
@@ -210,7 +210,7 @@ impl Scan {
     }
 
     /// Continues where another scan ended, in a file with the same bytes up to there.
-    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &Reached) -> Scan {
+    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanState) -> Scan {
         Scan {
             phase: Phase::Tail,
             at: reached.end,
@@ -227,12 +227,12 @@ impl Scan {
     ///
     /// An empty transaction at the end does not count: stock Durus writes the length of a transaction last, so an
     /// unfinished one begins like an empty one.
-    pub fn reached(&self) -> Option<Reached> {
+    pub fn reached(&self) -> Option<ScanState> {
         if !matches!(self.phase, Phase::Tail) {
             return None;
         }
         let zeros = self.foreign.filter(|_| !self.foreign_records);
-        Some(Reached {
+        Some(ScanState {
             end: zeros.or(self.last_empty).unwrap_or(self.at),
             sealed: self.sealed,
             time_us: self.time_us,
@@ -242,13 +242,14 @@ impl Scan {
 
     /// Gives the file the checksums of verified blocks, so that later reads of them are checked.
     pub fn vouching(self) -> Scan {
-        let summing = if self.file.is_checked() { Summing::Vouched } else { Summing::Off };
+        let summing =
+            if self.file.is_checked() { ChecksumMode::Vouched } else { ChecksumMode::Off };
         Scan { summing, sums: BlockSums::new(self.at), ..self }
     }
 
     /// Adds the checksums of verified blocks to `sums`, which end where the scan begins.
     pub(super) fn keeping_sums(self, sums: BlockSums) -> Scan {
-        Scan { summing: Summing::Kept, sums, ..self }
+        Scan { summing: ChecksumMode::Kept, sums, ..self }
     }
 
     /// After `keeping_sums`, and a seal: the checksums of all verified bytes.
@@ -337,7 +338,7 @@ impl Scan {
     }
 
     /// Runs to the end.
-    pub fn finish(&mut self, visit: &mut dyn FnMut(Found<'_>)) -> Result<End, ShelfError> {
+    pub fn finish(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<End, ShelfError> {
         loop {
             match self.step(u64::MAX, visit)? {
                 Progress::More => {}
@@ -351,7 +352,7 @@ impl Scan {
     pub fn step(
         &mut self,
         budget: u64,
-        visit: &mut dyn FnMut(Found<'_>),
+        visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Progress, ShelfError> {
         let progress = self.walk(budget, visit);
         // After an error, too: the part before it is verified.
@@ -362,7 +363,7 @@ impl Scan {
     fn walk(
         &mut self,
         budget: u64,
-        visit: &mut dyn FnMut(Found<'_>),
+        visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Progress, ShelfError> {
         let until = self.at.saturating_add(budget);
         loop {
@@ -394,7 +395,7 @@ impl Scan {
                 let piece = (to - at).min(READ as u64) as usize;
                 let bytes = self.reader.bytes(at, piece)?;
                 whole.update(bytes);
-                if self.summing != Summing::Off {
+                if self.summing != ChecksumMode::Off {
                     self.sums.push(bytes);
                 }
                 at += piece as u64;
@@ -406,7 +407,7 @@ impl Scan {
 
     /// Gives the file the checksums of verified blocks. Without a seal there are none.
     fn vouch(&mut self) {
-        if self.summing == Summing::Vouched && self.sealed.is_some() {
+        if self.summing == ChecksumMode::Vouched && self.sealed.is_some() {
             self.file.vouch_sums(&self.sums);
             self.sums = BlockSums::new(self.sums.end());
         }
@@ -448,7 +449,10 @@ impl Scan {
     }
 
     /// Reads one transaction, or finds the end of the file.
-    fn transaction(&mut self, visit: &mut dyn FnMut(Found<'_>)) -> Result<Option<End>, ShelfError> {
+    fn transaction(
+        &mut self,
+        visit: &mut dyn FnMut(ScanItem<'_>),
+    ) -> Result<Option<End>, ShelfError> {
         if self.at == self.reader.end() {
             return self.end(None).map(Some);
         }
@@ -481,7 +485,7 @@ impl Scan {
         info: SealInfo,
         meta: TxMeta,
         tip: Tip,
-        visit: &mut dyn FnMut(Found<'_>),
+        visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
         self.vouch();
         match self.skips_base && self.sealed.is_none() {
@@ -505,7 +509,7 @@ impl Scan {
         self.foreign = None;
         self.foreign_records = false;
         let offset = std::mem::replace(&mut self.at, tip.offset);
-        visit(Found::Seal { offset, meta, tip });
+        visit(ScanItem::Seal { offset, meta, tip });
         Ok(())
     }
 
@@ -525,7 +529,7 @@ impl Scan {
             self.sums = BlockSums::new(self.at);
             return Err(self.corrupt(&why.to_string()));
         }
-        if self.summing != Summing::Off {
+        if self.summing != ChecksumMode::Off {
             self.sums.push(bytes);
         }
         Ok(())
@@ -535,7 +539,7 @@ impl Scan {
         &mut self,
         meta: TxMeta,
         tip: Tip,
-        visit: &mut dyn FnMut(Found<'_>),
+        visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Option<End>, ShelfError> {
         let offset = self.at;
         let Some((info, last)) = self.sealed.filter(|_| self.foreign.is_none()) else {
@@ -558,17 +562,17 @@ impl Scan {
         if tip.epoch < last.epoch || meta.time_us < self.time_us {
             return Err(self.corrupt("its epoch or time is less than that of the one before"));
         }
-        if self.summing != Summing::Off {
+        if self.summing != ChecksumMode::Off {
             self.sums.push(bytes);
         }
         self.sealed = Some((info, tip));
         self.time_us = meta.time_us;
         self.at = tip.offset;
-        visit(Found::Chained { offset, bytes, records: &self.records, meta, tip });
+        visit(ScanItem::Chained { offset, bytes, records: &self.records, meta, tip });
         Ok(None)
     }
 
-    fn plain(&mut self, len: usize, visit: &mut dyn FnMut(Found<'_>)) -> Result<(), ShelfError> {
+    fn plain(&mut self, len: usize, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
         let offset = self.at;
         if self.sealed.is_some() {
             self.foreign.get_or_insert(offset);
@@ -576,7 +580,7 @@ impl Scan {
         }
         self.last_empty = (len == 8).then_some(offset);
         self.accept(offset + len as u64)?;
-        visit(Found::Plain { offset, bytes: len as u64, records: &self.records });
+        visit(ScanItem::Plain { offset, bytes: len as u64, records: &self.records });
         Ok(())
     }
 

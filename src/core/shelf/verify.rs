@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
-use super::scan::{Found, Progress, Scan};
+use super::scan::{Progress, Scan, ScanItem};
 use crate::storage::Disk;
 use crate::types::{Generation, Tip};
 
@@ -46,7 +46,7 @@ impl Verify {
             Some(scan) => scan,
             None => self.scan.insert(Scan::up_to(disk.open(&self.name)?, self.until.offset)),
         };
-        match scan.step(budget, &mut |_: Found<'_>| {})? {
+        match scan.step(budget, &mut |_: ScanItem<'_>| {})? {
             Progress::More => Ok(None),
             Progress::Stopped | Progress::End(_) => match scan.sealed() {
                 Some((seal, tip)) if tip == self.until => {

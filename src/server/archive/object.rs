@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
-use packmaster_core::shelf::{Reached, SealInfo};
+use packmaster_core::shelf::{ScanState, SealInfo};
 use packmaster_core::types::{Chain, Epoch, Generation, Seq, Tip};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -115,7 +115,7 @@ impl Summary {
 }
 
 impl State {
-    pub fn of(reached: &Reached) -> State {
+    pub fn of(reached: &ScanState) -> State {
         let chained = reached.sealed.map(|(seal, tip)| ChainEnd {
             generation: seal.generation.0,
             cut: seal.cut.0,
@@ -130,8 +130,9 @@ impl State {
     }
 
     /// From where a scan can continue; None if a hash is malformed.
-    pub fn reached(&self) -> Option<Reached> {
-        let mut reached = Reached { end: self.end, foreign: self.foreign, ..Reached::default() };
+    pub fn reached(&self) -> Option<ScanState> {
+        let mut reached =
+            ScanState { end: self.end, foreign: self.foreign, ..ScanState::default() };
         if let Some(last) = &self.chained {
             let previous_chain = Chain::from_hex(&last.previous_chain)?;
             let (generation, cut) = (Generation(last.generation), Seq(last.cut));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use packmaster_core::replica::{ReplicaError, ReplicaFile, base_of, seal_of};
-use packmaster_core::shelf::{Found, Moment, Scan, SealInfo, rechain};
+use packmaster_core::shelf::{Moment, Scan, ScanItem, SealInfo, rechain};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 
@@ -144,7 +144,7 @@ impl Candidate<'_> {
         let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
         let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
         scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {
-            if let Found::Chained { bytes, meta, .. } = found {
+            if let ScanItem::Chained { bytes, meta, .. } = found {
                 (seq, chain) = (meta.seq.0, rechain(&chain, bytes).chain);
             }
         })?;

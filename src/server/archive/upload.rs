@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
-use packmaster_core::shelf::{Found, Progress, Scan, TxMeta};
+use packmaster_core::shelf::{Progress, Scan, ScanItem, TxMeta};
 
 use super::names::{FolderName, Piece};
 use super::object::{self, ObjectError, State, Summary, TransactionRef, get_piece};
@@ -49,7 +49,7 @@ pub fn plan(
             // After the base, a step is one transaction.
             let budget = if now.is_some() { 1 } else { to - scan.position().0 };
             let progress = scan.step(budget, &mut |found| {
-                if let Found::Seal { meta, .. } | Found::Chained { meta, .. } = found
+                if let ScanItem::Seal { meta, .. } | ScanItem::Chained { meta, .. } = found
                     && restore.is_none_or(|seal| meta.epoch > seal.epoch)
                 {
                     let first = first.get_or_insert(TransactionRef { seq: meta.seq.0, time_us: 0 });

@@ -35,7 +35,7 @@ pub struct CertificateWatch {
 
 /// What a look has found.
 #[derive(Debug, PartialEq)]
-enum Found {
+enum CertificateChange {
     Nothing,
     /// The files are in use now.
     Used,
@@ -77,25 +77,25 @@ impl CertificateWatch {
             self = watch;
             let file = self.keys.files().cert.display().to_string();
             match found {
-                Found::Nothing => {}
-                Found::Used if self.keys.get().is_revoked => {
+                CertificateChange::Nothing => {}
+                CertificateChange::Used if self.keys.get().is_revoked => {
                     error!(log, "the certificate of this node was revoked: the other nodes refuse it. {}",
                         self.keys.get().replacement();
                         "file" => &file);
                 }
-                Found::Used => {
+                CertificateChange::Used => {
                     info!(log, "new connections use the changed files of the certificate"; "file" => &file,
                         "valid_days" => self.keys.get().days_left());
                 }
-                Found::Unusable => {
+                CertificateChange::Unusable => {
                     error!(log, "cannot use the changed files of the certificate; the former ones stay in use";
                         "why" => &self.unused);
                 }
             }
-            if found != Found::Nothing {
+            if found != CertificateChange::Nothing {
                 to_core.put(Input::Certificate(self.report()));
             }
-            if found == Found::Used {
+            if found == CertificateChange::Used {
                 self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
             }
             if self.must_warn(Instant::now()) {
@@ -104,23 +104,23 @@ impl CertificateWatch {
         }
     }
 
-    fn look(&mut self, is_asked: bool) -> Found {
+    fn look(&mut self, is_asked: bool) -> CertificateChange {
         let now = Stamp::of(self.keys.files());
         let is_settled = now == self.seen;
         self.seen = now.clone();
         // Unusable files may become usable without a change: a certificate that is not valid yet.
         let is_due = is_settled && (now != self.read || !self.unused.is_empty());
         if !is_asked && !is_due {
-            return Found::Nothing;
+            return CertificateChange::Nothing;
         }
         self.read = now;
         let unused = self.keys.reload().err().map(|error| error.to_string()).unwrap_or_default();
         let is_known = !unused.is_empty() && unused == self.unused && !is_asked;
         self.unused = unused;
         match self.unused.is_empty() {
-            true => Found::Used,
-            false if is_known => Found::Nothing,
-            false => Found::Unusable,
+            true => CertificateChange::Used,
+            false if is_known => CertificateChange::Nothing,
+            false => CertificateChange::Unusable,
         }
     }
 
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
     use crate::security::{Authority, Role};
 
-    fn looks(watch: &mut CertificateWatch) -> [Found; 3] {
+    fn looks(watch: &mut CertificateWatch) -> [CertificateChange; 3] {
         std::array::from_fn(|_| watch.look(false))
     }
 
@@ -184,27 +184,40 @@ mod tests {
         Authority::create(&dir, "shop").unwrap();
         let files = node(&dir, 100);
         let (keys, mut watch) = CertificateWatch::open(&files).unwrap();
-        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Nothing, Found::Nothing]);
+        assert_eq!(
+            looks(&mut watch),
+            [CertificateChange::Nothing, CertificateChange::Nothing, CertificateChange::Nothing]
+        );
 
         node(&dir, 200);
         // The first look may see half of a copy.
-        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Used, Found::Nothing]);
+        assert_eq!(
+            looks(&mut watch),
+            [CertificateChange::Nothing, CertificateChange::Used, CertificateChange::Nothing]
+        );
         assert_eq!(keys.get().days_left(), 200);
 
         let key = fs::read(&files.key).unwrap();
         let other = Authority::open(&dir).unwrap().certify(Role::Node, "n2", DAY).unwrap();
         fs::copy(other.directory.join("key.pem"), &files.key).unwrap();
-        assert_eq!(looks(&mut watch), [Found::Nothing, Found::Unusable, Found::Nothing]);
+        assert_eq!(
+            looks(&mut watch),
+            [CertificateChange::Nothing, CertificateChange::Unusable, CertificateChange::Nothing]
+        );
         assert!(watch.report().unused.contains("this key does not belong to the certificate"));
-        assert_eq!(watch.look(true), Found::Unusable, "who asks is told again");
+        assert_eq!(watch.look(true), CertificateChange::Unusable, "who asks is told again");
         fs::copy(other.directory.join("cert.pem"), &files.cert).unwrap();
-        assert_eq!(watch.look(true), Found::Unusable, "the certificate of another node");
+        assert_eq!(
+            watch.look(true),
+            CertificateChange::Unusable,
+            "the certificate of another node"
+        );
         assert!(watch.report().unused.contains("but this is node n1"), "{}", watch.unused);
         assert_eq!(keys.get().days_left(), 200, "the former certificate is still in use");
 
         fs::write(&files.key, key).unwrap();
         node(&dir, 300);
-        assert_eq!(watch.look(true), Found::Used);
+        assert_eq!(watch.look(true), CertificateChange::Used);
         assert_eq!((keys.get().days_left(), watch.report().unused.as_str()), (300, ""));
     }
 
@@ -217,7 +230,7 @@ mod tests {
         let start = Instant::now();
         assert!(!watch.must_warn(start));
         node(&dir, 20);
-        assert_eq!(watch.look(true), Found::Used);
+        assert_eq!(watch.look(true), CertificateChange::Used);
         let warned = [0, 1, 23, 24, 25, 47, 48]
             .map(|hour| watch.must_warn(start + Duration::from_secs(hour * 3600)));
         assert_eq!(warned, [true, false, false, true, false, false, true]);

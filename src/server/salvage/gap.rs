@@ -51,7 +51,7 @@ pub struct Record {
     pub is_first: bool,
 }
 
-enum Found {
+enum GapItem {
     Record(Head),
     Map(MapShape),
 }
@@ -69,7 +69,7 @@ impl Gap {
         let (mut search, mut after_chain) = (at, None);
         while let Some((place, found)) = gap.find(prover, search)? {
             let tx = place - 8;
-            let may_begin = tx >= at && tx > start && matches!(found, Found::Record(_));
+            let may_begin = tx >= at && tx > start && matches!(found, GapItem::Record(_));
             if may_begin
                 && (after_chain == Some(tx) || prover.announced_chained(tx)?.is_some())
                 && let Some(next) = prover.transaction(tx, None)?.filter(follows)
@@ -79,12 +79,12 @@ impl Gap {
             }
             gap.pass(prover, at..place)?;
             let end = match found {
-                Found::Map(shape) => gap.map.insert(shape).end(),
-                Found::Record(head) if head.oid == Oid::CHAIN => {
+                GapItem::Map(shape) => gap.map.insert(shape).end(),
+                GapItem::Record(head) if head.oid == Oid::CHAIN => {
                     gap.add_chain_record(prover, place..place + head.len)?;
                     *after_chain.insert(place + head.len)
                 }
-                Found::Record(head) => {
+                GapItem::Record(head) => {
                     let record = Record::read(prover, place, head, place - at == 8)?;
                     if !record.is_head_proved && !record.is_readable {
                         (at, search) = (place, place + HEAD_BYTES);
@@ -101,7 +101,11 @@ impl Gap {
     }
 
     /// The first head of a record or of the offset map from `from` on.
-    fn find(&self, prover: &mut Prover<'_>, from: u64) -> Result<Option<(u64, Found)>, DiskError> {
+    fn find(
+        &self,
+        prover: &mut Prover<'_>,
+        from: u64,
+    ) -> Result<Option<(u64, GapItem)>, DiskError> {
         let len = prover.source.len();
         let lacks_map = self.range.start == 0 && self.map.is_none() && self.chain_records == 0;
         for start in (from..len).step_by(PIECE as usize) {
@@ -112,10 +116,10 @@ impl Gap {
                     continue;
                 }
                 if lacks_map && let Some(shape) = map_at(at, bytes).filter(|map| map.end() <= len) {
-                    return Ok(Some((at, Found::Map(shape))));
+                    return Ok(Some((at, GapItem::Map(shape))));
                 }
                 if let Some(head) = Head::parse(bytes, len - at).filter(Head::has_data) {
-                    return Ok(Some((at, Found::Record(head))));
+                    return Ok(Some((at, GapItem::Record(head))));
                 }
             }
         }

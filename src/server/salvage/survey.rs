@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use packmaster_core::shelf::{
-    End, Found, Kind, OffsetMap, OidMap, RecordAt, Scan, ShelfError, TxMeta,
+    End, Kind, OffsetMap, OidMap, RecordAt, Scan, ScanItem, ShelfError, TxMeta,
 };
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
@@ -100,19 +100,19 @@ impl Survey {
         // Transactions of stock Durus after a seal count only if no damage follows.
         let mut foreign: Vec<(u64, Vec<RecordAt>)> = Vec::new();
         let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
-            Found::Base { oid, offset } => survey.add_sound(oid, offset),
-            Found::Plain { offset, records, .. } if survey.stamps.is_empty() => {
+            ScanItem::Base { oid, offset } => survey.add_sound(oid, offset),
+            ScanItem::Plain { offset, records, .. } if survey.stamps.is_empty() => {
                 survey.add_records(offset, records);
             }
-            Found::Plain { records: [], .. } => {}
-            Found::Plain { offset, records, .. } => foreign.push((offset, records.to_vec())),
-            Found::Seal { meta, tip, .. } => {
+            ScanItem::Plain { records: [], .. } => {}
+            ScanItem::Plain { offset, records, .. } => foreign.push((offset, records.to_vec())),
+            ScanItem::Seal { meta, tip, .. } => {
                 foreign
                     .drain(..)
                     .for_each(|(offset, records)| survey.add_records(offset, &records));
                 survey.add_stamp(&meta, tip.offset, tip.chain);
             }
-            Found::Chained { offset, records, meta, tip, .. } => {
+            ScanItem::Chained { offset, records, meta, tip, .. } => {
                 survey.add_records(offset, records);
                 survey.add_stamp(&meta, tip.offset, tip.chain);
             }

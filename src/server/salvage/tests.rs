@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use packmaster_core::pack::{Build, Job, Step};
 use packmaster_core::shelf::testing::{commit, get, plain_file, put};
-use packmaster_core::shelf::{Found, Scan, Shelf, adopt, refs, testing};
+use packmaster_core::shelf::{Scan, ScanItem, Shelf, adopt, refs, testing};
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::mem::MemDisk;
 use packmaster_core::storage::task::{CURRENT, RECOVERING};
@@ -140,7 +140,7 @@ impl History {
 fn objects(disk: &MemDisk, name: &str) -> BTreeMap<u64, Vec<u8>> {
     let (bytes, mut objects) = (get(disk, name), BTreeMap::new());
     let end = Scan::new(disk.open(name).unwrap(), None).unwrap().finish(&mut |found| {
-        if let Found::Base { oid, offset } = found {
+        if let ScanItem::Base { oid, offset } = found {
             let (at, len) = (offset as usize, record::number(&bytes, offset as usize).unwrap());
             objects.insert(oid.0, bytes[at + 16..at + 8 + len as usize].to_vec());
         }

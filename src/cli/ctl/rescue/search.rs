@@ -16,7 +16,7 @@ use packmaster_server::disk::posix::{DirLock, PosixDisk};
 use crate::client::{Client, Failure, NoStatus};
 
 /// Something accepts connections at a node's address, but gives no status.
-pub(super) struct Unread {
+pub(super) struct SilentNode {
     /// The address if the name is not known.
     pub name: String,
     pub address: String,
@@ -24,12 +24,12 @@ pub(super) struct Unread {
 }
 
 /// What a search has found.
-pub(super) struct Found {
+pub(super) struct SearchResult {
     pub remains: Survivors,
     /// Members at whose addresses nothing accepts a connection.
     pub missing: Vec<String>,
     /// Only if a survivor has a master. Otherwise nothing can be decided without them.
-    pub unread: Vec<Unread>,
+    pub unread: Vec<SilentNode>,
     /// They keep the stopped nodes from starting in the meantime.
     locks: Vec<DirLock>,
 }
@@ -40,13 +40,13 @@ impl From<Refusal> for Failure {
     }
 }
 
-impl Found {
+impl SearchResult {
     /// `places` are data directories and peer addresses. Refuses if a node runs that cannot be asked, unless another one shows that
     /// the cluster works.
-    pub fn read(client: &Client, places: &[String]) -> Result<Found, Failure> {
+    pub fn read(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
         let remains = Survivors::of(Vec::new());
         let mut found =
-            Found { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
+            SearchResult { remains, missing: Vec::new(), unread: Vec::new(), locks: Vec::new() };
         let mut absent = Vec::new();
         for place in places {
             if Path::new(place).is_dir() {
@@ -130,7 +130,7 @@ impl Found {
     }
 
     fn note_unread(&mut self, name: &str, address: &str, why: String) {
-        self.unread.push(Unread { name: name.to_owned(), address: address.to_owned(), why });
+        self.unread.push(SilentNode { name: name.to_owned(), address: address.to_owned(), why });
     }
 
     /// `absent` are the given addresses at which nothing runs.
@@ -143,10 +143,10 @@ impl Found {
     }
 }
 
-fn refusal(unread: &[Unread]) -> Failure {
+fn refusal(unread: &[SilentNode]) -> Failure {
     let mut text =
         "these nodes accept connections, so they are running, but they cannot be asked:".to_owned();
-    for Unread { name, address, why } in unread {
+    for SilentNode { name, address, why } in unread {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         let _ = write!(text, "\n  {name}{at}: {why}");
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use packmaster_core::replica::{SharedSource, Source, seal_of};
-use packmaster_core::shelf::{Found, Moment, Scan, refs};
+use packmaster_core::shelf::{Moment, Scan, ScanItem, refs};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_server::system::lock;
@@ -60,7 +60,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
     let mut last = Seq(0);
     Scan::up_to(first.clone(), first.len()?).skipping_base().finish(&mut |found| {
         undo.note_changes(&found, seq);
-        if let Found::Chained { bytes, records, meta, .. } = found {
+        if let ScanItem::Chained { bytes, records, meta, .. } = found {
             last = meta.seq;
             if meta.seq == seq {
                 undo.time_us = meta.time_us;
@@ -142,8 +142,8 @@ fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
 }
 
 impl Undo {
-    fn note_changes(&mut self, found: &Found<'_>, seq: Seq) {
-        let Found::Chained { records, meta, .. } = found else { return };
+    fn note_changes(&mut self, found: &ScanItem<'_>, seq: Seq) {
+        let ScanItem::Chained { records, meta, .. } = found else { return };
         if meta.seq > seq && !records.is_empty() {
             self.later.insert(meta.seq);
         }
@@ -162,8 +162,8 @@ impl Undo {
         let mut gone =
             BTreeSet::from_iter(self.objects.keys().chain(self.referred.keys()).copied());
         Scan::up_to(file.clone(), file.len()?).finish(&mut |found| match found {
-            Found::Base { oid, .. } => _ = gone.remove(&oid),
-            Found::Seal { .. } => {
+            ScanItem::Base { oid, .. } => _ = gone.remove(&oid),
+            ScanItem::Seal { .. } => {
                 for oid in std::mem::take(&mut gone) {
                     if let Some(object) =
                         self.objects.remove(&oid).filter(|object| object.before.is_some())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::shelf::{Found, Kind, RecordAt, Torn, TxMeta};
+use packmaster_core::shelf::{Kind, RecordAt, ScanItem, Torn, TxMeta};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
@@ -132,14 +132,14 @@ pub fn log(args: &Args) -> Result<()> {
     let mut rows = VecDeque::new();
     let scanned = scan_at(&file, &At::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
-            Found::Base { .. } => return,
-            Found::Plain { offset, bytes, records } => {
+            ScanItem::Base { .. } => return,
+            ScanItem::Plain { offset, bytes, records } => {
                 (Row::plain(*offset, *bytes, records.len()), None, *records)
             }
-            Found::Seal { offset, meta, tip } => {
+            ScanItem::Seal { offset, meta, tip } => {
                 (Row::chained(*offset, 0, meta, tip), Some(meta), &[][..])
             }
-            Found::Chained { offset, records, meta, tip, .. } => {
+            ScanItem::Chained { offset, records, meta, tip, .. } => {
                 (Row::chained(*offset, records.len(), meta, tip), Some(meta), *records)
             }
         };
@@ -207,7 +207,7 @@ mod tests {
         let (mut offset, mut records) = (0, Vec::new());
         let mut scan = packmaster_core::shelf::Scan::new(file.clone(), None).unwrap();
         scan.finish(&mut |found| {
-            if let Found::Plain { offset: at, records: found, .. } = found {
+            if let ScanItem::Plain { offset: at, records: found, .. } = found {
                 (offset, records) = (at, found.to_vec());
             }
         })

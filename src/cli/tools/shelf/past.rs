@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::pack::layout::Objects;
-use packmaster_core::shelf::{Moment, Reached, Scan};
+use packmaster_core::shelf::{Moment, Scan, ScanState};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
@@ -59,7 +59,7 @@ impl At {
     }
 
     /// Refuses unless a scan of `file` up to this moment has `reached` exactly the state of that moment.
-    pub fn check(&self, file: &Path, reached: &Reached) -> Result<()> {
+    pub fn check(&self, file: &Path, reached: &ScanState) -> Result<()> {
         let Some(moment) = self.moment() else { return Ok(()) };
         if reached.sealed.is_none() {
             bail!("{}", no_such_moment(file)?);
@@ -71,7 +71,7 @@ impl At {
 }
 
 /// Why the state at which a scan up to `moment` has ended is not that of the moment. The text follows a file's name.
-pub(crate) fn check_reached(moment: Moment, reached: &Reached) -> Result<()> {
+pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
     let Some((_, tip)) = reached.sealed else { bail!("begins after that moment") };
     let seq = tip.seq;
     match moment {

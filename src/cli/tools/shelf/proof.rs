@@ -13,7 +13,7 @@ use std::thread;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use packmaster_core::shelf::{End, Found, Progress, Scan, check_chain, split_transactions};
+use packmaster_core::shelf::{End, Progress, Scan, ScanItem, check_chain, split_transactions};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_core::types::{Chain, Tip};
 use packmaster_server::system::lock;
@@ -71,7 +71,7 @@ struct Run {
 pub fn prove(
     file: &Arc<dyn DiskFile>,
     bar: &ProgressBar,
-    visit: &mut dyn FnMut(Found<'_>),
+    visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<Proved> {
     let mut still = Scan::still(file.clone())?;
     let ends_in_chain = still.whole_hash().is_some();
@@ -103,7 +103,7 @@ fn read(
     ends_in_chain: bool,
     seals: &Sender<Before>,
     runs: &Sender<Run>,
-    visit: &mut dyn FnMut(Found<'_>),
+    visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<End> {
     let mut run = Run { range: 0..0, before: Chain::ZERO };
     // Sending fails if a thread has ended with an error, which is reported when it is joined.
@@ -118,19 +118,19 @@ fn read(
     loop {
         let progress = scan.step(STEP_BYTES, &mut |found| {
             match &found {
-                Found::Seal { offset, tip, .. } => {
+                ScanItem::Seal { offset, tip, .. } => {
                     hand_out(&mut run, tip);
                     let _ = seals.send(Before::Seal(*offset, *tip));
                     last = *tip;
                 }
-                Found::Chained { tip, .. } => {
+                ScanItem::Chained { tip, .. } => {
                     run.range.end = tip.offset;
                     last = *tip;
                     if tip.offset - run.range.start >= RUN_BYTES {
                         hand_out(&mut run, tip);
                     }
                 }
-                Found::Base { .. } | Found::Plain { .. } => {}
+                ScanItem::Base { .. } | ScanItem::Plain { .. } => {}
             }
             visit(found);
         });

@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::shelf::{
-    End, Found, OffsetMap, Scan, Shelf, ShelfError, Torn, announced_len, find_flipped_bit, parse,
+    End, OffsetMap, Scan, ScanItem, Shelf, ShelfError, Torn, announced_len, find_flipped_bit, parse,
 };
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
@@ -72,15 +72,15 @@ struct Counts {
 }
 
 impl Counts {
-    fn add(&mut self, found: &Found<'_>) {
+    fn add(&mut self, found: &ScanItem<'_>) {
         match found {
-            Found::Base { .. } => self.objects += 1,
-            Found::Plain { records, .. } => self.objects += records.len() as u64,
-            Found::Seal { tip, .. } => {
+            ScanItem::Base { .. } => self.objects += 1,
+            ScanItem::Plain { records, .. } => self.objects += records.len() as u64,
+            ScanItem::Seal { tip, .. } => {
                 self.base_hash = Some(tip.chain);
                 self.transactions = 0;
             }
-            Found::Chained { records, .. } => {
+            ScanItem::Chained { records, .. } => {
                 self.transactions += 1;
                 self.objects += records.len() as u64;
             }
@@ -221,7 +221,7 @@ fn tell_damage(
 ) -> Result<()> {
     let mut transactions = 0;
     let proved = prove(file, &ProgressBar::hidden(), &mut |found| {
-        transactions += u64::from(matches!(found, Found::Chained { .. }));
+        transactions += u64::from(matches!(found, ScanItem::Chained { .. }));
     });
     let mut repairs_itself = false;
     match proved {

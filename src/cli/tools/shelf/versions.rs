@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::shelf::{Found, refs};
+use packmaster_core::shelf::{ScanItem, refs};
 use packmaster_core::types::Oid;
 use packmaster_server::pickle::Reader;
 use packmaster_server::terminal::EscapingWriter;
@@ -71,12 +71,12 @@ fn versions(args: &Args) -> Result<Vec<Version>> {
     let file = open_read_only(&args.file)?;
     let (oid, mut places) = (Oid(args.oid), Vec::new());
     let (scan, _) = scan_at(&file, &args.at, &progress_bar(), &mut |found| match found {
-        Found::Base { oid: its, offset } if its == oid => places.push((offset, None)),
-        Found::Plain { offset, records, .. } => {
+        ScanItem::Base { oid: its, offset } if its == oid => places.push((offset, None)),
+        ScanItem::Plain { offset, records, .. } => {
             let of = records.iter().filter(|at| at.oid == oid);
             places.extend(of.map(|at| (offset + at.offset, None)));
         }
-        Found::Chained { offset, records, meta, .. } => {
+        ScanItem::Chained { offset, records, meta, .. } => {
             let of = records.iter().filter(|at| at.oid == oid);
             places.extend(of.map(|at| (offset + at.offset, Some(meta))));
         }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::mixtures::{self, Source};
 use super::{DamagedFile, FilePatches, MergeOutcome, Patches, image};
-use crate::shelf::{End, Found, Kind, Progress, Reached, Scan, ShelfError};
+use crate::shelf::{End, Kind, Progress, Scan, ScanItem, ScanState, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -40,7 +40,7 @@ pub struct Merge {
     /// Whole blocks, which are right up to `verified`.
     patches: Arc<Patches>,
     /// The end of the last verified unit.
-    verified: Option<Reached>,
+    verified: Option<ScanState>,
     /// Since this offset no unit was known to be the file's own.
     unproved: Option<u64>,
     /// None during a search.
@@ -56,7 +56,7 @@ struct Search {
     seen: BTreeSet<Patches>,
     trial: Option<(Arc<Patches>, Scan)>,
     /// A valid unit that is not known to be the file's own.
-    other: Option<(Arc<Patches>, Reached)>,
+    other: Option<(Arc<Patches>, ScanState)>,
     /// The rest of the file may be an interrupted append.
     is_torn: bool,
 }
@@ -200,7 +200,7 @@ impl Merge {
     }
 
     /// Keeps the bytes of the mixture that the unit has verified, and continues after it.
-    fn accept(&mut self, mixture: &Patches, unit: Reached) -> Result<(), DiskError> {
+    fn accept(&mut self, mixture: &Patches, unit: ScanState) -> Result<(), DiskError> {
         let at = self.at();
         let within = mixture.range(at - at % CHECK_BLOCK..unit.end);
         let blocks: BTreeSet<u64> =
@@ -224,7 +224,7 @@ impl Merge {
     }
 
     /// Whether the damaged file has the chain of this unit at its end.
-    fn is_own(&self, unit: Option<&Reached>) -> Result<bool, DiskError> {
+    fn is_own(&self, unit: Option<&ScanState>) -> Result<bool, DiskError> {
         let Some(tip) = unit.and_then(tip_of) else { return Ok(false) };
         let stored = read_unchecked(&*self.ours, tip.offset - Chain::LEN as u64, Chain::LEN)?;
         let same = stored.iter().zip(tip.chain.0).filter(|(stored, made)| *stored == made);
@@ -250,20 +250,20 @@ impl Merge {
     }
 }
 
-fn tip_of(reached: &Reached) -> Option<Tip> {
+fn tip_of(reached: &ScanState) -> Option<Tip> {
     reached.sealed.map(|(_, tip)| tip)
 }
 
 /// The state after `found`, if that ends a unit. `before` is an earlier state with the same seal.
-fn reached(found: &Found<'_>, before: Option<&Reached>) -> Option<Reached> {
-    let (Found::Seal { meta, tip, .. } | Found::Chained { meta, tip, .. }) = found else {
+fn reached(found: &ScanItem<'_>, before: Option<&ScanState>) -> Option<ScanState> {
+    let (ScanItem::Seal { meta, tip, .. } | ScanItem::Chained { meta, tip, .. }) = found else {
         return None;
     };
     let seal = match meta.kind {
         Kind::Seal(seal) => seal,
         Kind::Commit | Kind::EpochStart => before?.sealed?.0,
     };
-    Some(Reached {
+    Some(ScanState {
         end: tip.offset,
         sealed: Some((seal, *tip)),
         time_us: meta.time_us,

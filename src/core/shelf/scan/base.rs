@@ -1,6 +1,6 @@
 //! Reads the base: its objects, and the offset map after them.
 
-use super::{BASE_START, Found, PREFIX, Phase, Scan, Summing};
+use super::{BASE_START, ChecksumMode, PREFIX, Phase, Scan, ScanItem};
 use crate::shelf::ShelfError;
 use crate::shelf::offset_map::{MAP_HEAD, MapShape, Sums};
 use crate::shelf::reader::READ;
@@ -33,7 +33,7 @@ impl Scan {
     pub(super) fn pass_base(
         &mut self,
         until: u64,
-        visit: &mut dyn FnMut(Found<'_>),
+        visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<(), ShelfError> {
         let mut at = self.at;
         let mut rest = self.reader.buffered(at);
@@ -43,7 +43,7 @@ impl Scan {
             && !has_reserved(&record[head.refs_at as usize..])
         {
             self.base_records += 1;
-            visit(Found::Base { oid: head.oid, offset: at });
+            visit(ScanItem::Base { oid: head.oid, offset: at });
             (at, rest) = (at + head.len, others);
         }
         match at > self.at {
@@ -57,7 +57,7 @@ impl Scan {
     }
 
     /// Reads one record of any length, or says what is wrong with it.
-    fn base_record(&mut self, visit: &mut dyn FnMut(Found<'_>)) -> Result<(), ShelfError> {
+    fn base_record(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
         let (offset, room) = (self.at, self.base_end - self.at);
         let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;
         let Some(Head { oid, len, refs_at }) = Head::parse(head, room) else {
@@ -66,7 +66,7 @@ impl Scan {
         self.accept(offset + refs_at)?;
         self.base_refs(offset, offset + len)?;
         self.base_records += 1;
-        visit(Found::Base { oid, offset });
+        visit(ScanItem::Base { oid, offset });
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl Scan {
             sums.update(bytes);
             if let Some(whole) = &mut self.whole {
                 whole.update(bytes);
-                if self.summing != Summing::Off {
+                if self.summing != ChecksumMode::Off {
                     self.sums.push(bytes);
                 }
             }

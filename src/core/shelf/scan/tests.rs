@@ -244,8 +244,8 @@ fn a_base_of_many_reads_is_listed_and_hashed_whole() {
     for budget in [1, 5000, u64::MAX] {
         let mut scan = Scan::new(disk.open("f").unwrap(), None).unwrap();
         let mut found = Vec::new();
-        let mut visit = |at: Found<'_>| {
-            if let Found::Base { oid, offset } = at {
+        let mut visit = |at: ScanItem<'_>| {
+            if let ScanItem::Base { oid, offset } = at {
                 found.push((offset, oid));
             }
         };
@@ -269,12 +269,12 @@ fn small_steps_and_one_step_give_the_same_result() {
     let list = |budget| {
         let mut found = Vec::new();
         let mut scan = Scan::new(file.clone(), None).unwrap();
-        let mut visit = |at: Found<'_>| {
+        let mut visit = |at: ScanItem<'_>| {
             found.push(match at {
-                Found::Base { oid, offset } => (0, oid.0, offset),
-                Found::Plain { offset, records, .. } => (1, records.len() as u64, offset),
-                Found::Seal { tip, .. } => (2, tip.seq.0, tip.offset),
-                Found::Chained { tip, .. } => (3, tip.seq.0, tip.offset),
+                ScanItem::Base { oid, offset } => (0, oid.0, offset),
+                ScanItem::Plain { offset, records, .. } => (1, records.len() as u64, offset),
+                ScanItem::Seal { tip, .. } => (2, tip.seq.0, tip.offset),
+                ScanItem::Chained { tip, .. } => (3, tip.seq.0, tip.offset),
             })
         };
         while let Progress::More = scan.step(budget, &mut visit).unwrap() {}
@@ -310,7 +310,7 @@ fn an_unused_file_is_hashed_if_it_ends_in_a_chain_record() {
     let sealed_at = |bytes: &[u8]| {
         let mut at = 0;
         let end = scan(bytes).finish(&mut |found| {
-            if let Found::Seal { offset, .. } = found {
+            if let ScanItem::Seal { offset, .. } = found {
                 at = offset as usize;
             }
         });

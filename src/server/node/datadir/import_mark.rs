@@ -35,7 +35,7 @@ pub(in crate::node) struct Mark {
 }
 
 #[derive(PartialEq)]
-enum Found {
+enum MarkMatch {
     Nothing,
     /// The file has not changed since, or is gone.
     Same,
@@ -57,7 +57,7 @@ impl Mark {
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be mounted there.
     pub fn check(&self) -> Result<(), PrepareError> {
-        if self.find() != Found::Same || has_data(&PosixDisk::read_only(&self.data))? {
+        if self.find() != MarkMatch::Same || has_data(&PosixDisk::read_only(&self.data))? {
             return Ok(());
         }
         Err(PrepareError::ImportedBefore {
@@ -70,7 +70,7 @@ impl Mark {
     /// To be called at every start, when the directory has data. Returns what the status says about an import of this start.
     pub fn leave(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
         let found = self.find();
-        let written = if found == Found::Same { Ok(()) } else { self.write() };
+        let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
         let unmarked =
             written.err().map(|error| format!("no mark can be left beside it ({error})"));
         if !has_imported {
@@ -81,7 +81,7 @@ impl Mark {
             return None;
         }
         let changed = "it was imported into this directory before, and has changed since";
-        let doubt = unmarked.or_else(|| (found == Found::Other).then(|| changed.to_owned()));
+        let doubt = unmarked.or_else(|| (found == MarkMatch::Other).then(|| changed.to_owned()));
         if let Some(why) = &doubt {
             warn!(log, "the data directory was empty, and the file was imported. If this node had data before, it serves OLD data now: \
                         stop it, and mount its disk or put its directory back";
@@ -94,12 +94,14 @@ impl Mark {
         })
     }
 
-    fn find(&self) -> Found {
+    fn find(&self) -> MarkMatch {
         match (fs::read_to_string(&self.path), self.version()) {
-            (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Found::Nothing,
-            (Ok(_), None) => Found::Same,
-            (Ok(text), Some(version)) if text.lines().any(|line| line == version) => Found::Same,
-            _ => Found::Other,
+            (Err(error), _) if error.kind() == io::ErrorKind::NotFound => MarkMatch::Nothing,
+            (Ok(_), None) => MarkMatch::Same,
+            (Ok(text), Some(version)) if text.lines().any(|line| line == version) => {
+                MarkMatch::Same
+            }
+            _ => MarkMatch::Other,
         }
     }
 

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::top::class_of;
 use packmaster_core::pack::layout::Objects;
 use packmaster_core::replica::seal_of;
-use packmaster_core::shelf::{Found, Moment, Scan};
+use packmaster_core::shelf::{Moment, Scan, ScanItem};
 
 use packmaster_core::storage::task::upload_name;
 use packmaster_core::types::{Oid, Seq};
@@ -254,7 +254,7 @@ fn commits(files: &Files, after: Moment) -> Result<Commits> {
             continue;
         };
         Scan::up_to(file.file.clone(), end).skipping_base().believing().finish(&mut |found| {
-            let Found::Chained { bytes, records, meta, .. } = found else { return };
+            let ScanItem::Chained { bytes, records, meta, .. } = found else { return };
             if records.is_empty()
                 || !after.is_before(&meta)
                 || commits.last.is_some_and(|last| last.seq >= meta.seq.0)
