@@ -134,7 +134,7 @@ pub struct World {
     /// Transactions are fetched in short pieces, and repeated commits are sent with their id only, as if all were long.
     short_pieces: bool,
     /// One node that starts with a first file of its own, perhaps without objects. Only one node may do so.
-    brings: Option<(usize, Vec<u8>)>,
+    payload: Option<(usize, Vec<u8>)>,
     /// Commits that were sent to a master and not answered yet, by the asker's boot and the number of the request.
     asked_commits: BTreeMap<(u64, u64), PeerMessage>,
     /// Commits with longer requests are sent on the lane of the appends. The limit is low here, since all commits are
@@ -277,7 +277,7 @@ impl World {
             record_cache_bytes: [0, 1 << 20, 1 << 10][(seed % 3) as usize],
             short_pieces: seed.is_multiple_of(3),
             asked_commits: BTreeMap::new(),
-            brings: (options.differing_files || seed % 5 == 4)
+            payload: (options.differing_files || seed % 5 == 4)
                 .then(|| (seed as usize / 5 % options.data_nodes(), first_file(seed))),
             small_commit_max: match options.physics {
                 Some(_) => SMALL_COMMIT_BYTES_MAX / SCALE,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::close::CloseReason;
 use super::node::{SessionAction, View};
 use super::requests::Answer;
-use super::session::{Commit, Reading, Waiting};
+use super::session::{Commit, ReadCommand, WaitState};
 use super::sessions::{Sessions, Waiter};
 use super::wire;
 use crate::milestones::{self, Command, Milestone};
@@ -76,15 +76,15 @@ impl Sessions {
     fn read_at(&mut self, conn: ConnId, seq: Seq) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.waiting = match session.waiting.take() {
-            Some(Waiting::Sync(reading)) => {
+            Some(WaitState::Sync(reading)) => {
                 let after = match reading {
-                    Reading::Sync => std::mem::take(&mut session.retry_after),
+                    ReadCommand::Sync => std::mem::take(&mut session.retry_after),
                     _ => Seq(0),
                 };
                 session.held_at = (after > seq).then_some(seq);
                 let seq = seq.max(after);
                 self.visible.insert((seq, conn));
-                Some(Waiting::Visible(seq, reading))
+                Some(WaitState::Visible(seq, reading))
             }
             // A client that leaves during a sync leaves no session behind.
             other => unreachable!("session {conn} waited for a sync, now for {other:?}"),
@@ -106,7 +106,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
         let Some(synced) = session.held_at.take() else { return };
         let at = if synced <= self.log.last() { Seq(0) } else { synced };
-        if let Some(Waiting::Visible(seq, _)) = &mut session.waiting {
+        if let Some(WaitState::Visible(seq, _)) = &mut session.waiting {
             self.visible.remove(&(*seq, conn));
             *seq = at;
             self.visible.insert((at, conn));
@@ -141,12 +141,12 @@ impl Sessions {
     fn shown(&mut self, conn: ConnId, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         let done = match session.waiting.take() {
-            Some(Waiting::Visible(_, reading)) => {
+            Some(WaitState::Visible(_, reading)) => {
                 session.fresh = true;
                 session.held_at = None;
                 self.answer_reading(conn, reading, now, view, out)
             }
-            Some(Waiting::Commit(commit)) => {
+            Some(WaitState::Commit(commit)) => {
                 session.pool.stored(&commit.records);
                 session.attempts.on_stored(&self.limits, now);
                 self.latency.add(session.waiting_since, now);
@@ -206,7 +206,7 @@ impl Sessions {
     fn committer(&mut self, id: u64) -> Option<(ConnId, &mut Commit)> {
         let conn = *self.requests.get(&id)?;
         match &mut self.sessions.get_mut(&conn)?.waiting {
-            Some(Waiting::Commit(commit)) if commit.id == id && commit.seq.is_none() => {
+            Some(WaitState::Commit(commit)) if commit.id == id && commit.seq.is_none() => {
                 Some((conn, commit))
             }
             _ => None,
@@ -216,7 +216,7 @@ impl Sessions {
     fn take_commit(&mut self, id: u64) -> Option<(ConnId, Commit)> {
         let (conn, _) = self.committer(id)?;
         match self.sessions.get_mut(&conn)?.waiting.take() {
-            Some(Waiting::Commit(commit)) => Some((conn, commit)),
+            Some(WaitState::Commit(commit)) => Some((conn, commit)),
             other => unreachable!("session {conn} waited for a commit, now for {other:?}"),
         }
     }
@@ -233,7 +233,7 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(Waiting::Commit(commit)) = &mut session.waiting else { return };
+        let Some(WaitState::Commit(commit)) = &mut session.waiting else { return };
         if commit.id != id || commit.said {
             return;
         }
@@ -304,8 +304,8 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(Waiting::NewOids { count, .. }) =
-            session.waiting.take_if(|waiting| matches!(waiting, Waiting::NewOids { .. }))
+        let Some(WaitState::NewOids { count, .. }) =
+            session.waiting.take_if(|waiting| matches!(waiting, WaitState::NewOids { .. }))
         else {
             return;
         };
@@ -334,7 +334,7 @@ impl Sessions {
                 self.close(conn, reason, out);
             }
         } else if let Some(conn) = self.requests.get(&id).copied()
-            && matches!(self.sessions[&conn].waiting, Some(Waiting::NewOids { .. }))
+            && matches!(self.sessions[&conn].waiting, Some(WaitState::NewOids { .. }))
         {
             self.close(conn, reason, out);
         }

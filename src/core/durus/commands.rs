@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::close::CloseReason;
 use super::node::{SessionAction, View};
 use super::requests::{CommitData, RequestKind};
-use super::session::{Commit, Reading, Spent, Unanswered, Waiting};
+use super::session::{CommandToRepeat, Commit, ReadCommand, WaitState, WorkDone};
 use super::sessions::{Sessions, Waiter};
 use super::wire::{self, Command};
 use crate::delays::PROMPT_MS;
@@ -47,7 +47,7 @@ impl Sessions {
         session.last_input = now;
         // Input while a command waits means that the client does not wait for answers. While `Commands` waits, the
         // input may belong to an incomplete command; `run_one` finds out.
-        session.pipelines |= !matches!(session.waiting, None | Some(Waiting::Commands));
+        session.pipelines |= !matches!(session.waiting, None | Some(WaitState::Commands));
         let ahead = session.buffer.len() as u64;
         let waits = session.waiting.is_some() && !session.is_put_off();
         if waits && ahead > self.limits.input_buffered_bytes_max {
@@ -90,7 +90,7 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
             return;
         };
-        session.spent = Spent::default();
+        session.spent = WorkDone::default();
         if session.draining.is_none() && session.must_drain(&self.limits) {
             session.draining = Some(session.unsent);
             out.push(SessionAction::Drain { conn });
@@ -134,7 +134,7 @@ impl Sessions {
         }
         let held = session.draining.is_some() || session.must_drain(&self.limits);
         if (held || session.spent.is_all()) && !session.buffer.is_empty() {
-            session.waiting = Some(Waiting::Commands);
+            session.waiting = Some(WaitState::Commands);
             return Ok(false);
         }
         let limits = session.access.limits(&self.limits);
@@ -190,8 +190,8 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
-            Command::Load(oid) => self.read(conn, Reading::Load(oid), now, view, out)?,
-            Command::Bulk(oids) => self.read(conn, Reading::Bulk(oids), now, view, out)?,
+            Command::Load(oid) => self.read(conn, ReadCommand::Load(oid), now, view, out)?,
+            Command::Bulk(oids) => self.read(conn, ReadCommand::Bulk(oids), now, view, out)?,
             Command::Sync => self.on_sync(conn, now, view, out)?,
             Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
@@ -214,7 +214,7 @@ impl Sessions {
     pub(super) fn read(
         &mut self,
         conn: ConnId,
-        reading: Reading,
+        reading: ReadCommand,
         now: Now,
         view: &dyn View,
         out: &mut Vec<SessionAction>,
@@ -230,15 +230,15 @@ impl Sessions {
     pub(super) fn sync(
         &mut self,
         conn: ConnId,
-        then: Reading,
+        then: ReadCommand,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        self.wait(conn, Waiting::Sync(then), now);
+        self.wait(conn, WaitState::Sync(then), now);
         self.ask_position(Waiter::Command(conn), out);
     }
 
-    pub(super) fn wait(&mut self, conn: ConnId, waiting: Waiting, now: Now) {
+    pub(super) fn wait(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         self.in_bulk.extend(waiting.bulk().map(|bulk| (bulk.as_of, conn)));
         session.waiting = Some(waiting);
@@ -249,7 +249,7 @@ impl Sessions {
     pub(super) fn answer_reading(
         &mut self,
         conn: ConnId,
-        reading: Reading,
+        reading: ReadCommand,
         now: Now,
         view: &dyn View,
         out: &mut Vec<SessionAction>,
@@ -262,18 +262,18 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_clock(now);
         match reading {
-            Reading::Load(Oid::ROOT) if session.touched.is_empty() && !view.has_root() => {
+            ReadCommand::Load(Oid::ROOT) if session.touched.is_empty() && !view.has_root() => {
                 self.ask_first_root(conn, now, out);
             }
-            Reading::Load(oid) => self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?,
-            Reading::FirstRoot => {
+            ReadCommand::Load(oid) => self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?,
+            ReadCommand::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(told);
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
-            Reading::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
-            Reading::Sync => self.tell(conn, None, out),
-            Reading::Commit => {
+            ReadCommand::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
+            ReadCommand::Sync => self.tell(conn, None, out),
+            ReadCommand::Commit => {
                 session.commit_base = Some(shown);
                 session.commit_told = now;
                 self.find_hints(conn);
@@ -319,7 +319,7 @@ impl Sessions {
             return false;
         };
         session.waiting = match session.waiting.take() {
-            Some(Waiting::Prefetch(bulk)) => Some(Waiting::Bulk(bulk)),
+            Some(WaitState::Prefetch(bulk)) => Some(WaitState::Bulk(bulk)),
             other => unreachable!("session {conn} waited for the disk, now for {other:?}"),
         };
         self.retime(conn);
@@ -334,20 +334,20 @@ impl Sessions {
         }
         session.restart_clock(now);
         let done = match session.waiting.take() {
-            Some(Waiting::Bulk(bulk)) => self.continue_bulk(conn, bulk, now, view, out),
-            Some(Waiting::Told(rest)) => {
+            Some(WaitState::Bulk(bulk)) => self.continue_bulk(conn, bulk, now, view, out),
+            Some(WaitState::Told(rest)) => {
                 self.continue_invalidations(conn, rest, now, out);
                 Ok(())
             }
-            Some(Waiting::Commands) => Ok(()),
+            Some(WaitState::Commands) => Ok(()),
             other => unreachable!("session {conn} waited for its share, now for {other:?}"),
         };
         self.continue_session(conn, done, now, view, out);
     }
 
     /// The command needs data that is damaged on this node's disk.
-    pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: Unanswered, now: Now) {
-        self.wait(conn, Waiting::Mended(rest), now);
+    pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: CommandToRepeat, now: Now) {
+        self.wait(conn, WaitState::Mended(rest), now);
         self.damaged.insert(conn);
     }
 
@@ -357,16 +357,16 @@ impl Sessions {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
             let since = session.waiting_since;
             let done = match session.waiting.take() {
-                Some(Waiting::Mended(Unanswered::All(reading))) => {
+                Some(WaitState::Mended(CommandToRepeat::All(reading))) => {
                     self.answer_reading(conn, reading, now, view, out)
                 }
-                Some(Waiting::Mended(Unanswered::Rest(bulk))) => {
+                Some(WaitState::Mended(CommandToRepeat::Rest(bulk))) => {
                     self.continue_bulk(conn, bulk, now, view, out)
                 }
                 other => unreachable!("session {conn} waited for a repair, now for {other:?}"),
             };
             if let Some(session) = self.sessions.get_mut(&conn)
-                && let Some(Waiting::Mended(_)) = session.waiting
+                && let Some(WaitState::Mended(_)) = session.waiting
             {
                 session.waiting_since = since;
             }
@@ -404,7 +404,7 @@ impl Sessions {
         session.held_oids = true;
         let id = self.new_id();
         self.requests.insert(id, conn);
-        self.wait(conn, Waiting::NewOids { id, count }, now);
+        self.wait(conn, WaitState::NewOids { id, count }, now);
         out.push(SessionAction::Ask { id, ask: RequestKind::NewOids { session: conn.0, count } });
         Ok(())
     }
@@ -469,7 +469,7 @@ impl Sessions {
         self.requests.insert(id, conn);
         self.wait(
             conn,
-            Waiting::Commit(Commit {
+            WaitState::Commit(Commit {
                 id,
                 base,
                 ahead,
@@ -493,7 +493,7 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let session = &self.sessions[&conn];
-        let Some(Waiting::Commit(commit)) = &session.waiting else {
+        let Some(WaitState::Commit(commit)) = &session.waiting else {
             unreachable!("session {conn} waits for a commit")
         };
         let touched = session.touched_along(touched_bytes_max.max(commit.bytes as usize));

@@ -24,7 +24,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::Malformed;
-use super::oids::{Exists, OidPool, OidUse, SessionKey};
+use super::oids::{ExistsFn, OidPool, OidUse, SessionKey};
 use super::stateless::is_stateless;
 use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
@@ -55,18 +55,18 @@ pub struct CommitRequest<'a> {
 }
 
 /// Reads an object's record.
-pub type Stored<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>;
+pub type RecordReader<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>;
 
 /// What the decision depends on, apart from recent transactions.
 pub struct CommitContext<'a> {
     /// The newest transaction of which the requesting node's clients may be told that it is stored.
     pub acknowledged: Seq,
-    pub exists: Exists<'a>,
+    pub exists: ExistsFn<'a>,
     pub pool: &'a OidPool,
     /// Objects that the pack in progress will drop.
     pub dead: Option<&'a RoaringTreemap>,
     /// Reads the committed record of an object.
-    pub stored: Stored<'a>,
+    pub stored: RecordReader<'a>,
     /// A client knows of the newest restore only if it was told of this transaction; 0 without a restore.
     pub restored: Seq,
     /// Unused oids that the restore in progress will give back to their objects.
@@ -150,7 +150,7 @@ impl CommitChecker {
 
     /// The next transaction of the chain was appended, committed or not. `exists` need not count earlier transactions
     /// that this checker was given.
-    pub fn appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: Exists<'_>) {
+    pub fn appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: ExistsFn<'_>) {
         let oids = Vec::from_iter(tx.records.iter().map(|record| record.oid));
         self.noted(tx.meta.seq, tx.meta.commit_id, &oids);
         for record in tx.records.iter().filter(|record| is_stateless(record.record(bytes))) {

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::node::{SessionAction, View};
-use super::session::Waiting;
+use super::session::WaitState;
 use super::sessions::Sessions;
 use crate::delays::{CONTENTION_MS, PROMPT_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now};
@@ -71,7 +71,7 @@ impl Sessions {
             return false;
         }
         queue.waiting.push_back(conn);
-        self.wait(conn, Waiting::CommitQueue, now);
+        self.wait(conn, WaitState::CommitQueue, now);
         true
     }
 

@@ -339,10 +339,10 @@ struct Member {
 struct Shown<'a>(&'a BTreeMap<Oid, Bytes>, Seq, &'a [Appended]);
 
 impl View for Shown<'_> {
-    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         Ok(self.0.get(&oid).cloned())
     }
-    fn load_before(&self, _: Oid, _: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+    fn load_before(&self, _: Oid, _: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         panic!("no load takes more than one share")
     }
     fn applied(&self) -> Seq {
@@ -357,11 +357,11 @@ impl View for Shown<'_> {
     fn has_root(&self) -> bool {
         true
     }
-    fn ahead(&self) -> Option<Ahead> {
+    fn ahead(&self) -> Option<UncommittedTail> {
         let Shown(_, Seq(applied), ahead) = *self;
         let oids = ahead.iter().flat_map(|(_, records)| records.iter().map(|(oid, _)| oid.0));
         let seq = Seq(applied + ahead.len() as u64);
-        (!ahead.is_empty()).then(|| Ahead { epoch: Epoch(1), seq, oids: oids.collect() })
+        (!ahead.is_empty()).then(|| UncommittedTail { epoch: Epoch(1), seq, oids: oids.collect() })
     }
 }
 

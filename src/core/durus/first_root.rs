@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::node::{SessionAction, View};
 use super::oids::{Holder, SessionKey};
 use super::requests::RequestKind;
-use super::session::{Reading, Waiting};
+use super::session::{ReadCommand, WaitState};
 use super::sessions::Sessions;
 use crate::delays::FIRST_ROOT_WAIT_MS;
 use crate::types::{BootId, ConnId, Now, Oid, Seq};
@@ -96,7 +96,7 @@ impl Sessions {
     pub(super) fn ask_first_root(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let id = self.new_id();
         self.requests.insert(id, conn);
-        self.wait(conn, Waiting::FirstRoot { id }, now);
+        self.wait(conn, WaitState::FirstRoot { id }, now);
         // So that the master is told when this session ends.
         self.sessions.get_mut(&conn).expect("an open session").held_oids = true;
         out.push(SessionAction::Ask { id, ask: RequestKind::FirstRoot { session: conn.0 } });
@@ -114,7 +114,7 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        if session.waiting.take_if(|it| matches!(it, Waiting::FirstRoot { .. })).is_none() {
+        if session.waiting.take_if(|it| matches!(it, WaitState::FirstRoot { .. })).is_none() {
             return;
         }
         self.requests.remove(&id);
@@ -122,7 +122,7 @@ impl Sessions {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
             return self.continue_session(conn, done, now, view, out);
         }
-        self.wait(conn, Waiting::Visible(seq, Reading::FirstRoot), now);
+        self.wait(conn, WaitState::Visible(seq, ReadCommand::FirstRoot), now);
         self.visible.insert((seq, conn));
         self.wake(now, view, out);
     }

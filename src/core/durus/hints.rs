@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::invalidations::{ChangeLog, Invalidations};
 use super::node::SessionAction;
-use super::session::{Commit, Reading, Waiting};
+use super::session::{Commit, ReadCommand, WaitState};
 use super::sessions::{Sessions, Waiter};
 use crate::delays::{CONTENTION_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now, Oid};
@@ -72,7 +72,7 @@ impl Sessions {
     /// The commit with this request id, if it is neither refused nor known to be stored.
     fn undecided(&self, id: u64) -> Option<&Commit> {
         match &self.sessions.get(self.requests.get(&id)?)?.waiting {
-            Some(Waiting::Commit(commit)) if commit.id == id => Some(commit),
+            Some(WaitState::Commit(commit)) if commit.id == id => Some(commit),
             _ => None,
         }
         .filter(|commit| commit.seq.is_none_or(|seq| seq > self.log.last()))
@@ -115,9 +115,9 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some((commit, _)) = self.undecided_changes(conn).next() else {
-            return self.sync(conn, Reading::Sync, now, out);
+            return self.sync(conn, ReadCommand::Sync, now, out);
         };
-        self.wait(conn, Waiting::Sync(Reading::Sync), now);
+        self.wait(conn, WaitState::Sync(ReadCommand::Sync), now);
         let due_us = now.mono_us + RESERVATION_WAIT_MS * 1000;
         self.delayed_syncs.push(DelayedSync { conn, commit, due_us });
     }

@@ -10,11 +10,11 @@ use std::ops::Bound;
 use roaring::RoaringTreemap;
 
 use super::invalidations::IDLE_BYTES_MAX;
-use super::node::{Ahead, SessionAction};
+use super::node::{SessionAction, UncommittedTail};
 use super::requests::RequestKind;
-use super::session::Waiting;
+use super::session::WaitState;
 use super::sessions::Sessions;
-use super::still_cached::Survey;
+use super::still_cached::CacheSurvey;
 use super::wire;
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -31,7 +31,7 @@ impl Sessions {
         if let Some(conn) = owner {
             let session = self.sessions.get_mut(&conn).expect("each request has a session");
             // The commit id comes from the master: a faulty one may name a request of this node that is not a commit.
-            if let Some(Waiting::Commit(commit)) = &mut session.waiting {
+            if let Some(WaitState::Commit(commit)) = &mut session.waiting {
                 if let Some(said) = commit.seq.replace(seq) {
                     self.visible.remove(&(said, conn));
                 }
@@ -105,7 +105,7 @@ impl Sessions {
     ) {
         self.log.remove(generation, oids);
         self.announce(out);
-        self.survey = Some(Survey::default());
+        self.survey = Some(CacheSurvey::default());
         self.continue_survey(out);
     }
 
@@ -120,7 +120,7 @@ impl Sessions {
     pub(super) fn tell(
         &mut self,
         conn: ConnId,
-        ahead: Option<Ahead>,
+        ahead: Option<UncommittedTail>,
         out: &mut Vec<SessionAction>,
     ) {
         let at_once = self.invalidations_at_once();
@@ -158,7 +158,7 @@ impl Sessions {
         let first = wire::invalid_oids(&mut told, at_once);
         session.send(conn, first, out);
         if !told.is_empty() {
-            session.waiting = Some(Waiting::Told(told));
+            session.waiting = Some(WaitState::Told(told));
         }
         if before != after {
             self.leave_generation(before);
@@ -188,7 +188,7 @@ impl Sessions {
         // If this answers `C`, the client has the complete answer only now.
         session.commit_told = now;
         if !rest.is_empty() {
-            session.waiting = Some(Waiting::Told(rest));
+            session.waiting = Some(WaitState::Told(rest));
         }
     }
 

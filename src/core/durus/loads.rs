@@ -6,8 +6,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
 use super::limits::Limits;
-use super::node::{SessionAction, Unread, View};
-use super::session::{Bulk, OIDS_AT_ONCE, Reading, Session, Unanswered, Waiting};
+use super::node::{ReadError, SessionAction, View};
+use super::session::{Bulk, CommandToRepeat, OIDS_AT_ONCE, ReadCommand, Session, WaitState};
 use super::sessions::Sessions;
 use super::{read_ahead, wire};
 use crate::milestones::{self, Conflict};
@@ -56,7 +56,11 @@ impl Sessions {
             }
             ShareOutcome::NotCached => (0, true),
             ShareOutcome::Damaged => {
-                self.wait_for_repair(conn, Unanswered::All(Reading::Bulk(oids.into_owned())), now);
+                self.wait_for_repair(
+                    conn,
+                    CommandToRepeat::All(ReadCommand::Bulk(oids.into_owned())),
+                    now,
+                );
                 return Ok(());
             }
         };
@@ -70,7 +74,7 @@ impl Sessions {
                 Bulk { oids: oids.into_owned(), done, as_of, generation, invalid, optional_bytes };
             match waits_for_disk {
                 true => self.wait_prefetch(conn, bulk, now, out),
-                false => self.wait(conn, Waiting::Bulk(bulk), now),
+                false => self.wait(conn, WaitState::Bulk(bulk), now),
             }
         }
         Ok(())
@@ -84,7 +88,7 @@ impl Sessions {
         let oids = next.copied().filter(|oid| !bulk.invalid.contains(oid.0)).collect();
         let are_optional = has_marker && bulk.done > 0;
         out.push(SessionAction::Prefetch { conn, oids, as_of: bulk.as_of, are_optional });
-        self.wait(conn, Waiting::Prefetch(bulk), now);
+        self.wait(conn, WaitState::Prefetch(bulk), now);
     }
 
     /// Continues a load. Objects that have changed since it began are answered in their earlier state, and the client
@@ -122,11 +126,11 @@ impl Sessions {
                 answers.send(conn, out);
                 bulk.done = done;
                 if bulk.done < bulk.oids.len() {
-                    self.wait(conn, Waiting::Bulk(bulk), now);
+                    self.wait(conn, WaitState::Bulk(bulk), now);
                 }
             }
             ShareOutcome::NotCached => self.wait_prefetch(conn, bulk, now, out),
-            ShareOutcome::Damaged => self.wait_for_repair(conn, Unanswered::Rest(bulk), now),
+            ShareOutcome::Damaged => self.wait_for_repair(conn, CommandToRepeat::Rest(bulk), now),
         }
         Ok(())
     }
@@ -237,7 +241,7 @@ enum ShareOutcome {
 }
 
 /// The length of the record that was added to the answers, or the status to answer instead.
-type LoadResult = Result<Result<usize, u8>, Unread>;
+type LoadResult = Result<Result<usize, u8>, ReadError>;
 
 /// Loads the objects from the index `first` on, up to the limits of a share. Objects that are not sent do not count as
 /// read. `optional_bytes` is as in `Bulk`.
@@ -266,14 +270,14 @@ fn load_share(
         answers.record_bytes_max = optional_bytes.filter(|_| is_optional);
         let found = match find(session, *oid, &mut answers) {
             Ok(found) => found,
-            Err(Unread::Damaged | Unread::Failed(_)) if is_optional => Err(wire::SKIPPED),
+            Err(ReadError::Damaged | ReadError::Failed(_)) if is_optional => Err(wire::SKIPPED),
             // The objects before this one are answered. This one is loaded again in the next share.
-            Err(Unread::Damaged | Unread::NotCached) if done > first => {
+            Err(ReadError::Damaged | ReadError::NotCached) if done > first => {
                 return Ok(ShareOutcome::Answers(answers, done));
             }
-            Err(Unread::Damaged) => return Ok(ShareOutcome::Damaged),
-            Err(Unread::NotCached) => return Ok(ShareOutcome::NotCached),
-            Err(Unread::Failed(why)) => return Err(CloseReason::Read(why)),
+            Err(ReadError::Damaged) => return Ok(ShareOutcome::Damaged),
+            Err(ReadError::NotCached) => return Ok(ShareOutcome::NotCached),
+            Err(ReadError::Failed(why)) => return Err(CloseReason::Read(why)),
         };
         match found {
             Err(wire::SKIPPED) => {}

@@ -78,11 +78,11 @@ pub(crate) use commit::{CommitCheck, CommitChecker, CommitContext, CommitRequest
 pub(crate) use first_root::FirstRoot;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT_MAX};
-pub(crate) use node::{Ahead, SessionAction, Unread, View};
+pub(crate) use node::{ReadError, SessionAction, UncommittedTail, View};
 pub use oids::BLOCK_OIDS_MAX;
 pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};
 pub(crate) use requests::{Answer, CommitData, RequestKind};
-pub(crate) use reservations::{Requested, Reservation, Reservations};
+pub(crate) use reservations::{Reservation, ReservationStatus, Reservations};
 pub(crate) use saved::{SavedReferences, SavedSessions};
 pub(crate) use saved_waits::SavedWaits;
 pub(crate) use session::OIDS_AT_ONCE;

@@ -9,7 +9,7 @@ use crate::types::{ConnId, Epoch, Oid, Seq};
 
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Unread {
+pub enum ReadError {
     /// The bytes on the disk are damaged and are being repaired: [`Sessions::mended`](super::Sessions::mended).
     Damaged,
     /// The record is not in memory.
@@ -21,12 +21,12 @@ pub enum Unread {
 /// The node's committed state, as loads see it. It does not change during a call.
 pub trait View {
     /// The record of an object, as sent to clients; None if there is no such object.
-    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread>;
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError>;
     /// Calls `take` with that record if it is at hand without any work. Otherwise the caller uses `load`.
     fn with_kept(&self, _oid: Oid, _take: &mut dyn FnMut(&[u8])) {}
     /// The record as of transaction `seq`, which was once the newest visible one. The outer None: that state is not known
     /// any more.
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread>;
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError>;
     /// Seq of the newest visible transaction.
     fn applied(&self) -> Seq;
     /// Clients may be told that visible transactions are stored, up to this one.
@@ -37,7 +37,7 @@ pub trait View {
     fn has_root(&self) -> bool;
     /// What this node's file contains after the visible transactions; None if there is nothing, or too much to tell a
     /// client.
-    fn ahead(&self) -> Option<Ahead>;
+    fn ahead(&self) -> Option<UncommittedTail>;
     /// Whether a sync may be answered from this state without asking the master (`proxy::local_reads`).
     fn allows_local_sync(&self) -> bool {
         false
@@ -46,7 +46,7 @@ pub trait View {
 
 /// Transactions that are in the file, but not known to be committed. Most will be, and they precede any commit that
 /// begins now. A client that is told of them can find conflicts with them itself.
-pub struct Ahead {
+pub struct UncommittedTail {
     /// Epoch and seq of the newest one. All files that contain it are equal up to there.
     pub epoch: Epoch,
     pub seq: Seq,

@@ -56,7 +56,7 @@ pub struct SessionKey {
 }
 
 /// Whether an object with this oid exists.
-pub type Exists<'a> = &'a dyn Fn(Oid) -> bool;
+pub type ExistsFn<'a> = &'a dyn Fn(Oid) -> bool;
 
 /// What an oid in a commit is to the committing session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,13 +88,13 @@ pub enum Allocation {
 #[derive(Default, Serialize, Deserialize)]
 struct Node {
     boot: BootId,
-    held: BTreeMap<u64, Held>,
+    held: BTreeMap<u64, SessionOids>,
     /// Sessions that have ended. Late requests in their names get nothing.
     gone: RoaringTreemap,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Held {
+struct SessionOids {
     oids: RoaringTreemap,
     /// The newest granted request and its oids, which a repeated request gets again.
     granted: Option<(u64, Vec<Oid>)>,
@@ -219,7 +219,7 @@ impl OidPool {
         node: Holder,
         boot: BootId,
         pools: &[(u64, Vec<Oid>)],
-        exists: Exists<'_>,
+        exists: ExistsFn<'_>,
     ) -> Vec<(u64, Vec<Oid>)> {
         if !self.is_registered(node, boot) {
             self.unregister(node);
@@ -306,7 +306,7 @@ impl OidPool {
         key: SessionKey,
         id: u64,
         count: u32,
-        exists: Exists<'_>,
+        exists: ExistsFn<'_>,
     ) -> Allocation {
         let Some(node) = self.nodes.get(&key.holder) else {
             return Allocation::RegisterFirst;
@@ -337,7 +337,7 @@ impl OidPool {
     }
 
     /// The next oid that is free.
-    fn take(&mut self, exists: Exists<'_>) -> Option<Oid> {
+    fn take(&mut self, exists: ExistsFn<'_>) -> Option<Oid> {
         if self.is_nobodys(Oid::ROOT, exists) {
             self.freed.remove(Oid::ROOT.0);
             return Some(Oid::ROOT);
@@ -408,7 +408,7 @@ impl OidPool {
         earlier.or_else(|| self.is_everybody_known.then(|| self.recent.take()).flatten())
     }
 
-    fn is_nobodys(&self, oid: Oid, exists: Exists<'_>) -> bool {
+    fn is_nobodys(&self, oid: Oid, exists: ExistsFn<'_>) -> bool {
         let owned = self.owners.contains_key(&oid) && !mutants::broken(Mutant::OwnedOidGiven);
         let used = self.used.contains(oid.0) && !mutants::broken(Mutant::UsedOidGiven);
         let taken = oid == Oid::CHAIN || owned || used;
@@ -416,7 +416,7 @@ impl OidPool {
     }
 
     /// What `oid` is to the session, if it commits it.
-    pub fn check(&self, key: SessionKey, oid: Oid, exists: Exists<'_>) -> OidUse {
+    pub fn check(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidUse {
         match self.owners.get(&oid) {
             Some(owner) if *owner == key => OidUse::Own,
             Some(_) => OidUse::Foreign,
@@ -436,7 +436,7 @@ impl OidPool {
     /// Whether a reference to this oid leads to a missing object although the oid was given out once. This is a commit
     /// of the session that does not store the oid itself. Either a pack has dropped the object, under this or an
     /// earlier master, or another session holds the oid and has not stored anything yet.
-    pub fn leads_nowhere(&self, key: SessionKey, oid: Oid, exists: Exists<'_>) -> bool {
+    pub fn leads_nowhere(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> bool {
         // Most references are to objects in the base, which the offset map shows without a read.
         let origin = &self.origin;
         let in_base = oid < origin.map_end

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::oids::{Exists, SessionKey};
+use super::oids::{ExistsFn, SessionKey};
 use super::stateless::is_stateless;
 use crate::types::{Now, Oid};
 
@@ -42,7 +42,7 @@ pub struct Reservation<A> {
 
 /// What became of a request for a reservation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Requested {
+pub enum ReservationStatus {
     New,
     /// It is a copy of one that waits, or of an older one.
     Waiting,
@@ -65,20 +65,20 @@ impl<A> Default for Reservations<A> {
 
 impl<A: Copy> Reservations<A> {
     /// Adds a request. It replaces an earlier one of the same session. A repeated one keeps its place.
-    pub fn ask(&mut self, new: Reservation<A>, now: Now) -> Requested {
+    pub fn ask(&mut self, new: Reservation<A>, now: Now) -> ReservationStatus {
         let covers =
             |known: &Reservation<A>| known.session == new.session && known.request >= new.request;
         if self.holder(now).is_some_and(covers) {
-            return Requested::Granted;
+            return ReservationStatus::Granted;
         }
         if self.waiting.iter().any(covers) {
-            return Requested::Waiting;
+            return ReservationStatus::Waiting;
         }
         self.end(new.session, new.request);
         if self.waiting.len() < WAITING_MAX {
             self.waiting.push_back(new);
         }
-        Requested::New
+        ReservationStatus::New
     }
 
     /// Removes the session's reservation or its request for one, unless that is newer than `request`.
@@ -122,7 +122,7 @@ impl<A: Copy> Reservations<A> {
         &self,
         session: SessionKey,
         records: &[(Oid, Bytes)],
-        exists: Exists<'_>,
+        exists: ExistsFn<'_>,
         now: Now,
     ) -> bool {
         let Some(reservation) = self.holder(now) else { return false };
@@ -245,10 +245,10 @@ mod tests {
     fn repeated_and_late_requests_cost_no_place_and_no_reservation() {
         let mut turns = Reservations::default();
         let long = |of| Reservation { request: 7, hold_ms: 1000, ..turn(of, None) };
-        (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), Requested::New));
+        (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), ReservationStatus::New));
         assert_eq!(turns.begin(at(0)), Some(1));
-        assert_eq!(turns.ask(long(2), at(300)), Requested::Waiting);
-        assert_eq!(turns.ask(long(1), at(300)), Requested::Granted);
+        assert_eq!(turns.ask(long(2), at(300)), ReservationStatus::Waiting);
+        assert_eq!(turns.ask(long(1), at(300)), ReservationStatus::Granted);
         turns.end(session(1), 6);
         assert!(held(&turns, 4, &[1], 999) && !held(&turns, 4, &[1], 1000));
         assert_eq!(turns.begin(at(1000)), Some(2));

@@ -6,7 +6,7 @@ use super::close::CloseReason;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::{SessionAction, View};
 use super::requests::RequestKind;
-use super::session::{Reading, Waiting};
+use super::session::{ReadCommand, WaitState};
 use super::sessions::Sessions;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Seq};
@@ -32,9 +32,9 @@ impl Sessions {
             self.sync_after_commits(conn, now, out);
         } else if !is_strict && session.fresh && view.allows_local_sync() {
             self.local_syncs += 1;
-            return self.answer_reading(conn, Reading::Sync, now, view, out);
+            return self.answer_reading(conn, ReadCommand::Sync, now, view, out);
         } else {
-            self.sync(conn, Reading::Sync, now, out);
+            self.sync(conn, ReadCommand::Sync, now, out);
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let needs_one = session.reservations > 0 || session.attempts.is_starving();
         if !needs_one || session.reservation.is_some() {
-            return self.read(conn, Reading::Commit, now, view, out);
+            return self.read(conn, ReadCommand::Commit, now, view, out);
         }
         session.reservations = session.reservations.saturating_sub(1);
         self.reserve(conn, false, now, out);
@@ -86,7 +86,7 @@ impl Sessions {
     fn reserve(&mut self, conn: ConnId, then_syncs: bool, now: Now, out: &mut Vec<SessionAction>) {
         let id = self.new_id();
         self.requests.insert(id, conn);
-        self.wait(conn, Waiting::Reservation { id, then_syncs }, now);
+        self.wait(conn, WaitState::Reservation { id, then_syncs }, now);
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.reservation = Some(id);
         let (mut touched, mut hold_ms) = (session.touched_along(TOUCHED_ALONG_BYTES_MAX), 0);
@@ -112,7 +112,7 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        let Some(Waiting::Reservation { then_syncs, .. }) = session.waiting else { return };
+        let Some(WaitState::Reservation { then_syncs, .. }) = session.waiting else { return };
         self.requests.remove(&id);
         if session.attempts.is_reserved() {
             session.attempts.set_reserved(true, now);
@@ -126,10 +126,10 @@ impl Sessions {
         if then_syncs {
             // The client will load objects, so the changes must be visible.
             session.retry_after = session.retry_after.max(seq);
-            self.sync(conn, Reading::Sync, now, out);
+            self.sync(conn, ReadCommand::Sync, now, out);
             return self.retime(conn);
         }
-        session.waiting = Some(Waiting::InFile(seq));
+        session.waiting = Some(WaitState::InFile(seq));
         self.in_file.insert((seq, conn));
         self.retime(conn);
         self.wake_file(now, view, out);
@@ -169,7 +169,7 @@ impl Sessions {
     ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         session.waiting = None;
-        let done = self.answer_reading(conn, Reading::Commit, now, view, out);
+        let done = self.answer_reading(conn, ReadCommand::Commit, now, view, out);
         self.continue_session(conn, done, now, view, out);
     }
 
@@ -183,13 +183,13 @@ impl Sessions {
     ) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
         let then_syncs = match session.waiting.take() {
-            Some(Waiting::Reservation { id, then_syncs }) => {
+            Some(WaitState::Reservation { id, then_syncs }) => {
                 self.requests.remove(&id);
                 session.attempts.set_reserved(false, now);
                 then_syncs
             }
             // The attempt still counts as reserved, so that the next reservation is longer.
-            Some(Waiting::InFile(seq)) => {
+            Some(WaitState::InFile(seq)) => {
                 self.in_file.remove(&(seq, conn));
                 false
             }
@@ -197,9 +197,9 @@ impl Sessions {
         };
         self.release(conn, out);
         if then_syncs {
-            self.sync(conn, Reading::Sync, now, out);
+            self.sync(conn, ReadCommand::Sync, now, out);
         } else {
-            self.wait(conn, Waiting::Visible(Seq(0), Reading::Commit), now);
+            self.wait(conn, WaitState::Visible(Seq(0), ReadCommand::Commit), now);
             self.visible.insert((Seq(0), conn));
         }
         self.retime(conn);

@@ -13,7 +13,7 @@ use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
 use super::read_ahead;
 use super::requests::RequestKind;
-use super::session::{Bulk, Commit, Reading, Waiting};
+use super::session::{Bulk, Commit, ReadCommand, WaitState};
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
@@ -44,22 +44,22 @@ enum SavedWait {
 }
 
 /// The bytes of the waiting command if it must be executed again; otherwise none.
-pub(super) fn unexecuted(waiting: Option<&Waiting>) -> Vec<u8> {
+pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
-        Some(Waiting::Sync(reading) | Waiting::Visible(_, reading)) => reading,
-        Some(Waiting::FirstRoot { .. }) => &Reading::FirstRoot,
+        Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
+        Some(WaitState::FirstRoot { .. }) => &ReadCommand::FirstRoot,
         _ => return Vec::new(),
     };
     let load = |oid: Oid| [&b"L"[..], &oid.0.to_be_bytes()].concat();
     match reading {
-        Reading::Load(oid) => load(*oid),
-        Reading::FirstRoot => load(Oid::ROOT),
-        Reading::Bulk(oids) => {
+        ReadCommand::Load(oid) => load(*oid),
+        ReadCommand::FirstRoot => load(Oid::ROOT),
+        ReadCommand::Bulk(oids) => {
             let head = b"B".iter().copied().chain((oids.len() as u32).to_be_bytes());
             head.chain(oids.iter().flat_map(|oid| oid.0.to_be_bytes())).collect()
         }
-        Reading::Sync => b"S".to_vec(),
-        Reading::Commit => b"C".to_vec(),
+        ReadCommand::Sync => b"S".to_vec(),
+        ReadCommand::Commit => b"C".to_vec(),
     }
 }
 
@@ -69,12 +69,12 @@ impl Sessions {
         self.sessions.values().flat_map(|session| &session.waiting).all(|waiting| {
             matches!(
                 waiting,
-                Waiting::Sync(_)
-                    | Waiting::Visible(..)
-                    | Waiting::FirstRoot { .. }
-                    | Waiting::Prefetch(_)
-                    | Waiting::NewOids { .. }
-                    | Waiting::Commit(_)
+                WaitState::Sync(_)
+                    | WaitState::Visible(..)
+                    | WaitState::FirstRoot { .. }
+                    | WaitState::Prefetch(_)
+                    | WaitState::NewOids { .. }
+                    | WaitState::Commit(_)
             )
         })
     }
@@ -83,15 +83,15 @@ impl Sessions {
     pub fn save_waits(&self) -> SavedWaits {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
             let wait = match session.waiting.as_ref()? {
-                Waiting::Prefetch(bulk) => SavedWait::Load {
+                WaitState::Prefetch(bulk) => SavedWait::Load {
                     oids: bulk.oids.clone(),
                     done: bulk.done as u64,
                     as_of: bulk.as_of,
                     generation: bulk.generation,
                     invalid: bulk.invalid.clone(),
                 },
-                Waiting::NewOids { id, count } => SavedWait::NewOids { id: *id, count: *count },
-                Waiting::Commit(commit) => SavedWait::Commit {
+                WaitState::NewOids { id, count } => SavedWait::NewOids { id: *id, count: *count },
+                WaitState::Commit(commit) => SavedWait::Commit {
                     id: commit.id,
                     base: commit.base,
                     records: commit.records.to_vec(),
@@ -112,11 +112,11 @@ impl Sessions {
                 SavedWait::Load { oids, done, as_of, generation, invalid } => {
                     let (done, optional_bytes) = (done as usize, read_ahead::limit_of(&oids));
                     let bulk = Bulk { oids, done, as_of, generation, invalid, optional_bytes };
-                    self.wait(conn, Waiting::Bulk(bulk), now);
+                    self.wait(conn, WaitState::Bulk(bulk), now);
                 }
                 SavedWait::NewOids { id, count } => {
                     self.requests.insert(id, conn);
-                    self.wait(conn, Waiting::NewOids { id, count }, now);
+                    self.wait(conn, WaitState::NewOids { id, count }, now);
                     out.push(SessionAction::Ask {
                         id,
                         ask: RequestKind::NewOids { session: conn.0, count },
@@ -136,7 +136,7 @@ impl Sessions {
                     };
                     self.commit_bytes += bytes;
                     self.requests.insert(id, conn);
-                    self.wait(conn, Waiting::Commit(commit), now);
+                    self.wait(conn, WaitState::Commit(commit), now);
                     self.ask_commit(conn, TOUCHED_ALONG_BYTES_MAX, out);
                     if closed {
                         self.closed(conn, out);

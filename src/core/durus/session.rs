@@ -20,7 +20,7 @@ use crate::{milestones, shelf};
 
 /// What a session does when this node's state is new enough.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Reading {
+pub(super) enum ReadCommand {
     Load(Oid),
     /// Load the root, for a client that has waited until there is one.
     FirstRoot,
@@ -48,11 +48,11 @@ pub(super) struct Commit {
 
 /// What a session's current command waits for.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Waiting {
+pub(super) enum WaitState {
     /// The answer to a sync request: the committed position.
-    Sync(Reading),
+    Sync(ReadCommand),
     /// This node must show that seq.
-    Visible(Seq, Reading),
+    Visible(Seq, ReadCommand),
     /// The data of another session's commit; then this one's `C` is handled.
     CommitQueue,
     /// The reservation; then the session syncs, or answers `C`.
@@ -75,7 +75,7 @@ pub(super) enum Waiting {
     /// The next share of work, to continue with the input buffer.
     Commands,
     /// The repair of damaged data.
-    Mended(Unanswered),
+    Mended(CommandToRepeat),
     NewOids {
         id: u64,
         count: u32,
@@ -83,13 +83,13 @@ pub(super) enum Waiting {
     Commit(Commit),
 }
 
-impl Waiting {
+impl WaitState {
     /// The load that will continue.
     pub fn bulk(&self) -> Option<&Bulk> {
         match self {
-            Waiting::Bulk(bulk)
-            | Waiting::Prefetch(bulk)
-            | Waiting::Mended(Unanswered::Rest(bulk)) => Some(bulk),
+            WaitState::Bulk(bulk)
+            | WaitState::Prefetch(bulk)
+            | WaitState::Mended(CommandToRepeat::Rest(bulk)) => Some(bulk),
             _ => None,
         }
     }
@@ -97,9 +97,9 @@ impl Waiting {
 
 /// What to repeat after a repair.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Unanswered {
+pub(super) enum CommandToRepeat {
     /// The whole command; nothing of it was answered.
-    All(Reading),
+    All(ReadCommand),
     /// The rest of a load.
     Rest(Bulk),
 }
@@ -122,7 +122,7 @@ pub(super) struct Bulk {
 
 /// The work done for a session in its present share.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Spent {
+pub(super) struct WorkDone {
     pub commands: usize,
     pub oids: usize,
     pub bytes: usize,
@@ -135,7 +135,7 @@ const BYTES_AT_ONCE: usize = 4 << 20;
 /// A session pauses while its client has not taken more than this of its answers.
 const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
-impl Spent {
+impl WorkDone {
     /// The share is used up.
     pub fn is_all(&self) -> bool {
         self.commands >= COMMANDS_AT_ONCE
@@ -154,7 +154,7 @@ pub(super) struct Session {
     pub arriving: (Now, u64),
     /// The session's part of `Sessions::held_bytes`.
     pub counted: u64,
-    pub waiting: Option<Waiting>,
+    pub waiting: Option<WaitState>,
     pub waiting_since: Now,
     /// The load or sync that is not answered completely yet, and when it began.
     pub timed: Option<(milestones::Command, Now)>,
@@ -198,7 +198,7 @@ pub(super) struct Session {
     /// The value of `unsent` when the shell was asked to report that the client has taken everything.
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
-    pub spent: Spent,
+    pub spent: WorkDone,
     /// The shell was asked not to read from the client for now.
     pub unread: bool,
     /// The session is in `Sessions::sharing`.
@@ -260,7 +260,7 @@ impl Session {
             oids_added: 0,
             unsent: 0,
             draining: None,
-            spent: Spent::default(),
+            spent: WorkDone::default(),
             unread: false,
             queued: false,
             greeted: false,
@@ -342,12 +342,12 @@ impl Session {
 
     /// Whether the session only waits for its next share of work.
     pub fn waits_for_share(&self) -> bool {
-        matches!(self.waiting, Some(Waiting::Bulk(..) | Waiting::Told(_) | Waiting::Commands))
+        matches!(self.waiting, Some(WaitState::Bulk(..) | WaitState::Told(_) | WaitState::Commands))
     }
 
     /// Whether the session waits for this node: for its next share of work or for the disk.
     pub fn is_put_off(&self) -> bool {
-        self.waits_for_share() || matches!(self.waiting, Some(Waiting::Prefetch(_)))
+        self.waits_for_share() || matches!(self.waiting, Some(WaitState::Prefetch(_)))
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes, out: &mut Vec<SessionAction>) {
@@ -364,7 +364,7 @@ impl Session {
     /// Bytes of input that are not processed yet.
     fn input(&self) -> u64 {
         let commit = match &self.waiting {
-            Some(Waiting::Commit(commit)) => commit.bytes,
+            Some(WaitState::Commit(commit)) => commit.bytes,
             _ => 0,
         };
         self.buffer.len() as u64 + commit

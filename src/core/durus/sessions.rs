@@ -47,8 +47,8 @@ use super::invalidations::ChangeLog;
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
 use super::requests::RequestKind;
-use super::session::{Commit, Session, Waiting};
-use super::still_cached::{StillCached, Survey};
+use super::session::{Commit, Session, WaitState};
+use super::still_cached::{CacheSurvey, StillCached};
 use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
@@ -79,7 +79,7 @@ pub struct Sessions {
     pub(super) generations: BTreeMap<Generation, usize>,
     pub(super) announced: Generation,
     /// The search for removed objects that clients still have, and the result of the last one.
-    pub(super) survey: Option<Survey>,
+    pub(super) survey: Option<CacheSurvey>,
     pub(super) still_cached: Option<StillCached>,
     pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
@@ -231,7 +231,7 @@ impl Sessions {
         session.revoked.retain(|oid| session.pool.holds(*oid));
         let stores =
             |commit: &Commit| commit.records.iter().any(|(oid, _)| session.revoked.contains(oid));
-        let is_open = matches!(&session.waiting, Some(Waiting::Commit(commit)) if stores(commit));
+        let is_open = matches!(&session.waiting, Some(WaitState::Commit(commit)) if stores(commit));
         if !session.revoked.is_empty() && !is_open {
             self.close(conn, CloseReason::Revoked, out);
         }
@@ -299,7 +299,7 @@ impl Sessions {
                 break;
             }
             let session = self.sessions.get(&conn).expect("a timer has a session");
-            if let Some(Waiting::Reservation { .. } | Waiting::InFile(_)) = session.waiting {
+            if let Some(WaitState::Reservation { .. } | WaitState::InFile(_)) = session.waiting {
                 self.go_without_reservation(conn, now, out);
                 continue;
             }
@@ -307,7 +307,7 @@ impl Sessions {
                 self.hold_no_longer(conn);
                 continue;
             }
-            if let Some(Waiting::Mended(_)) = session.waiting {
+            if let Some(WaitState::Mended(_)) = session.waiting {
                 let waited_ms = now.since_ms(session.waiting_since);
                 self.close(conn, CloseReason::Damaged { waited_ms }, out);
                 continue;
@@ -320,9 +320,9 @@ impl Sessions {
             }
             let what = match &session.waiting {
                 None => None,
-                Some(Waiting::Commit(_)) => Some("a commit"),
-                Some(Waiting::NewOids { .. }) => Some("a request for oids"),
-                Some(Waiting::Prefetch(_)) => Some("a read of this node's disk"),
+                Some(WaitState::Commit(_)) => Some("a commit"),
+                Some(WaitState::NewOids { .. }) => Some("a request for oids"),
+                Some(WaitState::Prefetch(_)) => Some("a read of this node's disk"),
                 Some(_) => Some("a sync"),
             };
             if what == Some("a commit") && mutants::broken(Mutant::UnknownSaidAsDone) {
@@ -359,13 +359,13 @@ impl Sessions {
         let inside = session.commit_base.is_some() || !session.buffer.is_empty();
         let at = match (&session.waiting, inside) {
             _ if session.closed => None,
-            (Some(Waiting::Reservation { .. }), _) if session.attempts.is_reserved() => {
+            (Some(WaitState::Reservation { .. }), _) if session.attempts.is_reserved() => {
                 Some((session.waiting_since, self.limits.reservation_ms_max()))
             }
-            (Some(Waiting::InFile(_)), _) if session.attempts.is_reserved() => {
+            (Some(WaitState::InFile(_)), _) if session.attempts.is_reserved() => {
                 Some((session.waiting_since, session.attempts.hold_ms().max(RESERVATION_WAIT_MS)))
             }
-            (Some(Waiting::Reservation { .. } | Waiting::InFile(_)), _) => {
+            (Some(WaitState::Reservation { .. } | WaitState::InFile(_)), _) => {
                 Some((session.waiting_since, RESERVATION_WAIT_MS))
             }
             (Some(_), _) if session.held_at.is_some() => {
@@ -466,44 +466,44 @@ impl Sessions {
         let generation = session.invalid.generation();
         let unsettled = match &session.waiting {
             // The commit is stored, and the client that should be told is gone.
-            Some(Waiting::Commit(Commit { id, bytes, seq: Some(seq), said: false, .. })) => {
+            Some(WaitState::Commit(Commit { id, bytes, seq: Some(seq), said: false, .. })) => {
                 self.settling.remove(&(*seq, conn));
                 self.requests.remove(id);
                 self.commit_bytes -= bytes;
                 false
             }
-            Some(Waiting::Commit(_)) => true,
+            Some(WaitState::Commit(_)) => true,
             Some(
-                Waiting::NewOids { id, .. }
-                | Waiting::Reservation { id, .. }
-                | Waiting::FirstRoot { id },
+                WaitState::NewOids { id, .. }
+                | WaitState::Reservation { id, .. }
+                | WaitState::FirstRoot { id },
             ) => {
                 self.requests.remove(id);
                 false
             }
-            Some(Waiting::InFile(seq)) => {
+            Some(WaitState::InFile(seq)) => {
                 self.in_file.remove(&(*seq, conn));
                 false
             }
-            Some(Waiting::Visible(seq, _)) => {
+            Some(WaitState::Visible(seq, _)) => {
                 self.visible.remove(&(*seq, conn));
                 false
             }
-            Some(Waiting::Mended(_)) => {
+            Some(WaitState::Mended(_)) => {
                 self.damaged.remove(&conn);
                 false
             }
             Some(
-                Waiting::Sync(_)
-                | Waiting::CommitQueue
-                | Waiting::Bulk(_)
-                | Waiting::Told(_)
-                | Waiting::Prefetch(_)
-                | Waiting::Commands,
+                WaitState::Sync(_)
+                | WaitState::CommitQueue
+                | WaitState::Bulk(_)
+                | WaitState::Told(_)
+                | WaitState::Prefetch(_)
+                | WaitState::Commands,
             )
             | None => false,
         };
-        if let Some(bulk) = session.waiting.as_ref().and_then(Waiting::bulk) {
+        if let Some(bulk) = session.waiting.as_ref().and_then(WaitState::bulk) {
             self.in_bulk.remove(&(bulk.as_of, conn));
         }
         self.commit_queue.release(conn);

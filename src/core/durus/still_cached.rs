@@ -32,7 +32,7 @@ pub struct StillCached {
 
 /// A pass over all sessions, in the order of their numbers.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Survey {
+pub(super) struct CacheSurvey {
     after: Option<ConnId>,
     oids: RoaringTreemap,
 }

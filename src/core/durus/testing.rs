@@ -27,22 +27,22 @@ pub struct Store {
 }
 
 impl View for Store {
-    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         if oid == Oid(666) {
-            return Err(Unread::Failed("bad sector".to_string()));
+            return Err(ReadError::Failed("bad sector".to_string()));
         }
         if self.damaged.contains(&oid) {
-            return Err(Unread::Damaged);
+            return Err(ReadError::Damaged);
         }
         if self.evicted.contains(&oid) {
-            return Err(Unread::NotCached);
+            return Err(ReadError::NotCached);
         }
         Ok(self.records.get(&oid).cloned())
     }
 
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         if self.evicted.contains(&oid) {
-            return Err(Unread::NotCached);
+            return Err(ReadError::NotCached);
         }
         let records = match seq == self.applied {
             true => Some(&self.records),
@@ -67,10 +67,10 @@ impl View for Store {
         self.records.contains_key(&Oid::ROOT)
     }
 
-    fn ahead(&self) -> Option<Ahead> {
+    fn ahead(&self) -> Option<UncommittedTail> {
         let seq = Seq(self.applied.0 + self.ahead.len() as u64);
         let oids = self.ahead.iter().flatten().copied().collect();
-        (!self.ahead.is_empty()).then_some(Ahead { epoch: Epoch(7), seq, oids })
+        (!self.ahead.is_empty()).then_some(UncommittedTail { epoch: Epoch(7), seq, oids })
     }
 }
 

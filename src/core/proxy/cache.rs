@@ -13,7 +13,7 @@ use roaring::RoaringTreemap;
 
 use super::CacheStatus;
 use super::ahead::FetchAhead;
-use crate::durus::{Ahead, Unread, View};
+use crate::durus::{ReadError, UncommittedTail, View};
 use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
@@ -141,12 +141,17 @@ pub struct ProxyView<'a> {
 }
 
 impl ProxyView<'_> {
-    fn arrived(&self, oid: Oid, fits: impl Fn(&Version) -> bool) -> Result<Option<Bytes>, Unread> {
-        let arrived = self.arrived.ok_or(Unread::NotCached)?;
+    fn arrived(
+        &self,
+        oid: Oid,
+        fits: impl Fn(&Version) -> bool,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let arrived = self.arrived.ok_or(ReadError::NotCached)?;
         if let Some((_, why)) = arrived.failed.as_ref().filter(|(of, _)| *of == oid) {
-            return Err(Unread::Failed(why.clone()));
+            return Err(ReadError::Failed(why.clone()));
         }
-        let version = arrived.objects.get(&oid).filter(|it| fits(it)).ok_or(Unread::NotCached)?;
+        let version =
+            arrived.objects.get(&oid).filter(|it| fits(it)).ok_or(ReadError::NotCached)?;
         self.cache.misses.update(|it| it + 1);
         // A bulk load has named what it wants.
         if arrived.only.is_some() || arrived.objects.len() == 1 {
@@ -157,7 +162,7 @@ impl ProxyView<'_> {
 }
 
 impl View for ProxyView<'_> {
-    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         self.arrived(oid, |it| it.current).or_else(|unread| {
             let take =
                 |(record, is_ahead): &mut (Bytes, bool)| (record.clone(), std::mem::take(is_ahead));
@@ -171,7 +176,7 @@ impl View for ProxyView<'_> {
         })
     }
 
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         match self.arrived.is_some_and(|it| it.as_of != seq) {
             true => Ok(None),
             false => self.arrived(oid, |_| true).map(Some),
@@ -194,7 +199,7 @@ impl View for ProxyView<'_> {
         self.position.has_root
     }
 
-    fn ahead(&self) -> Option<Ahead> {
+    fn ahead(&self) -> Option<UncommittedTail> {
         None
     }
 

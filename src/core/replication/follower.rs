@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::transfer::{Moved, Pacing};
+use super::transfer::{Pacing, TransferCounter};
 use super::window::Window;
 use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
 use crate::types::{Now, Seq, Tip};
@@ -46,13 +46,13 @@ pub struct Plan {
     /// The append begins after this transaction.
     pub prev: Tip,
     pub number: u64,
-    pub brings: Brings,
+    pub payload: AppendPayload,
     pub want_reply: bool,
 }
 
 /// What an append contains besides its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Brings {
+pub enum AppendPayload {
     /// Only a new commit position, or a question.
     Nothing,
     /// As many whole transactions as fit into `bytes_max`. With `one_at_least`, the first one is sent whatever its
@@ -117,7 +117,7 @@ pub struct Follower {
     /// When a greater committed position that nobody waits for is announced, in microseconds of the monotonic clock.
     announce_us: Option<u64>,
     progress: Now,
-    moved: Moved,
+    moved: TransferCounter,
 }
 
 impl Follower {
@@ -136,7 +136,7 @@ impl Follower {
             commit_sent: Seq(0),
             announce_us: None,
             progress: now,
-            moved: Moved::default(),
+            moved: TransferCounter::default(),
         }
     }
 
@@ -186,25 +186,25 @@ impl Follower {
             State::Probing { asked, .. } => {
                 let next = (prev.seq < tip.seq).then(|| end_of(prev.seq.next())).flatten();
                 let bytes_max = PROBE_BYTES.min(self.window.whole_max());
-                let brings = match next.map(|end| end.saturating_sub(prev.offset)) {
-                    None => Brings::Nothing,
+                let payload = match next.map(|end| end.saturating_sub(prev.offset)) {
+                    None => AppendPayload::Nothing,
                     Some(len) if asked.is_none() && len <= bytes_max => {
-                        Brings::Whole { bytes_max, one_at_least: false }
+                        AppendPayload::Whole { bytes_max, one_at_least: false }
                     }
                     // Only names the next transaction, so that a slave with another history notices the difference.
-                    Some(_) => Brings::Piece { offset: 0, bytes: 0 },
+                    Some(_) => AppendPayload::Piece { offset: 0, bytes: 0 },
                 };
-                Some(Plan { prev, number, brings, want_reply: true })
+                Some(Plan { prev, number, payload, want_reply: true })
             }
             State::Streaming => {
                 let room = self.window.bytes().saturating_sub(self.in_flight_bytes);
                 let behind = self.sent.seq < tip.seq && room > 0;
-                let brings = match behind {
+                let payload = match behind {
                     true => self.next_part(room, end_of(self.sent.seq.next())?),
-                    false => Brings::Nothing,
+                    false => AppendPayload::Nothing,
                 };
                 let is_due = behind || self.announces(committed, awaited, now);
-                is_due.then_some(Plan { prev, number, brings, want_reply: false })
+                is_due.then_some(Plan { prev, number, payload, want_reply: false })
             }
         }
     }
@@ -223,15 +223,15 @@ impl Follower {
         committed > self.commit_sent
     }
 
-    fn next_part(&self, room: u64, end: u64) -> Brings {
+    fn next_part(&self, room: u64, end: u64) -> AppendPayload {
         let len = end.saturating_sub(self.sent.offset);
         match self.partial {
             None if len <= self.window.whole_max() => {
-                Brings::Whole { bytes_max: room.min(BATCH_BYTES), one_at_least: true }
+                AppendPayload::Whole { bytes_max: room.min(BATCH_BYTES), one_at_least: true }
             }
             partial => {
                 let offset = partial.map_or(0, |partial| partial.upto).min(len);
-                Brings::Piece { offset, bytes: self.window.piece().min(len - offset) }
+                AppendPayload::Piece { offset, bytes: self.window.piece().min(len - offset) }
             }
         }
     }

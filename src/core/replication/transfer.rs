@@ -84,11 +84,11 @@ pub(crate) enum PieceError {
 /// The beginning of one transaction.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Incoming {
-    held: Option<Held>,
+    held: Option<PartialTransaction>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Held {
+struct PartialTransaction {
     key: Key,
     #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
@@ -96,17 +96,17 @@ struct Held {
     chain: ChainSoFar,
 }
 
-impl Held {
+impl PartialTransaction {
     /// `len` is the length of the whole transaction.
-    fn new(key: &Key, len: u64, bytes: Vec<u8>) -> Held {
-        Held { key: *key, bytes, chain: ChainSoFar::new(&key.prev.chain, len) }
+    fn new(key: &Key, len: u64, bytes: Vec<u8>) -> PartialTransaction {
+        PartialTransaction { key: *key, bytes, chain: ChainSoFar::new(&key.prev.chain, len) }
     }
 }
 
 impl Incoming {
     /// For the transaction that follows this tip: its end, and how many of its bytes are here.
     pub fn after(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> Option<(Tip, u64)> {
-        let Held { key, bytes, .. } = self.held.as_ref()?;
+        let PartialTransaction { key, bytes, .. } = self.held.as_ref()?;
         key.follows(generation, base_hash, tip).then_some((key.end, bytes.len() as u64))
     }
 
@@ -135,9 +135,9 @@ impl Incoming {
             if offset > 0 || data.is_empty() {
                 return Ok(());
             }
-            self.held = Some(Held::new(key, len, Vec::new()));
+            self.held = Some(PartialTransaction::new(key, len, Vec::new()));
         }
-        let Held { bytes, chain, .. } = self.held.as_mut().expect("of this key");
+        let PartialTransaction { bytes, chain, .. } = self.held.as_mut().expect("of this key");
         let here = bytes.len() as u64;
         if offset <= here && end > here {
             work::copied((end - here) as usize);
@@ -153,7 +153,7 @@ impl Incoming {
         if key.bytes() != Some(self.has(key)) {
             return None;
         }
-        let Held { bytes, mut chain, .. } = self.held.take()?;
+        let PartialTransaction { bytes, mut chain, .. } = self.held.take()?;
         chain.go_on(&bytes);
         Some((bytes.into(), chain.finish()))
     }
@@ -167,7 +167,7 @@ impl Incoming {
     pub fn put_back(&mut self, key: &Key, bytes: Vec<u8>) {
         let len = key.bytes().filter(|len| !bytes.is_empty() && bytes.len() as u64 <= *len);
         if let Some(len) = len {
-            self.held = Some(Held::new(key, len, bytes));
+            self.held = Some(PartialTransaction::new(key, len, bytes));
         }
     }
 
@@ -179,12 +179,12 @@ impl Incoming {
 
 /// Counts transferred bytes by the greatest position reached. Data that is transferred twice counts once.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Moved {
+pub(crate) struct TransferCounter {
     best: Option<u64>,
     bytes: u64,
 }
 
-impl Moved {
+impl TransferCounter {
     /// The transfer has reached this position, in bytes.
     pub fn is_at(&mut self, place: u64) {
         let best = self.best.unwrap_or(place);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn data_that_is_transferred_twice_counts_once() {
-        let mut moved = Moved::default();
+        let mut moved = TransferCounter::default();
         moved.is_at(100);
         moved.is_at(130);
         moved.is_at(100);

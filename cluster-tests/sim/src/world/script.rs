@@ -344,9 +344,9 @@ impl World {
     /// Imports a first file as a node does before the core starts, if this node has one.
     pub(super) fn import(&mut self, node: usize) {
         let scripted = self.script.as_ref().and_then(|run| run.import.as_ref());
-        let brings = self.brings.as_ref().filter(|(by, _)| *by == node && self.script.is_none());
-        let brings = brings.filter(|_| !self.hosts[node].damaged).map(|(_, file)| file);
-        let Some(source) = scripted.or(brings) else { return };
+        let payload = self.payload.as_ref().filter(|(by, _)| *by == node && self.script.is_none());
+        let payload = payload.filter(|_| !self.hosts[node].damaged).map(|(_, file)| file);
+        let Some(source) = scripted.or(payload) else { return };
         let disk = self.hosts[node].disk.clone().expect("a running node has a disk");
         let imported = import::import(&*disk, &mut &source[..], source.len() as u64);
         let broken = self.hosts[node].medium.lock().is_broken();

@@ -29,7 +29,13 @@ fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
     pool
 }
 
-fn take(pool: &mut OidPool, key: SessionKey, id: u64, count: u32, exists: Exists<'_>) -> Vec<u64> {
+fn take(
+    pool: &mut OidPool,
+    key: SessionKey,
+    id: u64,
+    count: u32,
+    exists: ExistsFn<'_>,
+) -> Vec<u64> {
     match pool.allocate(key, id, count, exists) {
         Allocation::Granted(oids) => oids.iter().map(|oid| oid.0).collect(),
         other => panic!("{other:?}"),

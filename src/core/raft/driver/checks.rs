@@ -31,8 +31,9 @@ impl Driver {
             return Ok(());
         }
         if is(MessageType::MsgAppend) {
-            let brings = message.index.saturating_add(message.entries.len() as u64);
-            within("commit index", message.commit, brings, INDEX_AHEAD_MAX).map_err(disbelieved)?;
+            let payload = message.index.saturating_add(message.entries.len() as u64);
+            within("commit index", message.commit, payload, INDEX_AHEAD_MAX)
+                .map_err(disbelieved)?;
         }
         let unproved = |what, theirs, ahead, claim| match within(what, theirs, last, ahead) {
             Err(number) if !claimed => Err(DriverError::Claimed { from, number, claim }),

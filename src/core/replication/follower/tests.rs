@@ -34,8 +34,8 @@ fn said(durable: u64, written: u64, number: u64) -> AppendAck {
 }
 
 fn whole_bytes(plan: &Plan) -> u64 {
-    match plan.brings {
-        Brings::Whole { bytes_max, .. } => bytes_max,
+    match plan.payload {
+        AppendPayload::Whole { bytes_max, .. } => bytes_max,
         _ => 0,
     }
 }
@@ -59,7 +59,11 @@ fn streaming_begins_after_a_probe_is_answered() {
     slave.sent(tip(9), 400, Seq(4), at(0));
     assert_eq!(plan(&mut slave, tip(9), 4, 50), None, "one probe at a time");
     let again = plan(&mut slave, tip(9), 4, 100).expect("repeated after silence");
-    assert_eq!(again.brings, Brings::Piece { offset: 0, bytes: 0 }, "what comes next is named");
+    assert_eq!(
+        again.payload,
+        AppendPayload::Piece { offset: 0, bytes: 0 },
+        "what comes next is named"
+    );
     slave.sent(tip(5), 0, Seq(4), at(100));
     assert_eq!(plan(&mut slave, tip(9), 4, 250), None, "ever more seldom");
     slave.matched(said(6, 6, 1), at(251));
@@ -76,7 +80,7 @@ fn a_stream_goes_on_without_waiting_and_stops_at_the_window() {
     slave.sent(tip(7), 10, Seq(5), at(1));
     assert_eq!(plan(&mut slave, tip(8), 5, 1), None);
     let news = plan(&mut slave, tip(8), 6, 1).unwrap();
-    assert_eq!(news.brings, Brings::Nothing, "news of a commit passes a full window");
+    assert_eq!(news.payload, AppendPayload::Nothing, "news of a commit passes a full window");
     slave.matched(said(6, 6, 2), at(2));
     assert_eq!(plan(&mut slave, tip(8), 5, 2).unwrap().prev, tip(7));
 }
@@ -112,7 +116,9 @@ fn silence_and_mismatch_lead_back_to_the_newest_common_place() {
 /// Sends everything that can be sent. Returns offsets and lengths of the pieces.
 fn pieces(slave: &mut Follower, tip: Tip, ms: u64) -> Vec<(u64, u64)> {
     let mut sent = Vec::new();
-    while let Some(Plan { brings: Brings::Piece { offset, bytes }, .. }) = plan(slave, tip, 5, ms) {
+    while let Some(Plan { payload: AppendPayload::Piece { offset, bytes }, .. }) =
+        plan(slave, tip, 5, ms)
+    {
         slave.sent_piece(tip, offset, bytes, Seq(5), at(ms));
         sent.push((offset, bytes));
         assert!(sent.len() < 1000);
@@ -161,7 +167,7 @@ fn pieces_that_were_sent_before_a_probe_are_not_sent_again() {
     let mut slave = with_pieces();
     let ms = STALL_MS_MAX;
     let probe = plan(&mut slave, long_tip(6), 5, ms).unwrap();
-    assert_eq!((probe.number, probe.brings), (6, Brings::Piece { offset: 0, bytes: 0 }));
+    assert_eq!((probe.number, probe.payload), (6, AppendPayload::Piece { offset: 0, bytes: 0 }));
     slave.sent_piece(long_tip(6), 0, 0, Seq(5), at(ms));
     slave.matched(has(250, 2), at(ms + 1));
     assert_eq!(plan(&mut slave, long_tip(6), 5, ms + 1), None);
@@ -173,7 +179,7 @@ fn pieces_that_were_sent_before_a_probe_are_not_sent_again() {
 fn a_transfer_continues_where_an_earlier_epoch_stopped() {
     let mut slave = follower();
     let probe = plan(&mut slave, long_tip(6), 5, 0).unwrap();
-    assert_eq!(probe.brings, Brings::Piece { offset: 0, bytes: 0 });
+    assert_eq!(probe.payload, AppendPayload::Piece { offset: 0, bytes: 0 });
     slave.sent_piece(long_tip(6), 0, 0, Seq(5), at(0));
     slave.matched(has(LONG - 300, 1), at(1));
     assert_eq!(pieces(&mut slave, long_tip(6), 1), [(LONG - 300, 300)]);
@@ -215,7 +221,7 @@ fn not_told_of_six() -> Follower {
 #[test]
 fn a_commit_for_which_a_client_waits_is_announced_at_once() {
     let plan = not_told_of_six().plan(tip(6), Seq(6), Seq(6), |_| None, at(1));
-    assert_eq!(plan.map(|it| it.brings), Some(Brings::Nothing));
+    assert_eq!(plan.map(|it| it.payload), Some(AppendPayload::Nothing));
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn other_commits_are_announced_with_the_next_append_or_after_a_delay() {
     assert_eq!(plan(&mut slave, tip(6), at(1)), None);
     let due = at(1 + ANNOUNCE_US / 1000);
     assert_eq!(slave.deadline_us(), Some(due.mono_us));
-    assert_eq!(plan(&mut slave, tip(6), due).map(|it| it.brings), Some(Brings::Nothing));
+    assert_eq!(plan(&mut slave, tip(6), due).map(|it| it.payload), Some(AppendPayload::Nothing));
     slave.sent(tip(6), 0, Seq(6), due);
     assert_eq!(slave.deadline_us(), None);
 

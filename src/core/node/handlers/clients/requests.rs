@@ -12,7 +12,7 @@ use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use crate::durus::{self, Ahead, CommitChecker, SessionAction, Unread};
+use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::Clients;
 use crate::node::state::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
@@ -31,7 +31,7 @@ struct ShelfView<'a> {
 }
 
 impl durus::View for ShelfView<'_> {
-    fn load(&self, oid: Oid) -> Result<Option<Bytes>, Unread> {
+    fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         let unread = |error| self.damage.unread(self.shelf.generation(), &error);
         self.shelf.load_cached(oid).map_err(unread)
     }
@@ -40,7 +40,7 @@ impl durus::View for ShelfView<'_> {
         self.shelf.with_kept(oid, take);
     }
 
-    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, Unread> {
+    fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
         let unread = |error| self.damage.unread(self.shelf.generation(), &error);
         self.shelf.load_before(oid, seq).map_err(unread)
     }
@@ -61,10 +61,10 @@ impl durus::View for ShelfView<'_> {
         self.shelf.contains(Oid::ROOT)
     }
 
-    fn ahead(&self) -> Option<Ahead> {
+    fn ahead(&self) -> Option<UncommittedTail> {
         let tip = self.shelf.tip();
         let oids = self.checker.changed_after(self.applied)?;
-        Some(Ahead { epoch: tip.epoch, seq: tip.seq, oids })
+        Some(UncommittedTail { epoch: tip.epoch, seq: tip.seq, oids })
     }
 }
 

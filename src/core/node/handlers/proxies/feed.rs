@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::pieces::{LongRecord, NextPart, Pieces};
 use super::proof::chain_at;
-use crate::durus::{OIDS_AT_ONCE, Unread};
+use crate::durus::{OIDS_AT_ONCE, ReadError};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, Handled, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
 use crate::replication::requests::put_oid_set;
@@ -258,9 +258,9 @@ impl Feed {
                     }
                 }
                 Err(_) if !loaded.objects.is_empty() => {}
-                Err(Unread::Damaged) => {}
-                Err(Unread::Failed(why)) => loaded.failed = why,
-                Err(Unread::NotCached) => {
+                Err(ReadError::Damaged) => {}
+                Err(ReadError::Failed(why)) => loaded.failed = why,
+                Err(ReadError::NotCached) => {
                     *reads += 1;
                     let (conn, read) =
                         (ConnId(FIRST_READ + *reads), shelf.prefetch(&Vec::from_iter(oids), at));

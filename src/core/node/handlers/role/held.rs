@@ -8,7 +8,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
-use crate::durus::{Answer, CommitData, Requested, Reservation};
+use crate::durus::{Answer, CommitData, Reservation, ReservationStatus};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestOrigin, send_answer, send_sign_of_life};
 use crate::node::state::Context;
@@ -29,9 +29,11 @@ impl Role {
         let (request, session) = (asker.id, asker.session(session));
         let reservation = Reservation { asker, request, session, hold_ms, touched };
         match master.reservations.ask(reservation, cx.now) {
-            Requested::New => {}
-            Requested::Waiting => send_sign_of_life(asker, cx),
-            Requested::Granted => send_answer(asker, Answer::Reserved(cx.file.tip().seq), cx),
+            ReservationStatus::New => {}
+            ReservationStatus::Waiting => send_sign_of_life(asker, cx),
+            ReservationStatus::Granted => {
+                send_answer(asker, Answer::Reserved(cx.file.tip().seq), cx)
+            }
         }
     }
 

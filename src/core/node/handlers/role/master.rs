@@ -25,7 +25,7 @@ use crate::replication::confirm::Confirm;
 use crate::replication::follower::{AppendAck, Follower};
 use crate::replication::points::newest_match;
 use crate::replication::quorum::Quorum;
-use crate::replication::transfer::Moved;
+use crate::replication::transfer::TransferCounter;
 use crate::replication::wire::{self, Position};
 use crate::shelf::{self, Building, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
@@ -55,7 +55,7 @@ pub struct Master {
     pub(super) start: Option<Seq>,
     pub(super) open: bool,
     /// How much data this node's own file has received since the election.
-    pub(super) moved: Moved,
+    pub(super) moved: TransferCounter,
     pub(super) quorum: Quorum,
     pub(super) followers: BTreeMap<NodeId, Follower>,
     pub(super) missed: missed::Missed,
@@ -106,7 +106,7 @@ impl Master {
             lagging: BTreeMap::new(),
             start: None,
             open: false,
-            moved: Moved::default(),
+            moved: TransferCounter::default(),
             quorum: Quorum::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
             missed: missed::Missed::default(),

@@ -11,7 +11,7 @@ use crate::delays::{
     DAMAGE_RETURNS_MS, REPAIR_AGAIN_MS, REPAIR_AGAIN_MS_MAX, REPAIR_BEFORE_REPORT_MS,
     REPAIR_SOON_MS,
 };
-use crate::durus::Unread;
+use crate::durus::ReadError;
 use crate::node::state::{Context, Event, Examination, local_file};
 use crate::shelf::{DamageInfo, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
@@ -100,16 +100,20 @@ impl Damage {
     }
 
     /// What a failed read means for the session that needs the record.
-    pub fn unread(&self, generation: Generation, error: &ShelfError) -> Unread {
+    pub fn unread(&self, generation: Generation, error: &ShelfError) -> ReadError {
         match error.doubted() {
-            _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => Unread::NotCached,
-            _ if matches!(error, ShelfError::Io(error) if is_lost_page(error)) => Unread::Damaged,
-            Some(_) if !self.hopeless(generation, &error.blocks()) => Unread::Damaged,
-            Some(_) => Unread::Failed(format!(
+            _ if matches!(error, ShelfError::Io(DiskError::NotCached { .. })) => {
+                ReadError::NotCached
+            }
+            _ if matches!(error, ShelfError::Io(error) if is_lost_page(error)) => {
+                ReadError::Damaged
+            }
+            Some(_) if !self.hopeless(generation, &error.blocks()) => ReadError::Damaged,
+            Some(_) => ReadError::Failed(format!(
                 "{error}: this node is alone, and nothing can repair it: restore its data directory from a backup, or \
                  see `packmaster ctl status` for a way without one"
             )),
-            None => Unread::Failed(error.to_string()),
+            None => ReadError::Failed(error.to_string()),
         }
     }
 

@@ -7,7 +7,7 @@ use packmaster_proto::replication as pb;
 use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
 use crate::node::state::{Context, local_file};
-use crate::replication::follower::{Brings, Plan};
+use crate::replication::follower::{AppendPayload, Plan};
 use crate::replication::wire;
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Tip};
@@ -52,11 +52,17 @@ impl Role {
     }
 
     /// Whether the data of this append can be read without waiting for the disk.
-    fn may_read(&mut self, id: NodeId, prev: &Tip, brings: Brings, cx: &mut Context) -> bool {
-        let (from, bytes) = match brings {
-            Brings::Nothing => return true,
-            Brings::Whole { bytes_max, .. } => (prev.offset, bytes_max),
-            Brings::Piece { offset, bytes } => (prev.offset + offset, bytes),
+    fn may_read(
+        &mut self,
+        id: NodeId,
+        prev: &Tip,
+        payload: AppendPayload,
+        cx: &mut Context,
+    ) -> bool {
+        let (from, bytes) = match payload {
+            AppendPayload::Nothing => return true,
+            AppendPayload::Whole { bytes_max, .. } => (prev.offset, bytes_max),
+            AppendPayload::Piece { offset, bytes } => (prev.offset + offset, bytes),
         };
         let range = from..from.saturating_add(bytes);
         self.master().is_some_and(|master| master.missed.is_ready(id, range, cx))
@@ -69,19 +75,19 @@ impl Role {
             return 0;
         };
         let sound = sound_bytes(prev.offset, cx);
-        let needed = match plan.brings {
-            Brings::Nothing | Brings::Piece { bytes: 0, .. } => 0,
+        let needed = match plan.payload {
+            AppendPayload::Nothing | AppendPayload::Piece { bytes: 0, .. } => 0,
             _ => cx.file.shelf().end_of(prev.seq.next()).map_or(0, |end| end - prev.offset),
         };
         let must_wait =
-            needed > sound || (needed > 0 && !self.may_read(id, &prev, plan.brings, cx));
-        let brings = if must_wait { Brings::Nothing } else { plan.brings };
+            needed > sound || (needed > 0 && !self.may_read(id, &prev, plan.payload, cx));
+        let payload = if must_wait { AppendPayload::Nothing } else { plan.payload };
         if must_wait && !self.must_announce_to(id, cx) {
             return 0;
         }
-        let read = match brings {
-            Brings::Nothing => Ok((Bytes::new(), None)),
-            Brings::Whole { bytes_max, one_at_least } => {
+        let read = match payload {
+            AppendPayload::Nothing => Ok((Bytes::new(), None)),
+            AppendPayload::Whole { bytes_max, one_at_least } => {
                 let fits = one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max);
                 match fits && prev.offset < cx.file.tip().offset {
                     true => {
@@ -91,7 +97,7 @@ impl Role {
                     false => Ok((Bytes::new(), None)),
                 }
             }
-            Brings::Piece { offset, bytes } => cx
+            AppendPayload::Piece { offset, bytes } => cx
                 .file
                 .read_piece(&prev, offset, bytes)
                 .map(|(end, piece)| (Bytes::new(), Some((end, piece)))),
