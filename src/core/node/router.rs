@@ -23,7 +23,7 @@ use super::handlers::clients::Clients;
 use super::handlers::file_check::FileChecker;
 use super::handlers::generations;
 use super::handlers::generations::Generations;
-use super::handlers::indexer::{Findings, Indexer};
+use super::handlers::indexer::{Indexer, ScrubFindings};
 use super::handlers::leader::Leader;
 use super::handlers::proxies::Proxies;
 use super::handlers::reconstruct::Reconstruction;
@@ -35,7 +35,7 @@ use crate::control::{Applied, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
-    Action, BadMessage, Context, Event, Ignored, Input, JobPurpose, Loopback, Poll, Purpose,
+    Action, BadMessage, Context, Event, IgnoreReason, Input, JobPurpose, Loopback, Poll, Purpose,
     archive, consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
@@ -254,7 +254,7 @@ impl Core {
             |core| core.reconstruction.poll_reconstruction(&mut core.cx),
             |core| core.repair.poll_repair(&mut core.cx),
             |core| {
-                let scrub = Findings::new(core.scrub.is_owed(), core.scrub.fatal());
+                let scrub = ScrubFindings::new(core.scrub.is_owed(), core.scrub.fatal());
                 core.indexer.poll_index(scrub, core.generations.is_moving(), &mut core.cx);
             },
         ];
@@ -409,8 +409,8 @@ impl Core {
     fn on_peer(&mut self, from: NodeId, from_disk: [u8; 16], message: PeerMessage) {
         match members::admit(from, from_disk, message, &mut self.cx) {
             Ok(message) => self.route(from, message),
-            Err(Ignored::OtherDisk) => self.heartbeats.complain_about_disk(from, &self.cx),
-            Err(Ignored::NoMember | Ignored::InSuccessor) => {}
+            Err(IgnoreReason::OtherDisk) => self.heartbeats.complain_about_disk(from, &self.cx),
+            Err(IgnoreReason::NoMember | IgnoreReason::InSuccessor) => {}
         }
     }
 

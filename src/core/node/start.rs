@@ -411,20 +411,20 @@ fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
 }
 
 /// What is missing, but existed before.
-struct Lost {
+struct MissingFiles {
     /// What has happened to it, as the end of a sentence.
     raft_log: Option<String>,
     promise: bool,
 }
 
 /// Finds out what is missing, before anything is created. See the table at the beginning of this file.
-fn find_lost(disk: &dyn Disk, born: bool) -> Result<Lost, DiskError> {
+fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     let promised = disk.exists(promise::NAME)?;
     let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
     let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
     let raft_log =
         gone.then(|| "is gone, although other files show that there was one".to_string());
-    Ok(Lost { raft_log, promise: born && !promised })
+    Ok(MissingFiles { raft_log, promise: born && !promised })
 }
 
 /// Returns the loss, unless it is restored. If the file has the bound again, because it was put back or repaired, it
@@ -447,7 +447,7 @@ fn still_lost(
 /// Why this node takes no part; None if it does.
 fn quarantine_at_start(
     disk: &dyn Disk,
-    lost: &Lost,
+    lost: &MissingFiles,
     others: bool,
 ) -> Result<Option<Quarantine>, DiskError> {
     let what_to_do = if others { REMEDY } else { ALONE };

@@ -46,16 +46,16 @@ pub(in crate::node) struct Indexer {
 
 /// What the scrub knows of the file.
 #[derive(Clone, Copy)]
-pub(in crate::node) struct Findings<'a> {
+pub(in crate::node) struct ScrubFindings<'a> {
     /// The start has not read a prefix of the file, and no pass has verified it since.
     is_owed: bool,
     /// Why this process must end, for a start that examines the whole file.
     fatal: Option<&'a str>,
 }
 
-impl Findings<'_> {
-    pub(in crate::node) fn new(is_owed: bool, fatal: Option<&str>) -> Findings<'_> {
-        Findings { is_owed, fatal }
+impl ScrubFindings<'_> {
+    pub(in crate::node) fn new(is_owed: bool, fatal: Option<&str>) -> ScrubFindings<'_> {
+        ScrubFindings { is_owed, fatal }
     }
 }
 
@@ -75,7 +75,7 @@ impl Indexer {
 
     pub(in crate::node) fn poll_index(
         &mut self,
-        scrub: Findings<'_>,
+        scrub: ScrubFindings<'_>,
         is_moving: bool,
         cx: &mut Context,
     ) {
@@ -131,7 +131,7 @@ impl Indexer {
     }
 
     /// The removal is repeated, since a cancelled job may still give its index the name.
-    fn withdraw(&mut self, scrub: Findings<'_>, cx: &mut Context) {
+    fn withdraw(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
         if cx.now.mono_us < self.withdraw_us {
             return;
         }

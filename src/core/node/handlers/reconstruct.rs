@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, Event, Handled, JobPurpose, Purpose, bad, jobs, local_file, peers, voter,
+    Context, Event, HandlerResult, JobPurpose, Purpose, bad, jobs, local_file, peers, voter,
 };
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -259,7 +259,7 @@ impl Reconstruction {
         from: NodeId,
         reply: pb::CompareReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let Some(attempt) = &mut self.attempt else { return Ok(()) };
         let Stage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
         if (reply.id, Some(&from)) != (*id, attempt.peers.last()) {

@@ -23,7 +23,7 @@ use crate::types::{Generation, Now, Seq, Tip};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Scrub {
-    running: Option<Running>,
+    running: Option<ScrubRun>,
     /// When the file was last verified, or when that was last tried.
     last: Option<Now>,
     /// The last pass failed.
@@ -43,7 +43,7 @@ pub(in crate::node) struct Scrub {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Running {
+struct ScrubRun {
     job: u64,
     generation: Generation,
     until: Tip,
@@ -141,7 +141,7 @@ impl Scrub {
         }
     }
 
-    fn on_scrub_failed(&mut self, running: &Running, error: &JobError, cx: &mut Context) {
+    fn on_scrub_failed(&mut self, running: &ScrubRun, error: &JobError, cx: &mut Context) {
         self.failed = true;
         if running.generation != cx.file.generation() {
             return;
@@ -209,7 +209,7 @@ impl Scrub {
         let job = jobs::start_job(JobPurpose::Scrub, Job::Verify { verify, paced }, cx);
         let is_owed = self.can_begin_owed(cx);
         self.running =
-            Some(Running { job, generation: current, until, paced, permille: 0, is_owed });
+            Some(ScrubRun { job, generation: current, until, paced, permille: 0, is_owed });
         self.last = Some(cx.now);
         cx.heartbeat_soon();
     }

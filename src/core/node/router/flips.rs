@@ -4,7 +4,7 @@ use roaring::RoaringTreemap;
 
 use super::Core;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Rebased, local_file, voter};
+use crate::node::state::{RebasedFile, local_file, voter};
 use crate::shelf::Shelf;
 use crate::types::Tip;
 
@@ -60,8 +60,8 @@ impl Core {
     }
 
     /// A node with an older generation changes to the base that it has built or fetched.
-    pub(super) fn on_rebased(&mut self, rebased: Rebased) {
-        let Rebased { shelf, durable, removed, built, shares_cut } = rebased;
+    pub(super) fn on_rebased(&mut self, rebased: RebasedFile) {
+        let RebasedFile { shelf, durable, removed, built, shares_cut } = rebased;
         let end = shelf.tip().seq;
         let old = self.cx.file.shelf().name().to_owned();
         let is_given_up = !shares_cut && !self.cx.file.shelf().is_blank();

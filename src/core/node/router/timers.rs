@@ -4,11 +4,11 @@ use super::Core;
 use crate::node::state::{local_file, voter};
 
 /// In microseconds of the monotonic clock. None if there is nothing to wait for.
-type Due = fn(&Core) -> Option<u64>;
+type Deadline = fn(&Core) -> Option<u64>;
 
 /// All timers. The number is the shortest time until the next call, in microseconds: what is due but cannot be done yet
 /// is not tried again at once.
-const TIMERS: [(Due, u64); 18] = [
+const TIMERS: [(Deadline, u64); 18] = [
     (|core| core.has_more_work.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
     (|core| core.cx.raft.campaign_due_us().filter(|_| !voter::is_silent(&core.cx)), 0),
@@ -32,6 +32,6 @@ const TIMERS: [(Due, u64); 18] = [
 /// This is never in the past, because the run loop takes a late call for a sign that the process was suspended.
 pub(super) fn next_due_us(core: &Core) -> u64 {
     let now_us = core.cx.now.mono_us;
-    let due = |(due_us, pause_us): &(Due, u64)| Some(due_us(core)?.max(now_us + pause_us));
+    let due = |(due_us, pause_us): &(Deadline, u64)| Some(due_us(core)?.max(now_us + pause_us));
     TIMERS.iter().filter_map(due).min().unwrap_or(u64::MAX)
 }

@@ -66,7 +66,7 @@ fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskErro
 
 /// Why an index is not used.
 #[derive(Debug, thiserror::Error)]
-enum Unused {
+enum IndexRejection {
     #[error("it is damaged, or of another file")]
     Unfit,
     #[error("it is not known how much of the file was synced")]
@@ -80,15 +80,15 @@ enum Unused {
 }
 
 /// Reads all that the rest of the start needs of the prefix, so that damage there cannot stop it. Writes nothing.
-fn try_open(disk: &dyn Disk, name: &str) -> Result<(Opened, CommitChecker), Unused> {
-    let opened = Shelf::open_by_index(disk, name)?.ok_or(Unused::Unfit)?;
+fn try_open(disk: &dyn Disk, name: &str) -> Result<(Opened, CommitChecker), IndexRejection> {
+    let opened = Shelf::open_by_index(disk, name)?.ok_or(IndexRejection::Unfit)?;
     let shelf = &opened.shelf;
     let noted = synced::noted(disk, shelf.generation())?;
     if noted == 0 {
-        return Err(Unused::NoNote);
+        return Err(IndexRejection::NoNote);
     }
     if noted > shelf.tip().offset {
-        return Err(Unused::Short);
+        return Err(IndexRejection::Short);
     }
     // These bytes will be written again, with the rest of their first block.
     check(&*shelf.file(), noted - 1, shelf.opened_by().map_or(0, |index| index.tip.offset))?;

@@ -11,9 +11,9 @@ use slog::Logger;
 
 use crate::clock::Clock;
 use crate::control::{Settings, State};
-use crate::node::state::local_file::{Acknowledged, Tasks};
+use crate::node::state::local_file::{AcknowledgedPosition, Tasks};
 use crate::node::state::members::Members;
-use crate::node::state::stop::Stopping;
+use crate::node::state::stop::Shutdown;
 use crate::node::state::{
     Action, Consensus, Damage, Event, Jobs, LocalFile, Losses, Peers, Purpose, Setup, Voter,
 };
@@ -26,7 +26,7 @@ use crate::types::{NodeId, Now};
 pub struct BadMessage(String);
 
 /// The message is not acted upon.
-pub fn bad<T>(why: impl ToString) -> Handled<T> {
+pub fn bad<T>(why: impl ToString) -> HandlerResult<T> {
     Err(BadMessage(why.to_string()))
 }
 
@@ -37,7 +37,7 @@ impl BadMessage {
 }
 
 /// What a handler of messages returns. What it did before the error stays done.
-pub type Handled<T = ()> = Result<T, BadMessage>;
+pub type HandlerResult<T = ()> = Result<T, BadMessage>;
 
 impl<E: ToString> From<E> for BadMessage {
     fn from(why: E) -> BadMessage {
@@ -64,14 +64,14 @@ pub struct Context {
     pub peers: Peers,
     pub members: Members,
     pub file: LocalFile,
-    pub acknowledged: Acknowledged,
+    pub acknowledged: AcknowledgedPosition,
     pub losses: Losses,
     pub damage: Damage,
     pub tasks: Tasks,
     pub jobs: Jobs,
     pub archive: super::archive::Archive,
     pub releases: super::way_back::Releases,
-    pub stopping: Stopping,
+    pub stopping: Shutdown,
     pub own: Queues,
 }
 
@@ -132,7 +132,7 @@ impl Context {
     }
 
     /// Logs that a message was refused. The sender repeats it if necessary.
-    pub fn note_refused(&self, from: NodeId, done: Handled) {
+    pub fn note_refused(&self, from: NodeId, done: HandlerResult) {
         if let Err(why) = done {
             slog::warn!(self.log, "refused a peer's message"; "from" => from.0, "why" => why.0);
         }

@@ -31,7 +31,7 @@ pub enum Event {
     /// The disk has finished the cut.
     CutDone,
     /// A base is complete and has this node's own transactions after the cut: it replaces the current file.
-    Rebased(Box<Rebased>),
+    Rebased(Box<RebasedFile>),
     /// The next generation's file is complete. The generation was elected earlier.
     NextComplete,
     /// Damaged blocks were repaired, or cannot be repaired.
@@ -51,7 +51,7 @@ pub enum Event {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Rebased {
+pub struct RebasedFile {
     pub shelf: Shelf,
     pub durable: Tip,
     /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not contain that.
@@ -65,7 +65,7 @@ pub struct Rebased {
 
 /// What other machines need to know of this node's mastership.
 #[derive(Clone, Copy)]
-pub struct MasterOf {
+pub struct MastershipInfo {
     pub epoch: Epoch,
     pub open: bool,
 }

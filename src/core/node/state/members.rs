@@ -23,7 +23,7 @@ pub const REMOVED: &str = "this node was removed from the cluster, or has an id 
     data. To join, it needs an empty directory, and an id that no node ever had";
 
 /// Why no machine gets a message.
-pub enum Ignored {
+pub enum IgnoreReason {
     NoMember,
     OtherDisk,
     /// It belongs to the cluster that a rescue has begun from this one.
@@ -40,7 +40,7 @@ pub struct Members {
     /// Nodes that ask to join, as they describe themselves, and when they last did.
     newcomers: BTreeMap<NodeId, (MemberMessage, Now)>,
     /// Members that have reported another address than the cluster knows, and are not let in there yet.
-    moved: BTreeMap<NodeId, Moved>,
+    moved: BTreeMap<NodeId, NewAddress>,
     /// Where a second process of a member ran while the member answered. Only an administrator can move the member there.
     twins: BTreeMap<NodeId, String>,
     /// Newer members of which other nodes have told.
@@ -64,7 +64,7 @@ pub struct OtherDisk {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Moved {
+pub struct NewAddress {
     pub peer: String,
     /// Its certificate proves that it is this member.
     pub certified: bool,
@@ -105,12 +105,12 @@ pub fn admit(
     from_disk: [u8; 16],
     message: PeerMessage,
     cx: &mut Context,
-) -> Result<PeerMessage, Ignored> {
+) -> Result<PeerMessage, IgnoreReason> {
     let Some(member) = cx.control.member(from) else {
         // If this node is behind, a newer member may be the Raft leader, who sends what it lacks.
         let may_lead = cx.control.may_be_newer(from)
             && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
-        return if may_lead { Ok(message) } else { Err(Ignored::NoMember) };
+        return if may_lead { Ok(message) } else { Err(IgnoreReason::NoMember) };
     };
     let known_disk = member.disk_uuid;
     if let Some(MessageKind::Beat(beat)) = &message.kind {
@@ -134,7 +134,7 @@ pub fn admit(
             voter::on_successor(from, beat, cx);
         }
         cx.members.on_other_disk(from, from_disk, message, cx.now);
-        return Err(if has_left { Ignored::InSuccessor } else { Ignored::OtherDisk });
+        return Err(if has_left { IgnoreReason::InSuccessor } else { IgnoreReason::OtherDisk });
     }
     peers::on_message(from, &message, cx);
     Ok(message)
@@ -179,13 +179,13 @@ pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx:
         return consensus::on_peer_odd(node, OddityKind::Stranger, &what, cx);
     }
     if member.disk_uuid == Some(disk) && cx.members.twins.get(&node) != Some(&peer) {
-        cx.members.moved.insert(node, Moved { peer, certified, heard: cx.now });
+        cx.members.moved.insert(node, NewAddress { peer, certified, heard: cx.now });
         cx.heartbeat_soon();
     }
 }
 
 /// Members that wait to be found at a new address, with that address.
-pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &Moved)> {
+pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &NewAddress)> {
     cx.members.moved.iter().filter_map(|(id, moved)| {
         let member = cx.control.member(*id)?;
         let is_new = cx.now.since_ms(moved.heard) < NEWCOMER_MS && member.peer != moved.peer;

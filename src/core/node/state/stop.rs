@@ -11,14 +11,14 @@ use crate::types::Now;
 
 /// Why this process is about to end.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Stopping {
+pub struct Shutdown {
     /// When this process was asked to stop.
     leaving: Option<Now>,
     /// Why and when the disk has stopped this process, for the other nodes.
     stopped: Option<String>,
 }
 
-impl Stopping {
+impl Shutdown {
     pub fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }

@@ -30,7 +30,7 @@ pub struct Clients {
     held: bool,
     startup_queue: StartupQueue,
     requests: OpenRequests,
-    counting: Option<top::Counting>,
+    counting: Option<top::ActivityCount>,
 }
 
 impl Clients {

@@ -15,7 +15,9 @@ use packmaster_proto::replication as pb;
 use crate::durus::{self, CommitChecker, ReadError, SessionAction, UncommittedTail};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::Clients;
-use crate::node::state::{Action, Context, Damage, Handled, Input, members, peers, stop, voter};
+use crate::node::state::{
+    Action, Context, Damage, HandlerResult, Input, members, peers, stop, voter,
+};
 use crate::replication::requests::{Reply, Request, put_still_cached};
 use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};
@@ -189,7 +191,7 @@ impl Clients {
         _from: NodeId,
         reply: pb::RegisterReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let current = Some(Epoch(reply.epoch)) == self.master_to_ask(cx).map(|(epoch, _)| epoch);
         if reply.boot != cx.setup.boot.0 || !current {
             return Ok(());

@@ -22,7 +22,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 
 /// A count in progress.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Counting {
+pub(super) struct ActivityCount {
     since: Now,
     for_ms: u32,
     /// The shell's number and the id of each request.
@@ -36,7 +36,7 @@ impl Clients {
     pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
         let counting = self.counting.get_or_insert_with(|| {
             self.sessions.begin_count();
-            Counting {
+            ActivityCount {
                 since: cx.now,
                 for_ms: for_ms.clamp(1, COUNT_MS_MAX),
                 askers: Vec::new(),
@@ -76,8 +76,9 @@ impl Clients {
     }
 
     pub(super) fn poll_top(&mut self, cx: &mut Context) {
-        let is_over = |it: &mut Counting| cx.now.since_ms(it.since) >= u64::from(it.for_ms);
-        let Some(Counting { since, askers, proxies, .. }) = self.counting.take_if(is_over) else {
+        let is_over = |it: &mut ActivityCount| cx.now.since_ms(it.since) >= u64::from(it.for_ms);
+        let Some(ActivityCount { since, askers, proxies, .. }) = self.counting.take_if(is_over)
+        else {
             return;
         };
         let activity = self.sessions.end_count();

@@ -25,7 +25,7 @@ use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::new_base::NewBase;
 use crate::node::handlers::generations::rebase::Rebase;
-use crate::node::state::{Context, GenerationJob, Handled, Purpose, bad, jobs};
+use crate::node::state::{Context, GenerationJob, HandlerResult, Purpose, bad, jobs};
 use crate::pack::blocks::{Check, Checked, Parts};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -49,18 +49,18 @@ pub struct BaseFetch {
 
 #[derive(Serialize, Deserialize)]
 enum BaseFetchStage {
-    Listing(Listing),
+    Listing(ListDownload),
     /// Finding out which blocks an earlier fetch has left on the disk.
     Checking {
         job: u64,
         list: List,
     },
     Creating(List),
-    Fetching(Box<Fetching>),
+    Fetching(Box<BlockDownload>),
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Listing {
+struct ListDownload {
     asked: Option<(NodeId, Now)>,
     parts: Option<(NodeId, Parts)>,
     /// Peers that could not send the list, and when they were last asked.
@@ -75,7 +75,7 @@ struct List {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Fetching {
+struct BlockDownload {
     list: List,
     file: Arc<dyn DiskFile>,
     plan: Plan,
@@ -85,7 +85,7 @@ struct Fetching {
 
 /// What stays known after the end of a fetch.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Past {
+pub struct FetchHistory {
     /// The last base, and its peers. Some are not asked for a while.
     sources: Option<(Chain, Sources)>,
     /// No peer has the base of this generation any more.
@@ -138,7 +138,7 @@ impl Generations {
         };
         sources.begin_again();
         let id = cx.jobs.next_job();
-        let stage = BaseFetchStage::Listing(Listing::default());
+        let stage = BaseFetchStage::Listing(ListDownload::default());
         self.base_fetch = Some(BaseFetch { id, record, sources, stage });
         self.past_fetches.tidied = false;
         self.rebase = Some(Rebase::Fetching);
@@ -331,7 +331,7 @@ impl Generations {
     pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
         let stage =
-            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(ListDownload::default()));
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(Checked { file, have })) => {
@@ -352,7 +352,7 @@ impl Generations {
             return;
         };
         let stage =
-            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(Listing::default()));
+            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(ListDownload::default()));
         match (stage, done) {
             (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
@@ -387,7 +387,12 @@ impl Generations {
         self.past_fetches.begun = true;
         let plan = Plan::new(have, cx.setup.fetch_bytes_per_s_max);
         self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
-        self.set_stage(BaseFetchStage::Fetching(Box::new(Fetching { list, file, plan, done })));
+        self.set_stage(BaseFetchStage::Fetching(Box::new(BlockDownload {
+            list,
+            file,
+            plan,
+            done,
+        })));
         cx.heartbeat_soon();
     }
 
@@ -517,7 +522,7 @@ impl Generations {
         from: NodeId,
         answer: pb::BlockList,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let (now, block_bytes) = (cx.now, cx.setup.block_bytes);
         let Some(fetch) = &mut self.base_fetch else { return Ok(()) };
         let BaseFetchStage::Listing(listing) = &mut fetch.stage else { return Ok(()) };
@@ -557,11 +562,11 @@ impl Generations {
 
 /// Adds a part of the list. Returns true when the list is complete.
 fn take_part(
-    listing: &mut Listing,
+    listing: &mut ListDownload,
     from: NodeId,
     answer: &pb::BlockList,
     block_bytes: u64,
-) -> Handled<bool> {
+) -> HandlerResult<bool> {
     if answer.block_bytes != block_bytes {
         return bad(format!("blocks of {} bytes", answer.block_bytes));
     }

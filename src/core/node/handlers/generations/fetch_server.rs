@@ -16,7 +16,8 @@ use crate::control::Refusal;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
 use crate::node::state::{
-    Context, Extent, FETCH_BYTES_MAX, GenerationJob, Given, Handled, Listed, jobs, local_file,
+    BlockListState, Context, Extent, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
+    jobs, local_file,
 };
 use crate::pack::blocks::{List, Read};
 use crate::pack::{Blocks, Job, JobError, JobOutcome};
@@ -40,7 +41,7 @@ pub struct FetchServer {
 }
 
 /// The end of the transaction after `seq`, if other nodes may have it.
-fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> Handled<Option<pb::Tip>> {
+fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> HandlerResult<Option<pb::Tip>> {
     let next = seq.0.checked_add(1).map(|next| shelf.tip_at(Seq(next))).transpose();
     let next = next?.flatten();
     let is_current = shelf.generation() == cx.file.generation();
@@ -50,7 +51,7 @@ fn durable_after(shelf: &Shelf, seq: Seq, cx: &Context) -> Handled<Option<pb::Ti
 
 fn listing(job: u64, cx: &Context) -> Option<Generation> {
     let mut lists = cx.file.lists().iter();
-    let is_it = |listed: &Listed| matches!(listed, Listed::Counting { job: its } if *its == job);
+    let is_it = |listed: &BlockListState| matches!(listed, BlockListState::Counting { job: its } if *its == job);
     lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
 }
 
@@ -59,20 +60,20 @@ fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
     let record = cx.control.generation_record(generation);
     let agreed = record.filter(|it| it.base_hash == base).and_then(|it| it.block_root);
     if agreed.is_some_and(|agreed| agreed != blocks.root()) {
-        cx.file.put_list(generation, base, Listed::Damaged(blocks));
+        cx.file.put_list(generation, base, BlockListState::Damaged(blocks));
         slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
             "generation" => generation.0);
         // This makes the node fetch the agreed list, which shows where the damage is.
         local_file::doubt(generation, 0, cx);
         return;
     }
-    cx.file.put_list(generation, base, Listed::Here(Arc::new(blocks)));
+    cx.file.put_list(generation, base, BlockListState::Here(Arc::new(blocks)));
 }
 
 impl Generations {
     /// A peer asks whether this node has a file, and where it differs. If the file is an older one, it is opened for
     /// the next attempt.
-    pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> Handled {
+    pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
         let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
         let shown = wire::tips("points", &probe.points)?;
         match local_file::file_of(probe.generation, &probe.base_hash, cx) {
@@ -102,7 +103,7 @@ impl Generations {
     }
 
     /// A peer asks for bytes of a file. A job reads those of a base; later ones are sent at once.
-    pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> Handled {
+    pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> HandlerResult {
         let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
         let durable = cx.file.durable().offset;
         let mut reply = pb::FetchReply { id: fetch.id, offset: fetch.offset, data: Bytes::new() };
@@ -151,7 +152,7 @@ impl Generations {
         from: NodeId,
         request: pb::BlockListRequest,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let mut list = pb::BlockList { id: request.id, first: request.first, ..Default::default() };
         let generation = Generation(request.generation);
         let found = local_file::file_of(generation.0, &request.base_hash, cx);
@@ -159,18 +160,18 @@ impl Generations {
             Some((base, name, base_len)) => {
                 list.has_file = true;
                 match cx.file.lists().get(&generation).filter(|(of, _)| *of == base) {
-                    Some((_, Listed::Here(blocks))) => {
+                    Some((_, BlockListState::Here(blocks))) => {
                         list.base_len = blocks.base_len();
                         list.block_bytes = blocks.block_bytes();
                         list.hashes = blocks.part(request.first, LIST_HASHES);
                     }
-                    Some((_, Listed::Counting { .. })) => list.counting = true,
-                    Some((_, Listed::Damaged(_))) => {}
+                    Some((_, BlockListState::Counting { .. })) => list.counting = true,
+                    Some((_, BlockListState::Damaged(_))) => {}
                     None => {
                         list.counting = true;
                         let work = Job::List(List::new(name, base_len, cx.setup.block_bytes));
                         let job = jobs::start_job(GenerationJob::Serve, work, cx);
-                        cx.file.put_list(generation, base, Listed::Counting { job });
+                        cx.file.put_list(generation, base, BlockListState::Counting { job });
                     }
                 }
             }
@@ -211,7 +212,7 @@ impl Generations {
 
 impl Generations {
     /// The files that tools may copy, newest generation first.
-    pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<Given>, Refusal> {
+    pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
         local_file::may_give(extent, cx)?;
         let len = match extent {
             Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
@@ -232,9 +233,9 @@ impl Generations {
             }
         };
         let (generation, name) = (cx.file.generation(), cx.file.shelf().name().to_owned());
-        let mut given = vec![Given { generation, name, len }];
+        let mut given = vec![ServedFile { generation, name, len }];
         let older = self.old_files.there().filter(|(its, ..)| *its < generation);
-        given.extend(older.map(|(generation, name, len)| Given {
+        given.extend(older.map(|(generation, name, len)| ServedFile {
             generation,
             name: name.to_owned(),
             len,

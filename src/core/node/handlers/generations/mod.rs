@@ -21,7 +21,7 @@ use crate::node::handlers::generations::packing::PackRun;
 use crate::node::handlers::generations::rebase::Rebase;
 use crate::node::handlers::generations::rebase_stats::RebaseStats;
 use crate::node::handlers::generations::tail_fetch::TailFetch;
-use crate::node::state::{Context, GenerationJob, JobDone, Next, local_file};
+use crate::node::state::{Context, GenerationJob, JobDone, NextGeneration, local_file};
 use crate::pack::JobOutcome;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
@@ -89,9 +89,9 @@ pub struct Generations {
     rebase: Option<Rebase>,
     tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
-    late_fetch: Option<tail_fetch::Late>,
+    late_fetch: Option<tail_fetch::LateProbe>,
     base_fetch: Option<BaseFetch>,
-    past_fetches: base_fetch::Past,
+    past_fetches: base_fetch::FetchHistory,
     fetch_server: FetchServer,
     rebase_stats: RebaseStats,
     /// How the last rebase was done, for the status.
@@ -125,7 +125,7 @@ impl Generations {
     }
 
     /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
-    pub fn take_elected(&mut self, cx: &mut Context) -> Option<Next> {
+    pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGeneration> {
         let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
         let next = is_time.then(|| cx.file.take_next())??;
         self.pack.forget_building();

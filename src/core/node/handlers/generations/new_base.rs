@@ -60,7 +60,7 @@ pub enum NewBase {
 }
 
 /// What has become of a base after a job or a disk task.
-pub enum Advanced {
+pub enum BaseProgress {
     Pending(NewBase),
     /// It is open under its final name. `removed` is None if it was fetched.
     Open {
@@ -71,7 +71,7 @@ pub enum Advanced {
     Damaged(JobError),
     /// `lister`: if the base was fetched, the node that has sent the list of its blocks.
     Failed {
-        why: Useless,
+        why: BaseDefect,
         lister: Option<NodeId>,
     },
 }
@@ -136,15 +136,15 @@ impl NewBase {
         done: JobDone,
         elected: Option<&GenerationRecord>,
         cx: &mut Context,
-    ) -> Advanced {
+    ) -> BaseProgress {
         match (self, done.result) {
             (NewBase::Building { job }, Ok(JobOutcome::Built(built))) => {
-                Advanced::Pending(NewBase::Built { file: building_name(job), built })
+                BaseProgress::Pending(NewBase::Built { file: building_name(job), built })
             }
-            (NewBase::Building { .. }, Err(error)) if done.damaged => Advanced::Damaged(error),
+            (NewBase::Building { .. }, Err(error)) if done.damaged => BaseProgress::Damaged(error),
             (NewBase::Opening { removed, .. }, result) => match verified(result, elected) {
-                Ok(shelf) => Advanced::Open { shelf, removed: Some(removed) },
-                Err(why) => Advanced::Failed { why, lister: None },
+                Ok(shelf) => BaseProgress::Open { shelf, removed: Some(removed) },
+                Err(why) => BaseProgress::Failed { why, lister: None },
             },
             (NewBase::Verifying { blocks, lister, .. }, result) => {
                 match verified(result, elected) {
@@ -154,13 +154,13 @@ impl NewBase {
                         let from = partial_name(generation, base_hash);
                         let (task, name) = give_name(from, generation, base_hash, Some(blocks), cx);
                         shelf.set_name(&name);
-                        Advanced::Pending(NewBase::NamingFetched { task, shelf })
+                        BaseProgress::Pending(NewBase::NamingFetched { task, shelf })
                     }
-                    Err(why) => Advanced::Failed { why, lister: Some(lister) },
+                    Err(why) => BaseProgress::Failed { why, lister: Some(lister) },
                 }
             }
-            (_, Err(error)) => Advanced::Failed { why: error.into(), lister: None },
-            (base, Ok(_)) => Advanced::Pending(base),
+            (_, Err(error)) => BaseProgress::Failed { why: error.into(), lister: None },
+            (base, Ok(_)) => BaseProgress::Pending(base),
         }
     }
 
@@ -172,16 +172,16 @@ impl NewBase {
 
     /// The disk has renamed a file. It is recognised by the number of the task, not by its name: a slow disk may only
     /// now have renamed an earlier file to the same name, and will remove that one next.
-    pub fn on_named(self, done: u64, cx: &mut Context) -> Advanced {
+    pub fn on_named(self, done: u64, cx: &mut Context) -> BaseProgress {
         match self {
             NewBase::Naming { task, name, removed } if task == done => {
                 let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
-                Advanced::Pending(NewBase::Opening { job, name, removed })
+                BaseProgress::Pending(NewBase::Opening { job, name, removed })
             }
             NewBase::NamingFetched { task, shelf } if task == done => {
-                Advanced::Open { shelf, removed: None }
+                BaseProgress::Open { shelf, removed: None }
             }
-            other => Advanced::Pending(other),
+            other => BaseProgress::Pending(other),
         }
     }
 
@@ -232,7 +232,7 @@ pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
 
 /// Why a base that was built or fetched is of no use.
 #[derive(Debug, thiserror::Error)]
-pub enum Useless {
+pub enum BaseDefect {
     #[error("the base is {found} instead of {wanted}")]
     Other { found: Chain, wanted: Chain },
     #[error("the verification had another result")]
@@ -241,11 +241,11 @@ pub enum Useless {
     Job(#[from] JobError),
 }
 
-impl Useless {
+impl BaseDefect {
     /// The operation on the new file that has failed, if that is the cause. The node's other files are fine then.
     pub fn failed_output(&self) -> Option<(&str, &std::io::Error)> {
         match self {
-            Useless::Job(
+            BaseDefect::Job(
                 JobError::Disk(DiskError::Io { verb, name, source })
                 | JobError::Shelf(ShelfError::Io(DiskError::Io { verb, name, source })),
             ) if name.rsplit('/').next().is_some_and(super::is_building) => Some((verb, source)),
@@ -268,12 +268,12 @@ impl Useless {
 fn verified(
     result: Result<JobOutcome, JobError>,
     elected: Option<&GenerationRecord>,
-) -> Result<Box<Shelf>, Useless> {
-    let JobOutcome::Opened(opened) = result? else { return Err(Useless::NotOpened) };
+) -> Result<Box<Shelf>, BaseDefect> {
+    let JobOutcome::Opened(opened) = result? else { return Err(BaseDefect::NotOpened) };
     let found = opened.shelf.base_hash();
     match elected.map(|record| record.base_hash) {
         Some(wanted) if opened.torn.is_some() || found != wanted => {
-            Err(Useless::Other { found, wanted })
+            Err(BaseDefect::Other { found, wanted })
         }
         _ => Ok(Box::new(opened.shelf)),
     }

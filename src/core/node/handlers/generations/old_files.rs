@@ -24,7 +24,7 @@ const FREED_WITHIN_MS: u64 = 30_000;
 pub struct OldFiles {
     searched: Retry,
     /// Oldest first.
-    files: Vec<Known>,
+    files: Vec<RetainedFile>,
     /// After the removal of a state from before a restore: the free space that is to be expected, and when it began.
     freeing: Option<(u64, Now)>,
     /// The newest generation that was removed in that way.
@@ -32,7 +32,7 @@ pub struct OldFiles {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Known {
+struct RetainedFile {
     name: String,
     generation: Generation,
     bytes: u64,
@@ -52,7 +52,8 @@ impl OldFiles {
     }
 
     pub fn put_report(&self, report: &mut NodeReport) {
-        let told = |file: &Known| OldFile { generation: file.generation.0, bytes: file.bytes };
+        let told =
+            |file: &RetainedFile| OldFile { generation: file.generation.0, bytes: file.bytes };
         report.old_files = self.files.iter().map(told).collect();
         report.evicted_generation = self.evicted.0;
     }
@@ -74,7 +75,7 @@ impl OldFiles {
         let mut expected = self.freeing.map_or(free, |(expected, _)| expected);
         let source = cx.control.restoring().and_then(|restore| restore.source.as_ref());
         let source = source.map(|source| Generation(source.generation));
-        let may_go = |file: &Known| file.is_releasable && Some(file.generation) != source;
+        let may_go = |file: &RetainedFile| file.is_releasable && Some(file.generation) != source;
         let most: u64 = self.files.iter().filter(|file| may_go(file)).map(|file| file.bytes).sum();
         if is_all_or_nothing && expected.saturating_add(most) < needed {
             return false;
@@ -94,7 +95,7 @@ impl OldFiles {
     }
 
     /// `gone` is no longer among the files.
-    fn remove(&self, gone: Vec<Known>, cx: &mut Context) {
+    fn remove(&self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
         cx.free(open);
         let oldest = self.files.first().map_or(cx.file.generation(), |old| old.generation);
@@ -154,7 +155,7 @@ impl Generations {
             let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
             let bytes = known.map_or_else(measured, |file| file.bytes);
             let is_releasable = known.is_some_and(|file| file.is_releasable);
-            self.old_files.files.push(Known {
+            self.old_files.files.push(RetainedFile {
                 name: name.clone(),
                 generation,
                 bytes,

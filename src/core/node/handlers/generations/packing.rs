@@ -19,9 +19,10 @@ use crate::control::{BuiltBase, Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::generations::new_base::{Advanced, NewBase, Useless};
+use crate::node::handlers::generations::new_base::{BaseDefect, BaseProgress, NewBase};
 use crate::node::state::{
-    Context, Event, Handled, MasterOf, Next, consensus, jobs, local_file, members,
+    Context, Event, HandlerResult, MastershipInfo, NextGeneration, consensus, jobs, local_file,
+    members,
 };
 use crate::pack::{Built, JobError};
 use crate::policy::disk_space::{self, TooLittle};
@@ -30,7 +31,7 @@ use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
 
 /// The mark, on the master.
 #[derive(Default, Serialize, Deserialize)]
-enum Marking {
+enum MarkState {
     #[default]
     No,
     Running {
@@ -53,7 +54,7 @@ enum Marking {
 
 /// The build, on each node.
 #[derive(Default, Serialize, Deserialize)]
-enum Building {
+enum BuildState {
     #[default]
     Waiting,
     /// `proposed`: when this node last proposed what it has built.
@@ -68,9 +69,9 @@ enum Building {
     Failed(String),
 }
 
-impl Building {
-    fn making(base: NewBase) -> Building {
-        Building::Making { base, proposed: Retry::default() }
+impl BuildState {
+    fn making(base: NewBase) -> BuildState {
+        BuildState::Making { base, proposed: Retry::default() }
     }
 }
 
@@ -82,8 +83,8 @@ pub struct PackRun {
     /// The committed or acknowledged position when the pack began. The pack must include everything up to here, since
     /// the client that asked for it has been told of that.
     from: Seq,
-    marking: Marking,
-    building: Building,
+    marking: MarkState,
+    building: BuildState,
     /// The base that this node has built.
     mine: Option<BuiltBase>,
     may_build: bool,
@@ -110,13 +111,13 @@ impl PackRun {
 
     /// The file that was built is the current one now.
     pub fn forget_building(&mut self) {
-        self.building = Building::default();
+        self.building = BuildState::default();
     }
 
     /// The next generation's file was removed.
     pub fn next_gone(&mut self) {
-        if let Building::Following { .. } = self.building {
-            self.building = Building::Failed("the file was cut back meanwhile".into());
+        if let BuildState::Following { .. } = self.building {
+            self.building = BuildState::Failed("the file was cut back meanwhile".into());
         }
     }
 
@@ -136,11 +137,11 @@ impl PackRun {
 
     fn jobs(&self) -> impl Iterator<Item = u64> {
         let marking = match &self.marking {
-            Marking::Running { job, .. } => Some(*job),
+            MarkState::Running { job, .. } => Some(*job),
             _ => None,
         };
         let building = match &self.building {
-            Building::Making { base, .. } => base.job(),
+            BuildState::Making { base, .. } => base.job(),
             _ => None,
         };
         marking.into_iter().chain(building)
@@ -163,16 +164,16 @@ impl Generations {
     /// Lets the base of the pack make a step, if there is one, and acts on the result.
     pub fn advance_pack(
         &mut self,
-        step: impl FnOnce(NewBase, &mut Context) -> Advanced,
+        step: impl FnOnce(NewBase, &mut Context) -> BaseProgress,
         cx: &mut Context,
     ) {
         let (base, proposed) = match std::mem::take(&mut self.pack.building) {
-            Building::Making { base, proposed } => (base, proposed),
+            BuildState::Making { base, proposed } => (base, proposed),
             other => return self.pack.building = other,
         };
         let was_building = matches!(base, NewBase::Building { .. });
         self.pack.building = match step(base, cx) {
-            Advanced::Pending(base) => {
+            BaseProgress::Pending(base) => {
                 match &base {
                     NewBase::Built { built, .. } if was_building => {
                         slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
@@ -181,34 +182,34 @@ impl Generations {
                     NewBase::Opening { .. } => self.pack.begin(cx.now),
                     _ => {}
                 }
-                Building::Making { base, proposed }
+                BuildState::Making { base, proposed }
             }
-            Advanced::Open { shelf, removed } => {
-                cx.file.begin_next(Next::new(*shelf, removed, cx.now));
+            BaseProgress::Open { shelf, removed } => {
+                cx.file.begin_next(NextGeneration::new(*shelf, removed, cx.now));
                 self.pack.begin(cx.now);
-                Building::Following { proposed: Retry::default() }
+                BuildState::Following { proposed: Retry::default() }
             }
-            Advanced::Damaged(error) if cx.control.restoring().is_some() => {
+            BaseProgress::Damaged(error) if cx.control.restoring().is_some() => {
                 self.pack.lacks_source = Some(error.to_string());
-                Building::Waiting
+                BuildState::Waiting
             }
-            Advanced::Failed { why, .. }
+            BaseProgress::Failed { why, .. }
                 if cx.control.restoring().is_some()
                     && was_building
                     && why.failed_output().is_none() =>
             {
-                if matches!(why, Useless::Job(JobError::BuildsDiffer)) {
+                if matches!(why, BaseDefect::Job(JobError::BuildsDiffer)) {
                     slog::crit!(cx.log, "restore: this node has built a wrong base, and drops it"; "why" => %why);
                 } else {
                     slog::warn!(cx.log, "restore: this node can't build the base"; "why" => why.explained());
                 }
                 self.pack.lacks_source = Some(why.explained());
-                Building::Waiting
+                BuildState::Waiting
             }
-            Advanced::Damaged(_) => Building::Waiting,
-            Advanced::Failed { why, .. } => {
+            BaseProgress::Damaged(_) => BuildState::Waiting,
+            BaseProgress::Failed { why, .. } => {
                 slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
-                Building::Failed(why.explained())
+                BuildState::Failed(why.explained())
             }
         };
     }
@@ -229,7 +230,7 @@ impl Generations {
         if mine != Some(seal.cut_chain) {
             // This cannot happen below the committed position. But a wrong base must never be built.
             self.pack.building =
-                Building::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
+                BuildState::Failed(format!("no chain {} at seq {}", seal.cut_chain, seal.cut_seq));
             return;
         }
         if let Some(source) = restore::source(cx)
@@ -244,14 +245,14 @@ impl Generations {
         }
         if let Err(why) = self.check_disk_space(pack, seal, cx) {
             slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => %why);
-            self.pack.building = Building::Failed(why.to_string());
+            self.pack.building = BuildState::Failed(why.to_string());
             cx.heartbeat_soon();
             return;
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
         let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
         self.pack.begin(cx.now);
-        self.pack.building = Building::making(base);
+        self.pack.building = BuildState::making(base);
         cx.heartbeat_soon();
     }
 
@@ -260,7 +261,7 @@ impl Generations {
         let why = "its file is damaged, and no node can repair it: only a pack that begins later can get past that";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
         self.drop_next(cx);
-        self.pack.building = Building::Failed(why.to_owned());
+        self.pack.building = BuildState::Failed(why.to_owned());
         cx.heartbeat_soon();
     }
 
@@ -281,10 +282,12 @@ impl Generations {
     /// continued with it. Otherwise it may still be agreed.
     fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
         let goes_on = match &self.pack.building {
-            Building::Making { base: NewBase::Building { .. }, .. } => true,
-            Building::Making { base: NewBase::Built { .. }, .. } => !pack.is_outvoted(cx.setup.id),
-            Building::Making { .. } | Building::Following { .. } => false,
-            Building::Waiting | Building::Failed(_) => true,
+            BuildState::Making { base: NewBase::Building { .. }, .. } => true,
+            BuildState::Making { base: NewBase::Built { .. }, .. } => {
+                !pack.is_outvoted(cx.setup.id)
+            }
+            BuildState::Making { .. } | BuildState::Following { .. } => false,
+            BuildState::Waiting | BuildState::Failed(_) => true,
         };
         if goes_on {
             return;
@@ -297,8 +300,8 @@ impl Generations {
             pack.agreed().map_or(0, |base| pack.votes(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);
-        let building = std::mem::replace(&mut self.pack.building, Building::Failed(why));
-        if let Building::Making { base, .. } = building {
+        let building = std::mem::replace(&mut self.pack.building, BuildState::Failed(why));
+        if let BuildState::Making { base, .. } = building {
             base.cancel(cx);
         }
         self.drop_next(cx);
@@ -320,10 +323,10 @@ impl Generations {
     }
 
     fn drop_pack(&mut self, cx: &mut Context) {
-        if let Marking::Running { job, .. } = self.pack.marking {
+        if let MarkState::Running { job, .. } = self.pack.marking {
             jobs::cancel_job(job, cx);
         }
-        if let Building::Making { base, .. } = std::mem::take(&mut self.pack.building) {
+        if let BuildState::Making { base, .. } = std::mem::take(&mut self.pack.building) {
             base.cancel(cx);
         }
         if !local_file::next_is_elected(cx) {
@@ -338,7 +341,7 @@ impl Generations {
     }
 
     /// The Raft leader lets this node build, or lets this master hold its commits for the node that takes over.
-    pub fn on_pack_turn(&mut self, turn: PackTurn, cx: &mut Context) -> Handled {
+    pub fn on_pack_turn(&mut self, turn: PackTurn, cx: &mut Context) -> HandlerResult {
         // A late message may belong to an earlier pack that was to make the same generation.
         if turn.pack != 0 && self.pack.id() == Some(PackId(turn.pack)) {
             match turn.hold_for {
@@ -351,7 +354,7 @@ impl Generations {
     }
 
     /// Does the next step of the pack, if there is one. `master`: this node's mastership.
-    pub fn poll_pack(&mut self, master: Option<MasterOf>, cx: &mut Context) {
+    pub fn poll_pack(&mut self, master: Option<MastershipInfo>, cx: &mut Context) {
         let Some(pack) = cx.control.pack().cloned() else { return };
         if self.pack.id() != Some(pack.id) || members::is_witness(cx) {
             return;
@@ -373,7 +376,7 @@ impl Generations {
             return self.fail_for_damage(cx);
         }
         let due = match &self.pack.building {
-            Building::Waiting => {
+            BuildState::Waiting => {
                 let has_cut =
                     settled(cx) >= seal.cut_seq || mutants::broken(Mutant::BuiltBeforeCut);
                 let needed = self.space_to_build(pack, seal, cx);
@@ -383,19 +386,19 @@ impl Generations {
                     && !self.old_files.make_space(needed, true, cx)
             }
             // The other nodes may have agreed on it by now.
-            Building::Making { base: NewBase::Built { .. }, .. } => true,
-            Building::Following { proposed, .. } => is_due(*proposed, cx),
+            BuildState::Making { base: NewBase::Built { .. }, .. } => true,
+            BuildState::Following { proposed, .. } => is_due(*proposed, cx),
             _ => false,
         };
         if !due {
             return;
         }
         match std::mem::take(&mut self.pack.building) {
-            Building::Waiting => self.start_build(pack, seal, cx),
-            Building::Making { base: NewBase::Built { file, built }, proposed } => {
+            BuildState::Waiting => self.start_build(pack, seal, cx),
+            BuildState::Making { base: NewBase::Built { file, built }, proposed } => {
                 self.on_built(pack, file, built, proposed, cx);
             }
-            Building::Following { proposed } => {
+            BuildState::Following { proposed } => {
                 let ready = pack.ready.contains(&cx.setup.id);
                 let complete = cx.file.next_complete().is_some();
                 if !ready && complete {
@@ -412,7 +415,7 @@ impl Generations {
                     cx.file.note_said_ready();
                 }
                 let proposed = if complete { Retry::since(cx.now) } else { proposed };
-                self.pack.building = Building::Following { proposed };
+                self.pack.building = BuildState::Following { proposed };
             }
             other => self.pack.building = other,
         }
@@ -437,7 +440,7 @@ impl Generations {
         if pack.builds.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed() == Some(mine) {
                 let base = NewBase::agreed(file, built, pack.generation, cx);
-                self.pack.building = Building::making(base);
+                self.pack.building = BuildState::making(base);
                 return;
             }
             if proposed.was_done() {
@@ -445,7 +448,7 @@ impl Generations {
                     "agreed" => %pack.base_hash.unwrap_or_default());
                 cx.heartbeat_soon();
             }
-            self.pack.building = Building::making(NewBase::Built { file, built });
+            self.pack.building = BuildState::making(NewBase::Built { file, built });
             return;
         }
         if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
@@ -459,7 +462,7 @@ impl Generations {
             };
             consensus::propose(CommandKind::PackBase(base), cx);
         }
-        self.pack.building = Building::Making { base: NewBase::Built { file, built }, proposed };
+        self.pack.building = BuildState::Making { base: NewBase::Built { file, built }, proposed };
     }
 }
 

@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::generations::new_base::{Advanced, NewBase};
+use crate::node::handlers::generations::new_base::{BaseProgress, NewBase};
 use crate::node::handlers::generations::tail_fetch::Goal;
 use crate::node::handlers::generations::{Generations, file_of_base};
 use crate::node::state::{
-    Context, Event, GenerationJob, Next, Purpose, Rebased, jobs, local_file, members, rechain_onto,
+    Context, Event, GenerationJob, NextGeneration, Purpose, RebasedFile, jobs, local_file, members,
+    rechain_onto,
 };
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::Shelf;
@@ -284,13 +285,13 @@ impl Generations {
     /// Lets the base of the rebase make a step, if there is one, and acts on the result.
     pub fn advance_rebase(
         &mut self,
-        step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> Advanced,
+        step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> BaseProgress,
         cx: &mut Context,
     ) {
         let making = self.rebase.take_if(|it| matches!(it, Rebase::Making { .. }));
         let Some(Rebase::Making { base, record }) = making else { return };
         match step(base, &record, cx) {
-            Advanced::Pending(NewBase::Built { file, built }) => {
+            BaseProgress::Pending(NewBase::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a bug; \
                         the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
@@ -300,8 +301,8 @@ impl Generations {
                 let base = NewBase::agreed(file, built, record.number, cx);
                 self.rebase = Some(Rebase::Making { base, record });
             }
-            Advanced::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
-            Advanced::Open { shelf, .. }
+            BaseProgress::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
+            BaseProgress::Open { shelf, .. }
                 if cx
                     .control
                     .generation()
@@ -309,9 +310,9 @@ impl Generations {
             {
                 self.on_fetched_early(*shelf, cx)
             }
-            Advanced::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
-            Advanced::Damaged(error) => self.cannot_read(error.to_string(), cx),
-            Advanced::Failed { why, lister } => {
+            BaseProgress::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
+            BaseProgress::Damaged(error) => self.cannot_read(error.to_string(), cx),
+            BaseProgress::Failed { why, lister } => {
                 if let Some(lister) = lister {
                     self.on_base_wrong(&record, lister, cx);
                 }
@@ -348,7 +349,7 @@ impl Generations {
             if !at_once && elected && cx.file.next().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
-                cx.file.begin_next(Next::new(base, removed, cx.now));
+                cx.file.begin_next(NextGeneration::new(base, removed, cx.now));
                 // The sessions must learn what is committed before the new file shows it.
                 return cx.emit(Event::Committed);
             }
@@ -372,7 +373,7 @@ impl Generations {
                 local_file::note_lost(cx.file.committed(), &kept, cx);
             }
         }
-        let rebased = Rebased { shelf: base, durable, removed, built, shares_cut };
+        let rebased = RebasedFile { shelf: base, durable, removed, built, shares_cut };
         cx.emit(Event::Rebased(Box::new(rebased)));
     }
 }

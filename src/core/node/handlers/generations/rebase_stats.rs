@@ -24,14 +24,14 @@ pub struct RebaseStats {
     reused_bytes: u64,
     refused_bytes: u64,
     given_bytes: u64,
-    run: Option<Run>,
-    last: Option<Run>,
+    run: Option<RebaseRecord>,
+    last: Option<RebaseRecord>,
     last_ms: u64,
 }
 
 /// A rebase, in progress or finished.
 #[derive(Serialize, Deserialize)]
-struct Run {
+struct RebaseRecord {
     method: RebaseMethod,
     generation: Generation,
     since: Now,
@@ -45,7 +45,7 @@ struct Run {
     samples: VecDeque<(Now, u64)>,
 }
 
-impl Run {
+impl RebaseRecord {
     fn sample(&mut self, now: Now) {
         if self.samples.back().is_none_or(|(at, _)| now.since_ms(*at) >= RATE_SAMPLE_MS) {
             self.samples.push_back((now, self.done));
@@ -87,7 +87,7 @@ impl RebaseStats {
                 }
             }
             _ => {
-                self.run = Some(Run {
+                self.run = Some(RebaseRecord {
                     method,
                     generation,
                     since: now,

@@ -20,7 +20,7 @@ use crate::delays::{
 };
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
-use crate::node::state::{Context, Handled, bad, local_file};
+use crate::node::state::{Context, HandlerResult, bad, local_file};
 use crate::replication::points;
 use crate::replication::transfer::Key;
 use crate::replication::wire::{self, Position};
@@ -87,7 +87,7 @@ pub struct TailFetch {
 
 /// A question that was still open when its fetch ended. Its answer is useful.
 #[derive(Serialize, Deserialize)]
-pub struct Late {
+pub struct LateProbe {
     id: u64,
     source: NodeId,
     next: Key,
@@ -112,7 +112,7 @@ impl TailFetch {
 }
 
 /// Keeps the data of a late answer, if it still fits.
-fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> Handled {
+fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
     let offset = reply.offset.checked_sub(next.prev.offset);
     let of_use = ours == (next.generation, next.base_hash, next.prev)
@@ -172,7 +172,7 @@ impl Generations {
     pub fn drop_floor_fetch(&mut self) {
         let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, Goal::Floor(_)));
         if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
-            self.late_fetch = Some(Late { id, source, next });
+            self.late_fetch = Some(LateProbe { id, source, next });
         }
         if mutants::broken(Mutant::TransferForgotten) {
             self.late_fetch = None;
@@ -300,7 +300,7 @@ impl Generations {
         from: NodeId,
         reply: pb::FetchReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         if self.fetch_id() == Some(reply.id) {
             self.on_block(from, reply.offset, reply.data, cx);
             return Ok(());
@@ -355,7 +355,7 @@ impl Generations {
         point: Tip,
         next: Option<&pb::Tip>,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         let Some(next) = next.filter(|_| point == cx.file.tip()) else {
             // The source's disk does not have it yet.
@@ -383,7 +383,7 @@ impl Generations {
     }
 
     /// Verifies the fetched transactions, and appends those up to `until` to this node's file.
-    fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> Handled {
+    fn take_fetched(&mut self, data: Bytes, until: Seq, cx: &mut Context) -> HandlerResult {
         let offset = cx.file.tip().offset;
         let mut len = 0;
         for tx in shelf::split_transactions(&data) {
@@ -430,7 +430,7 @@ impl Generations {
         from: NodeId,
         reply: pb::ProbeReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         if self.fetch_id() == Some(reply.id) {
             self.on_source_found(from, &reply, cx);
             return Ok(());

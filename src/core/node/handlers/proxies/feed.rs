@@ -16,7 +16,7 @@ use super::pieces::{LongRecord, NextPart, Pieces};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, ReadError};
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Action, Context, Handled, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
+use crate::node::state::{Action, Context, HandlerResult, LOADED_WINDOW_BYTES, LOADS_MAX, bad};
 use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
@@ -111,7 +111,7 @@ impl Feed {
         self.arrived_bytes = ping.loaded_bytes.min(self.sent_bytes);
     }
 
-    pub fn on_load(&mut self, load: pb::Load) -> Handled {
+    pub fn on_load(&mut self, load: pb::Load) -> HandlerResult {
         let is_full = self.loads.len() + self.reading.len() + self.pieces.loads() >= LOADS_MAX;
         if is_full || load.oids.len() > OIDS_AT_ONCE || load.seq > self.seq.0 {
             return bad("it asks for too many objects, or for a state that it was not told of");

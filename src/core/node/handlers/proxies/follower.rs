@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Limits, RequestKind};
-use crate::node::state::{Action, Context, Handled, bad, peers, voter};
+use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
@@ -114,7 +114,7 @@ impl Follower {
         }
     }
 
-    pub fn on_load(&mut self, load: Load) -> Handled {
+    pub fn on_load(&mut self, load: Load) -> HandlerResult {
         self.feed.on_load(load)
     }
 
@@ -163,7 +163,7 @@ impl Follower {
         }
     }
 
-    pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> Handled {
+    pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> HandlerResult {
         let is_own = |said: &&mut pb::Enrollment| said.incarnation == self.incarnation;
         let Some(said) = register.proxy.as_mut().filter(is_own) else {
             return bad("it registers in the name of another");
@@ -196,7 +196,7 @@ impl Follower {
         }
     }
 
-    pub fn pass_request(&self, request: pb::ClientRequest, cx: &mut Context) -> Handled {
+    pub fn pass_request(&self, request: pb::ClientRequest, cx: &mut Context) -> HandlerResult {
         let request = requests::request(request)?;
         let Request { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {

@@ -25,7 +25,7 @@ use self::follower::Follower;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Action, Context, Handled, bad, local_file, peers, voter};
+use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;
@@ -98,7 +98,7 @@ impl Proxies {
         }
     }
 
-    fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> Handled {
+    fn take(&mut self, id: LinkId, message: LinkMessage, cx: &mut Context) -> HandlerResult {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         link.heard = cx.now;
         let state = self.polled.0;
@@ -145,7 +145,11 @@ impl Proxies {
         }
     }
 
-    pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) -> Handled {
+    pub fn on_register_reply(
+        &mut self,
+        reply: pb::RegisterReply,
+        cx: &mut Context,
+    ) -> HandlerResult {
         if let Some(follower) = self.follower(BootId(reply.boot)) {
             follower.on_register_reply(reply, cx);
             self.due_us = 0;

@@ -10,7 +10,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use super::{Reconstruction, start};
-use crate::node::state::{Context, Handled, bad, jobs};
+use crate::node::state::{Context, HandlerResult, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
@@ -38,7 +38,7 @@ impl Reconstruction {
         from: NodeId,
         request: pb::CompareRequest,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let pb::CompareRequest { id, generation, offset, len, sums } = request;
         let fits = offset.is_multiple_of(CHECK_BLOCK)
             && len <= COMPARED_BYTES_MAX

@@ -12,7 +12,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::repair::BlockRepair;
-use crate::node::state::{Context, Handled, JobPurpose, bad, jobs, local_file};
+use crate::node::state::{Context, HandlerResult, JobPurpose, bad, jobs, local_file};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::wire::{self, WireError};
@@ -78,7 +78,7 @@ impl BlockRepair {
         from: NodeId,
         request: pb::RepairRequest,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let (id, offset) = (request.id, request.offset);
         let mut reply = pb::RepairReply { id, offset, ..Default::default() };
         let len = u64::from(request.len);

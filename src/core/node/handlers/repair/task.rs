@@ -14,7 +14,7 @@ use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::repair::{BlockRepair, after_repair};
-use crate::node::state::{Context, Handled, JobPurpose, Purpose, bad, jobs, local_file};
+use crate::node::state::{Context, HandlerResult, JobPurpose, Purpose, bad, jobs, local_file};
 use crate::pack::blocks::Parts;
 use crate::pack::{BlockVerifier, Job, JobError, JobOutcome, Proof, Verification};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -465,7 +465,7 @@ impl BlockRepair {
         from: NodeId,
         reply: pb::RepairReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let now = cx.now;
         let Some(case) = &mut self.case else { return Ok(()) };
         let RepairStage::Asking { asked: Some(asked), .. } = &mut case.stage else { return Ok(()) };

@@ -19,11 +19,11 @@ use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::durus::Answer;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
-use crate::node::state::{Context, Handled, voter};
+use crate::node::state::{Context, HandlerResult, voter};
 use crate::types::{BootId, Epoch, NodeId};
 
 /// Answers a master that asks whether it is still the master.
-pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handled {
+pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> HandlerResult {
     let pb::Confirm { epoch, boot, round } = confirm;
     if voter::confirms(Epoch(epoch), cx) {
         cx.send(from, Kind::ConfirmReply(pb::ConfirmReply { epoch, boot, round }));
@@ -124,7 +124,7 @@ impl Role {
         from: NodeId,
         reply: pb::ConfirmReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let boot = cx.setup.boot;
         let Some(master) = self.master() else { return Ok(()) };
         if (reply.epoch, reply.boot) == (master.epoch.0, boot.0) {

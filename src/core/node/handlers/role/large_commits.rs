@@ -17,7 +17,7 @@ use crate::shelf::Building;
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
-pub struct Preparing {
+pub struct LargeCommit {
     pub(super) asker: RequestOrigin,
     commit: Arc<CommitData>,
     building: Building,
@@ -34,7 +34,7 @@ impl Role {
         let building = Building::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");
-        master.preparing = Some(Preparing { asker, commit, building });
+        master.preparing = Some(LargeCommit { asker, commit, building });
     }
 
     pub fn is_preparing(&self) -> bool {
@@ -47,9 +47,9 @@ impl Role {
     pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
         let Some(master) = self.master() else { return };
-        let is_made = |it: &mut Preparing| it.building.go_on(&it.commit.records, bytes_max);
+        let is_made = |it: &mut LargeCommit| it.building.go_on(&it.commit.records, bytes_max);
         let Some(made) = master.preparing.take_if(is_made) else { return };
-        let Preparing { asker, commit, building } = made;
+        let LargeCommit { asker, commit, building } = made;
         // The next process of the node may have given the same oids to other sessions.
         if !master.has_registered(&asker) {
             return;

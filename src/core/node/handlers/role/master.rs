@@ -17,10 +17,10 @@ use crate::durus::{Answer, BaseOids, CommitData, FirstRoot, Holder, OidPool, Res
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::handover::Handover;
-use crate::node::handlers::role::large_commits::Preparing;
-use crate::node::handlers::role::register::Registered;
+use crate::node::handlers::role::large_commits::LargeCommit;
+use crate::node::handlers::role::register::Registration;
 use crate::node::handlers::role::serve::{OidRequest, RequestOrigin};
-use crate::node::state::{Context, Event, Handled, MasterOf, bad, local_file};
+use crate::node::state::{Context, Event, HandlerResult, MastershipInfo, bad, local_file};
 use crate::replication::confirm::Confirm;
 use crate::replication::follower::{AppendAck, Follower};
 use crate::replication::points::newest_match;
@@ -31,7 +31,7 @@ use crate::shelf::{self, Building, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
 
 /// The positions in a slave's answer, after the check of their format.
-struct Acknowledged {
+struct ParsedAck {
     durable: Tip,
     written: Tip,
     number: u64,
@@ -58,13 +58,13 @@ pub struct Master {
     pub(super) moved: TransferCounter,
     pub(super) quorum: Quorum,
     pub(super) followers: BTreeMap<NodeId, Follower>,
-    pub(super) missed: missed::Missed,
+    pub(super) missed: missed::CatchUpReads,
     /// Reads that wait until a majority has confirmed this mastership.
     pub(super) confirm: Confirm<RequestOrigin>,
     pub(super) confirm_sent: Retry,
     /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
-    pub(super) registered: BTreeMap<Holder, Registered>,
+    pub(super) registered: BTreeMap<Holder, Registration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<RequestOrigin, Answer>,
@@ -86,7 +86,7 @@ pub struct Master {
     /// Some of them were delayed for another reason than the reservation, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
-    pub(super) preparing: Option<Preparing>,
+    pub(super) preparing: Option<LargeCommit>,
 }
 
 impl Master {
@@ -109,7 +109,7 @@ impl Master {
             moved: TransferCounter::default(),
             quorum: Quorum::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
-            missed: missed::Missed::default(),
+            missed: missed::CatchUpReads::default(),
             confirm: Confirm::new(me, voters.iter().copied()),
             voters,
             confirm_sent: Retry::since(now),
@@ -163,9 +163,9 @@ pub(super) fn next_time_us(cx: &Context) -> u64 {
 
 impl Role {
     /// The epoch of this node's mastership, if it is master.
-    pub fn master_of(&self) -> Option<MasterOf> {
+    pub fn master_of(&self) -> Option<MastershipInfo> {
         match self {
-            Role::Master(master) => Some(MasterOf { epoch: master.epoch, open: master.open }),
+            Role::Master(master) => Some(MastershipInfo { epoch: master.epoch, open: master.open }),
             _ => None,
         }
     }
@@ -244,7 +244,7 @@ impl Role {
         // The number of the refused append; None if the slave has said hello.
         number: Option<u64>,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let found = newest_match(points, |tip| cx.file.shelf().find(tip))?;
         let Some(found) = found else {
             return bad(format!(
@@ -342,7 +342,7 @@ impl Role {
         from: NodeId,
         reply: pb::AppendReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let Role::Master(master) = &*self else { return Ok(()) };
         // An acknowledgement names the epoch, the boot, the generation and the base hash. If one of them differs, it is
         // not for this mastership.
@@ -370,7 +370,7 @@ impl Role {
             let number = reply.number;
             let incoming = reply.incoming.as_deref().map(wire::incoming).transpose();
             let incoming = incoming.map_err(text)?;
-            let said = Acknowledged { durable, written, number, incoming };
+            let said = ParsedAck { durable, written, number, incoming };
             return self.on_acknowledged(from, &said, reply.recovering, cx);
         }
         let points = wire::tips("points", &reply.points).map_err(text)?;
@@ -380,10 +380,10 @@ impl Role {
     fn on_acknowledged(
         &mut self,
         from: NodeId,
-        said: &Acknowledged,
+        said: &ParsedAck,
         recovering: bool,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let durable = said.durable;
         let find = |tip| cx.file.shelf().find(tip).map_err(|error| error.to_string());
         let ours = find(&durable)?;

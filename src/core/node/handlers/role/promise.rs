@@ -6,7 +6,7 @@ use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Change, Context, Event, Handled, LostPromise, Purpose, local_file, voter,
+    Change, Context, Event, HandlerResult, LostPromise, Purpose, local_file, voter,
 };
 use crate::replication::wire::{self};
 use crate::storage::loss::LossBound;
@@ -107,7 +107,7 @@ impl Role {
         from: NodeId,
         request: FenceRequest,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         if cx.voter.is_unproved() || voter::is_accused(cx) {
             return Ok(()); // the leader asks again soon
         }

@@ -22,12 +22,12 @@ use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
-use crate::node::state::{Context, Handled, bad, consensus};
+use crate::node::state::{Context, HandlerResult, bad, consensus};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
 #[derive(Serialize, Deserialize)]
-pub struct Registered {
+pub struct Registration {
     pub(super) boot: BootId,
     /// The node that has sent the registration, or passed it on for a proxy.
     node: NodeId,
@@ -38,7 +38,7 @@ pub struct Registered {
     revived: BTreeMap<u64, Vec<Oid>>,
 }
 
-impl Registered {
+impl Registration {
     /// Whether the commit would store a new object in place of a restored one. It may have begun before its session learned that.
     pub(super) fn is_mistaken(&self, commit: &CommitData) -> bool {
         let of = |session| self.revived.get(&session).into_iter().flatten();
@@ -112,7 +112,7 @@ impl Role {
         from: NodeId,
         register: pb::Register,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         // A late registration of an ended process would release the oids that the next process's sessions hold. If the
         // registration of a restarted node overtakes its first heartbeat, it is also ignored, and the node repeats it.
         let beat = cx.peers.health().beat(from).filter(|_| from != cx.setup.id);
@@ -158,7 +158,12 @@ impl Role {
         self.update_usable_holes(cx);
     }
 
-    fn register(&mut self, from: NodeId, register: pb::Register, cx: &mut Context) -> Handled {
+    fn register(
+        &mut self,
+        from: NodeId,
+        register: pb::Register,
+        cx: &mut Context,
+    ) -> HandlerResult {
         let Some(said) = register.proxy else {
             self.take_registration(from, register, 0, cx);
             return Ok(());
@@ -233,7 +238,8 @@ impl Role {
         // Without a readable set, the master waits until all clients were told.
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
-        let registered = Registered { boot, node: from, incarnation, told, still_cached, revived };
+        let registered =
+            Registration { boot, node: from, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
         master
             .reservations
@@ -281,7 +287,7 @@ impl Role {
             nodes.chain(proxies.map(|(id, _)| Holder::Proxy(id))).collect();
         let Role::Master(master) = self else { return };
         let never_waits = mutants::broken(Mutant::HolesBeforeTold);
-        let was_told = |known: &Registered| {
+        let was_told = |known: &Registration| {
             known.told >= generation || known.cached(generation).is_some() || never_waits
         };
         let known = everybody.iter().all(|id| master.registered.contains_key(id));

@@ -20,7 +20,7 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::role::acknowledged::acknowledged_for;
 use crate::node::handlers::role::large_commits::is_large;
 use crate::node::handlers::role::master::next_time_us;
-use crate::node::state::{Context, Handled, consensus, peers};
+use crate::node::state::{Context, HandlerResult, consensus, peers};
 use crate::plausible::{SESSION_MAX, within};
 use crate::replication::requests::{Reply, Request};
 use crate::shelf::{self, Building, TxMeta};
@@ -91,7 +91,7 @@ pub(super) fn send_sign_of_life(to: RequestOrigin, cx: &mut Context) {
 /// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
 /// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
 /// the same epoch and seq.
-fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> Handled<Option<Seq>> {
+fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq>> {
     if seq == Seq(0) || seq > cx.file.tip().seq {
         return Ok(None);
     }
@@ -252,7 +252,7 @@ impl Role {
         asker: RequestOrigin,
         commit: Arc<CommitData>,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         if self.answer_refused(&asker, cx) {
             return Ok(());
         }
@@ -278,7 +278,7 @@ impl Role {
         commit: Arc<CommitData>,
         made: Option<Building>,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let session = asker.session(commit.session);
         if let Some(master) = self.master() {
             master.oids.claim(session, &commit.claimed);
@@ -344,7 +344,7 @@ impl Role {
         asker: &RequestOrigin,
         request: &CommitRequest<'_>,
         cx: &mut Context,
-    ) -> Handled<CommitCheck> {
+    ) -> HandlerResult<CommitCheck> {
         let acknowledged = acknowledged_for(asker, cx);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
         // This master serves before Raft has its `Opened`.
@@ -366,7 +366,7 @@ impl Role {
         from: NodeId,
         request: Request,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let Role::Master(master) = &*self else { return Ok(()) };
         let Request { epoch, boot, incarnation, id, ask } = request;
         if !master.open || epoch != master.epoch {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    BadMessage, Context, Event, Handled, Piece, Purpose, bad, consensus, local_file, voter,
+    BadMessage, Context, Event, HandlerResult, Piece, Purpose, bad, consensus, local_file, voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
@@ -42,7 +42,7 @@ pub struct Slave {
 const BAD_TIMES: u32 = 2;
 
 /// An append, after the check of its format.
-struct Checked {
+struct ParsedAppend {
     epoch: Epoch,
     boot: BootId,
     generation: Generation,
@@ -56,8 +56,8 @@ struct Checked {
     piece: Option<Piece>,
 }
 
-fn checked(append: pb::Append) -> Result<Checked, wire::WireError> {
-    Ok(Checked {
+fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
+    Ok(ParsedAppend {
         epoch: Epoch(append.epoch),
         boot: BootId(append.boot),
         generation: Generation(append.generation),
@@ -95,11 +95,11 @@ fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
 
 /// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
 fn take_one(
-    append: &Checked,
+    append: &ParsedAppend,
     bytes: Bytes,
     made: Option<Chain>,
     cx: &mut Context,
-) -> Handled<Took> {
+) -> HandlerResult<AppendOutcome> {
     let tip = cx.file.tip();
     let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
     if seq <= tip.seq {
@@ -108,8 +108,8 @@ fn take_one(
         let mine = cx.file.shelf().tip_at(seq)?;
         let blind = mutants::broken(Mutant::ChainNotCompared);
         return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
-            true => Took::Known(seq),
-            false => Took::Fork,
+            true => AppendOutcome::Known(seq),
+            false => AppendOutcome::Fork,
         });
     }
     let tx = match made {
@@ -125,16 +125,16 @@ fn take_one(
         ));
     }
     cx.file.extend(&tx, bytes.clone());
-    Ok(Took::New(bytes, seq))
+    Ok(AppendOutcome::New(bytes, seq))
 }
 
-fn is_in_file(tip: &Tip, cx: &Context) -> Handled<bool> {
+fn is_in_file(tip: &Tip, cx: &Context) -> HandlerResult<bool> {
     Ok(cx.file.shelf().find(tip)?)
 }
 
 /// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
 /// positions.
-fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> Handled<bool> {
+fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
     match cx.file.shelf().find(tip) {
         Ok(found) => Ok(found),
         Err(error) if local_file::doubted(&error, cx) => Ok(false),
@@ -144,7 +144,12 @@ fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> Handled<bool> {
 
 impl Role {
     /// Handles an append of an epoch that has ended. A piece of a long transaction is still useful.
-    fn on_stale_append(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
+    fn on_stale_append(
+        &mut self,
+        from: NodeId,
+        append: ParsedAppend,
+        cx: &mut Context,
+    ) -> HandlerResult {
         if let Some(piece) = &append.piece {
             let key = piece.key(append.generation, append.base_hash, append.prev);
             cx.file.take_late_piece(&key, piece)?;
@@ -162,7 +167,12 @@ impl Role {
 
     /// Whether the append comes from the master that this node follows. The first append of an epoch decides which one
     /// that is.
-    fn follows(&mut self, from: NodeId, append: &Checked, cx: &mut Context) -> Handled<bool> {
+    fn follows(
+        &mut self,
+        from: NodeId,
+        append: &ParsedAppend,
+        cx: &mut Context,
+    ) -> HandlerResult<bool> {
         match &*self {
             // Raft has elected this node in this epoch. So no other node can be its master.
             Role::Master(master) if master.epoch == append.epoch => {
@@ -190,7 +200,7 @@ impl Role {
 
     /// Counts appends with wrong data. If the same transaction is wrong twice, this node reports it to the master,
     /// whose disk may return other bytes than were written.
-    fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &Checked, cx: &mut Context) {
+    fn note_bad(&mut self, from: NodeId, is_bad: bool, append: &ParsedAppend, cx: &mut Context) {
         let tip = cx.file.tip();
         let boot = append.boot;
         let Role::Slave(slave) = self else { return };
@@ -284,7 +294,7 @@ impl Role {
         }
     }
 
-    fn refuse_append(&mut self, to: NodeId, append: &Checked, cx: &mut Context) {
+    fn refuse_append(&mut self, to: NodeId, append: &ParsedAppend, cx: &mut Context) {
         let shown = cx.file.coarse_points();
         let mut reply = self.append_reply(append.boot, false, shown, cx);
         reply.number = append.number;
@@ -347,7 +357,12 @@ impl Role {
 
 impl Role {
     /// A master sends transactions. If its epoch is newer than the promised one, this node promises it first.
-    pub fn on_append(&mut self, from: NodeId, append: pb::Append, cx: &mut Context) -> Handled {
+    pub fn on_append(
+        &mut self,
+        from: NodeId,
+        append: pb::Append,
+        cx: &mut Context,
+    ) -> HandlerResult {
         let append = checked(append).map_err(|error| format!("append: {error}"))?;
         if !voter::is_plausible_epoch(from, "epoch of an append", append.epoch, cx) {
             return Ok(());
@@ -375,7 +390,7 @@ impl Role {
         self.take(from, append, cx)
     }
 
-    fn take(&mut self, from: NodeId, append: Checked, cx: &mut Context) -> Handled {
+    fn take(&mut self, from: NodeId, append: ParsedAppend, cx: &mut Context) -> HandlerResult {
         let tip = cx.file.tip();
         if mutants::broken(Mutant::CommitBeforeMatch) {
             cx.file.commit_to(append.commit.seq.min(tip.seq));
@@ -404,12 +419,12 @@ impl Role {
                 .map_err(|error| BadMessage::from(format!("append: {error}")))
                 .and_then(|tx| take_one(&append, append.transactions.slice_ref(tx), None, cx));
             match took {
-                Ok(Took::New(bytes, seq)) => {
+                Ok(AppendOutcome::New(bytes, seq)) => {
                     taken.push(bytes);
                     proved = seq;
                 }
-                Ok(Took::Known(seq)) => proved = seq,
-                Ok(Took::Fork) => {
+                Ok(AppendOutcome::Known(seq)) => proved = seq,
+                Ok(AppendOutcome::Fork) => {
                     self.refuse_append(from, &append, cx);
                     forks = true;
                     break;
@@ -437,10 +452,10 @@ impl Role {
     fn take_piece(
         &mut self,
         from: NodeId,
-        append: &Checked,
+        append: &ParsedAppend,
         piece: &Piece,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let tip = cx.file.tip();
         let key = piece.key(append.generation, append.base_hash, append.prev);
         let mut outcome = Ok(());
@@ -464,10 +479,10 @@ impl Role {
             // A right chain does not make it the master's transaction. It must also be the one that was named.
             let took = match bytes.ends_with(&key.end.chain.0) {
                 true => take_one(append, bytes, Some(chain), cx),
-                false => Ok(Took::Fork),
+                false => Ok(AppendOutcome::Fork),
             };
             match took {
-                Ok(Took::New(bytes, _)) => {
+                Ok(AppendOutcome::New(bytes, _)) => {
                     is_bad = false;
                     local_file::write_appended(tip.offset, bytes, cx);
                 }
@@ -490,7 +505,7 @@ impl Role {
     }
 }
 
-enum Took {
+enum AppendOutcome {
     New(Bytes, Seq),
     Known(Seq),
     Fork,

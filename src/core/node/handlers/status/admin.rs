@@ -27,7 +27,7 @@ use crate::node::handlers::status::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
 use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
-use crate::node::state::{Context, Event, Handled, consensus, time};
+use crate::node::state::{Context, Event, HandlerResult, consensus, time};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now};
 
@@ -198,7 +198,7 @@ impl Admin {
         &mut self,
         forwarded: AdminForwardReply,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let AdminForwardReply { asked, reply, term } = forwarded;
         let asked = asked.ok_or("an answer without a recipient")?;
         let reply = AdminReply::decode(reply)?;
@@ -552,7 +552,7 @@ impl Admin {
         forward: AdminForward,
         own: &Beat,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let AdminForward { asked, request, term, seen } = forward;
         let asked = asked.ok_or("a request without a sender")?;
         let seen = seen.ok_or("a request that does not say what it acts on")?;

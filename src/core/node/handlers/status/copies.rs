@@ -18,7 +18,9 @@ use crate::admin::{done_reply, refusal};
 use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Context, Extent, FETCH_BYTES_MAX, Given, JobPurpose, jobs, local_file};
+use crate::node::state::{
+    Context, Extent, FETCH_BYTES_MAX, JobPurpose, ServedFile, jobs, local_file,
+};
 use crate::pack::blocks::Read;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::requests::Reply;
@@ -39,7 +41,7 @@ const ORPHANS: &str = "orphans/";
 const ORPHANS_MAX: usize = 1000;
 
 /// Returns the files that tools may copy, newest generation first, or why there are none.
-pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<Given>, Refusal>;
+pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<ServedFile>, Refusal>;
 
 /// The requests of tools that are not answered yet.
 #[derive(Default, Serialize, Deserialize)]

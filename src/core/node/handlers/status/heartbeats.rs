@@ -7,12 +7,12 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport};
 use serde::{Deserialize, Serialize};
 
-use super::lacking::OldestLacking;
+use super::lacking::OldestMissing;
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Context, Handled, consensus, local_file, members, peers, voter};
+use crate::node::state::{Context, HandlerResult, consensus, local_file, members, peers, voter};
 use crate::plausible::Implausible;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
@@ -25,7 +25,7 @@ pub struct Heartbeats {
     free_space_read: Retry,
     /// For each connected peer: when it last got a report on the present connection.
     told: BTreeMap<NodeId, ReportSent>,
-    lacking: OldestLacking,
+    lacking: OldestMissing,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ impl Heartbeats {
     }
 }
 
-pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> Handled {
+pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerResult {
     // The controller derives the next epoch from the greatest promised one.
     if !voter::is_plausible_epoch(from, "promised epoch", Epoch(beat.promised), cx) {
         return Ok(());

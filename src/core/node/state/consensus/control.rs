@@ -18,7 +18,7 @@ use crate::failover::health::PeerStatus;
 use crate::milestones::{self, Decided, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Action, Change, Context, Handled, REMEDY, bad, consensus, local_file, peers, voter,
+    Action, Change, Context, HandlerResult, REMEDY, bad, consensus, local_file, peers, voter,
 };
 use crate::plausible::{Claim, Implausible};
 use crate::raft::{Driver, DriverError, HEARTBEAT, Polled, asks_for_vote};
@@ -38,7 +38,7 @@ impl Consensus {
 }
 
 /// Gives a peer's message to Raft, unless this node must not take part or the message is implausible.
-pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> Handled {
+pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> HandlerResult {
     if message.from != from.0 {
         return bad(format!("a Raft message of node {}, sent by node {from}", message.from));
     }
@@ -121,7 +121,7 @@ fn on_raft_claim(
     message: &RaftMessage,
     (claim, number): (Claim, &Implausible),
     cx: &mut Context,
-) -> Handled {
+) -> HandlerResult {
     if !cx.peers.claims_mut().make(from, claim, cx.now) {
         let what = number.to_string();
         if claim != Claim::RaftLogForgotten {
@@ -392,7 +392,7 @@ pub fn propose(kind: CommandKind, cx: &mut Context) {
 }
 
 /// A peer asks this node, as the Raft leader, to propose a command.
-pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> Handled {
+pub fn on_propose(from: NodeId, propose: Propose, cx: &mut Context) -> HandlerResult {
     let mut command = propose.command.ok_or("propose without a command")?;
     if !cx.raft.driver.is_leader() || !consensus::is_plausible_proposal(from, &command, cx)? {
         return Ok(());

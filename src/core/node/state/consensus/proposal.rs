@@ -8,13 +8,17 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
-use crate::node::state::{Context, Handled, consensus};
+use crate::node::state::{Context, HandlerResult, consensus};
 use crate::plausible::{Implausible, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::types::NodeId;
 
 /// Whether to propose the command. If not, its sender will repeat it. `ctl status` names the sender of an
 /// implausible one.
-pub fn is_plausible_proposal(from: NodeId, command: &Command, cx: &mut Context) -> Handled<bool> {
+pub fn is_plausible_proposal(
+    from: NodeId,
+    command: &Command,
+    cx: &mut Context,
+) -> HandlerResult<bool> {
     let number = match command.kind.as_ref() {
         None => {
             return Err("a command of an unknown kind".into());

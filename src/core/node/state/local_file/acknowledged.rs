@@ -23,7 +23,7 @@ const TIMES_APART_MS: u64 = 20;
 
 /// Up to where clients may be told of transactions, and since when.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Acknowledged {
+pub struct AcknowledgedPosition {
     /// Clients may be told of transactions up to here. It can only be above `committed` with durability `local`, on a
     /// node that is or was master.
     upto: Seq,
@@ -34,7 +34,7 @@ pub struct Acknowledged {
     moved: Now,
 }
 
-impl Acknowledged {
+impl AcknowledgedPosition {
     getters!(copy upto: Seq, moved: Now);
     getters!(ref alone: VecDeque<(Seq, Now)>);
 

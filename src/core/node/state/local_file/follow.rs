@@ -24,7 +24,7 @@ const READY_STEPS: u64 = 4;
 
 /// The next generation's file, following the current one.
 #[derive(Serialize, Deserialize)]
-pub struct Next {
+pub struct NextGeneration {
     pub shelf: Shelf,
     pub durable: Tip,
     /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not contain that.
@@ -39,11 +39,11 @@ pub struct Next {
     pub stuck: bool,
 }
 
-impl Next {
-    pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> Next {
+impl NextGeneration {
+    pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> NextGeneration {
         let durable = shelf.tip();
         let (said_ready, followed, long, stuck) = (false, now, None, false);
-        Next { shelf, durable, removed, said_ready, followed, long, stuck }
+        NextGeneration { shelf, durable, removed, said_ready, followed, long, stuck }
     }
 
     /// Progress: the last transaction, and how many bytes of the next one are done.
@@ -55,7 +55,7 @@ impl Next {
 impl LocalFile {
     /// Whether the next file, which this node has reported as ready, will soon be complete again.
     pub fn next_is_coming(&self) -> bool {
-        let is_coming = |next: &Next| next.said_ready && !next.stuck;
+        let is_coming = |next: &NextGeneration| next.said_ready && !next.stuck;
         self.next.as_ref().is_some_and(is_coming) && self.next_complete().is_none()
     }
 
@@ -68,14 +68,14 @@ impl LocalFile {
 
     /// The last transaction of the next file, and how many bytes of the one after it are done.
     pub fn next_at(&self) -> Option<(Seq, usize)> {
-        self.next.as_ref().map(Next::at)
+        self.next.as_ref().map(NextGeneration::at)
     }
 
-    pub fn begin_next(&mut self, next: Next) {
+    pub fn begin_next(&mut self, next: NextGeneration) {
         self.next = Some(next);
     }
 
-    pub fn take_next(&mut self) -> Option<Next> {
+    pub fn take_next(&mut self) -> Option<NextGeneration> {
         self.next.take()
     }
 

@@ -21,7 +21,7 @@ pub use self::{
     served::*, tasks::*, transfer::*,
 };
 use crate::durus::{CommitCheck, CommitChecker, CommitContext, CommitRequest, OidPool};
-use crate::node::state::{Context, Handled, members};
+use crate::node::state::{Context, HandlerResult, members};
 use crate::replication::transfer::Incoming;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
@@ -43,11 +43,11 @@ pub struct LocalFile {
     /// How far the file was verified against its chain, and when, in microseconds since 1970.
     verified: (Seq, u64),
     /// How far the file was last noted as synced (`storage::synced`).
-    synced_noted: Option<SyncedNoted>,
+    synced_noted: Option<LastSyncMarker>,
     /// The disk is cutting back the file. Nothing is appended in the meantime.
     cutting: bool,
     /// The next generation's file, which follows the current one during a pack.
-    next: Option<Next>,
+    next: Option<NextGeneration>,
     /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
     dropped: Option<RoaringTreemap>,
     /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
@@ -55,7 +55,7 @@ pub struct LocalFile {
     /// Open files of older generations, for nodes that still need them.
     old: BTreeMap<Generation, Shelf>,
     /// The block hashes of the bases that are here, by generation.
-    lists: BTreeMap<Generation, (Chain, Listed)>,
+    lists: BTreeMap<Generation, (Chain, BlockListState)>,
     /// Finds conflicts and repeated commits among the newest transactions.
     checker: CommitChecker,
     /// What has arrived of a transaction that is sent in pieces.
@@ -102,11 +102,11 @@ impl LocalFile {
         }
     }
 
-    getters!(as_ref next: Next, dropped: RoaringTreemap, nameless: String);
+    getters!(as_ref next: NextGeneration, dropped: RoaringTreemap, nameless: String);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
     getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
     getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
-    getters!(ref lists: BTreeMap<Generation, (Chain, Listed)>, checker: CommitChecker);
+    getters!(ref lists: BTreeMap<Generation, (Chain, BlockListState)>, checker: CommitChecker);
     getters!(ref incoming: Incoming);
 
     pub fn shelf_mut(&mut self) -> &mut Shelf {
@@ -201,7 +201,7 @@ impl LocalFile {
         acknowledged: Seq,
         restored: Seq,
         pool: &OidPool,
-    ) -> Handled<CommitCheck> {
+    ) -> HandlerResult<CommitCheck> {
         let (exists, stored) = (&|oid| self.shelf.contains(oid), &|oid| self.shelf.load(oid));
         let (dead, revived) = (self.dropped.as_ref(), self.revived.as_ref());
         let context = CommitContext { acknowledged, exists, pool, dead, stored, restored, revived };
@@ -306,7 +306,7 @@ impl LocalFile {
         self.cutting = true;
     }
 
-    pub fn next_mut(&mut self) -> Option<&mut Next> {
+    pub fn next_mut(&mut self) -> Option<&mut NextGeneration> {
         self.next.as_mut()
     }
 }

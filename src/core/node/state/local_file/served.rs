@@ -13,14 +13,14 @@ use crate::shelf::{Shelf, blocks_of};
 use crate::types::{Chain, Generation, Seq};
 
 /// A file that tools may copy.
-pub struct Given {
+pub struct ServedFile {
     pub generation: Generation,
     pub name: String,
     /// Bytes that tools can see.
     pub len: u64,
 }
 
-impl Given {
+impl ServedFile {
     /// The number by which tools name it.
     pub fn id(&self) -> u32 {
         self.generation.0 as u32 & !STALE_FILE
@@ -41,7 +41,7 @@ pub const FETCH_BYTES_MAX: u32 = 1 << 20;
 
 /// What this node has of the list of a base's block hashes.
 #[derive(Serialize, Deserialize)]
-pub enum Listed {
+pub enum BlockListState {
     Counting {
         job: u64,
     },
@@ -59,13 +59,13 @@ impl LocalFile {
 
     /// Keeps the list of the blocks of a base that is here.
     pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<Blocks>) {
-        self.put_list(generation, base, Listed::Here(blocks));
+        self.put_list(generation, base, BlockListState::Here(blocks));
     }
 
     /// The list of a base's blocks, if it is here.
     pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<Blocks>> {
         match self.lists.get(&generation) {
-            Some((of, Listed::Here(blocks))) if *of == base => Some(blocks.clone()),
+            Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
             _ => None,
         }
     }
@@ -75,7 +75,7 @@ impl LocalFile {
         self.lists.retain(|of, _| *of >= generation);
     }
 
-    pub fn put_list(&mut self, generation: Generation, base: Chain, listed: Listed) {
+    pub fn put_list(&mut self, generation: Generation, base: Chain, listed: BlockListState) {
         self.lists.insert(generation, (base, listed));
     }
 
@@ -131,7 +131,7 @@ pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option
 /// The agreed list of a base has arrived, and this node's own list was another one. The blocks that differ are
 /// doubtful.
 pub fn suspect_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
-    let Some((of, Listed::Damaged(ours))) = cx.file.lists.get(&generation) else {
+    let Some((of, BlockListState::Damaged(ours))) = cx.file.lists.get(&generation) else {
         return;
     };
     if *of != base {

@@ -67,7 +67,7 @@ pub enum Purpose {
 
 /// The last note of how far the file is synced, and when it was written.
 #[derive(Serialize, Deserialize)]
-pub struct SyncedNoted {
+pub struct LastSyncMarker {
     generation: Generation,
     offset: u64,
     at: Now,
@@ -205,7 +205,7 @@ pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
 /// a generation is written at once, since without one the whole file would be written again.
 pub fn note_synced(cx: &mut Context) {
     let (generation, offset) = (cx.file.shelf.generation(), cx.file.durable.offset);
-    let is_enough = |noted: &SyncedNoted| {
+    let is_enough = |noted: &LastSyncMarker| {
         noted.generation == generation
             && (noted.offset == offset || cx.now.since_ms(noted.at) < NOTE_SYNCED_MS)
     };
@@ -213,7 +213,7 @@ pub fn note_synced(cx: &mut Context) {
     if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
         return;
     }
-    cx.file.synced_noted = Some(SyncedNoted { generation, offset, at: cx.now });
+    cx.file.synced_noted = Some(LastSyncMarker { generation, offset, at: cx.now });
     let work = DiskTask::NoteSynced { generation, offset };
     cx.disk(Purpose::Housekeeping, work);
 }

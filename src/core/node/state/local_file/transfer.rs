@@ -7,7 +7,7 @@ use bytes::Bytes;
 use packmaster_proto::replication as pb;
 
 use super::LocalFile;
-use crate::node::state::Handled;
+use crate::node::state::HandlerResult;
 use crate::replication::transfer::Key;
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
@@ -52,7 +52,7 @@ impl LocalFile {
     }
 
     /// Keeps a piece from a master whose epoch has ended, if it belongs to the transaction that this node is receiving.
-    pub fn take_late_piece(&mut self, key: &Key, piece: &Piece) -> Handled {
+    pub fn take_late_piece(&mut self, key: &Key, piece: &Piece) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
         if ours == (key.generation, key.base_hash, key.prev) && self.incoming.is_free_for(key) {
             self.incoming.take(key, piece.offset, &piece.data)?;

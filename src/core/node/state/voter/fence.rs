@@ -11,7 +11,7 @@ use crate::admin::advice::begin_anew;
 use crate::control::EPOCH_MAX;
 use crate::failover::election::Report;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Context, Event, Handled, consensus, voter};
+use crate::node::state::{Context, Event, HandlerResult, consensus, voter};
 use crate::plausible::{EPOCH_AHEAD_MAX, Implausible, within};
 use crate::replication::wire::{self, Position};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
@@ -119,7 +119,7 @@ fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> boo
 }
 
 /// A voter has reported its position to this node as the Raft leader.
-pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> Handled {
+pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> HandlerResult {
     let text = |error: wire::WireError| format!("fence report: {error}");
     let next = match report.next_generation {
         0 => None,

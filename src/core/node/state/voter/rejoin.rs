@@ -18,7 +18,7 @@ use packmaster_proto::control::{Rejoin, Rejoined};
 use super::Voter;
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::node::state::consensus::check_snapshot;
-use crate::node::state::{Change, Context, Handled, Purpose, bad, consensus, peers, voter};
+use crate::node::state::{Change, Context, HandlerResult, Purpose, bad, consensus, peers, voter};
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::{BootId, NodeId};
 
@@ -62,7 +62,7 @@ pub fn poll_rejoins(cx: &mut Context) {
 // ---- the node that has lost its log ----
 
 /// The Raft leader has sent the replicated state.
-pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handled {
+pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> HandlerResult {
     let snapshot = rejoined.snapshot.ok_or("a state without a snapshot")?;
     if snapshot.from != from.0 || snapshot.snapshot.is_none() {
         return bad(format!("node {from} sent no state of its own"));

@@ -4,12 +4,14 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackCancel, PackSeal, RestoreSeal};
 use roaring::RoaringTreemap;
 
-use super::{Marking, is_due, restore, settled};
+use super::{MarkState, is_due, restore, settled};
 use crate::control::{Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, Retry};
 use crate::mutants::Mutant;
 use crate::node::handlers::generations::Generations;
-use crate::node::state::{Context, GenerationJob, JobDone, MasterOf, consensus, jobs, local_file};
+use crate::node::state::{
+    Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
+};
 use crate::pack::{Job, JobError, JobOutcome, Mark, Marked};
 use crate::replication::wire;
 use crate::types::Generation;
@@ -28,40 +30,45 @@ const BEHIND_BYTES_MAX: u64 = 4 << 20;
 const MAP_SLOT_BYTES: u64 = 8;
 
 impl Generations {
-    pub(super) fn poll_mark(&mut self, pack: &Pack, master: Option<MasterOf>, cx: &mut Context) {
+    pub(super) fn poll_mark(
+        &mut self,
+        pack: &Pack,
+        master: Option<MastershipInfo>,
+        cx: &mut Context,
+    ) {
         if !master.is_some_and(|master| master.open && master.epoch == pack.started_epoch) {
             return;
         }
         match &self.pack.marking {
             // Other nodes may have synced these transactions before this one.
-            Marking::No if settled(cx) < self.pack.from => {}
-            Marking::No if cx.control.restoring().is_some() => {
+            MarkState::No if settled(cx) < self.pack.from => {}
+            MarkState::No if cx.control.restoring().is_some() => {
                 self.begin_restore_mark(&restore::source(cx).unwrap_or_default(), cx);
             }
-            Marking::No if local_file::is_damage_open(cx) => {}
-            Marking::No
+            MarkState::No if local_file::is_damage_open(cx) => {}
+            MarkState::No
                 if local_file::bad_from(cx).is_some()
                     && local_file::damage_map_at(settled(cx), cx).is_none() => {}
-            Marking::No => {
+            MarkState::No => {
                 let mark = Mark::new(cx.file.shelf().name().to_string(), settled(cx));
                 let mark = mark.around(local_file::damage_map_at(settled(cx), cx));
                 let job = jobs::start_job(GenerationJob::Mark, Job::Mark(mark), cx);
                 slog::info!(cx.log, "pack: marking"; "generation" => pack.generation.0, "at" => settled(cx).0);
                 self.pack.begin(cx.now);
-                self.pack.marking = Marking::Running { job, extensions: 0 };
+                self.pack.marking = MarkState::Running { job, extensions: 0 };
                 cx.heartbeat_soon();
             }
-            Marking::Failed { proposed } if is_due(*proposed, cx) => {
-                self.pack.marking = Marking::No
+            MarkState::Failed { proposed } if is_due(*proposed, cx) => {
+                self.pack.marking = MarkState::No
             }
-            Marking::Done { proposed, .. } if is_due(*proposed, cx) => self.propose_seal(cx),
+            MarkState::Done { proposed, .. } if is_due(*proposed, cx) => self.propose_seal(cx),
             _ => {}
         }
     }
 
     /// The job that marks has ended.
     pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
-        let Marking::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
+        let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
             return;
         };
         cx.heartbeat_soon();
@@ -74,7 +81,7 @@ impl Generations {
         match done.result {
             Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
             Err(error) if !done.damaged => {
-                self.pack.marking = Marking::Failed { proposed: Retry::since(cx.now) };
+                self.pack.marking = MarkState::Failed { proposed: Retry::since(cx.now) };
                 let way_on = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
@@ -97,7 +104,7 @@ impl Generations {
                 cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
                 let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
                 let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
-                self.pack.marking = Marking::Done { p, f, kept_bytes, proposed };
+                self.pack.marking = MarkState::Done { p, f, kept_bytes, proposed };
                 cx.free(marked);
                 self.propose_seal(cx);
             }
@@ -112,7 +119,7 @@ impl Generations {
                     Job::Mark(Mark::extend(name, marked, settled(cx))),
                     cx,
                 );
-                self.pack.marking = Marking::Running { job, extensions: extensions + 1 };
+                self.pack.marking = MarkState::Running { job, extensions: extensions + 1 };
             }
         }
     }
@@ -120,12 +127,17 @@ impl Generations {
     /// Whether the agreed seal was not made by this master. From the F of its own mark on, a master refuses commits
     /// that refer to dead objects. Another seal would drop objects that newer commits may refer to. So nothing may be
     /// built from it, however it came to be agreed.
-    pub(super) fn is_foreign(&self, pack: &Pack, seal: &Seal, master: Option<MasterOf>) -> bool {
+    pub(super) fn is_foreign(
+        &self,
+        pack: &Pack,
+        seal: &Seal,
+        master: Option<MastershipInfo>,
+    ) -> bool {
         let is_its = master.is_some_and(|master| master.epoch == pack.started_epoch);
         if !is_its || mutants::broken(Mutant::LateSealBuilt) {
             return false;
         }
-        !matches!(&self.pack.marking, Marking::Done { p, f, .. }
+        !matches!(&self.pack.marking, MarkState::Done { p, f, .. }
             if (*p, *f) == (seal.pack_seq, seal.cut_seq))
     }
 
@@ -144,7 +156,7 @@ impl Generations {
     pub(super) fn propose_seal(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some((id, generation)) = self.pack.of else { return };
-        let Marking::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
+        let MarkState::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
         *proposed = Retry::since(now);
         let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
         let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);

@@ -3,7 +3,7 @@
 use packmaster_proto::control::PackProgress;
 use serde::{Deserialize, Serialize};
 
-use super::{Building, Marking};
+use super::{BuildState, MarkState};
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::new_base::NewBase;
 use crate::node::state::{Context, local_file};
@@ -25,16 +25,20 @@ impl Generations {
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack.of?;
         let phase = match (&self.pack.marking, &self.pack.building) {
-            (_, Building::Failed(why)) => format!("failed: {why}"),
-            (_, Building::Following { .. }) if cx.file.next_complete().is_some() => "ready".into(),
-            (_, Building::Following { .. }) if local_file::follows_in_batches(cx) => "ready".into(),
-            (_, Building::Following { .. }) => "rechain".into(),
-            (_, Building::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
+            (_, BuildState::Failed(why)) => format!("failed: {why}"),
+            (_, BuildState::Following { .. }) if cx.file.next_complete().is_some() => {
+                "ready".into()
+            }
+            (_, BuildState::Following { .. }) if local_file::follows_in_batches(cx) => {
+                "ready".into()
+            }
+            (_, BuildState::Following { .. }) => "rechain".into(),
+            (_, BuildState::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
                 "differs: another node has built another base, and a third must settle it".into()
             }
-            (_, Building::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
-            (_, Building::Making { .. }) => "verify".into(),
-            (Marking::Running { .. }, _) => "mark".into(),
+            (_, BuildState::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
+            (_, BuildState::Making { .. }) => "verify".into(),
+            (MarkState::Running { .. }, _) => "mark".into(),
             _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
             _ if self.pack.lacks_source.is_some() => {
                 format!("lacks: {}", self.pack.lacks_source.as_deref().unwrap_or_default())
@@ -44,13 +48,13 @@ impl Generations {
         let (done, total) = self.pack_bytes(cx);
         let permille = match &self.pack.building {
             _ if total > 0 => (u128::from(done) * 1000 / u128::from(total)) as u32,
-            Building::Following { .. } => 1000,
+            BuildState::Following { .. } => 1000,
             _ => 0,
         };
         let ran_us = cx.now.mono_us.saturating_sub(self.pack.began.mono_us).max(1);
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
         let base_hash = match &self.pack.building {
-            Building::Making { base: NewBase::Built { built, .. }, .. } => {
+            BuildState::Making { base: NewBase::Built { built, .. }, .. } => {
                 wire::put_chain(built.base_hash)
             }
             _ => cx
@@ -85,7 +89,8 @@ impl Generations {
             let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });
         }
-        let (Building::Following { .. }, Some(next)) = (&self.pack.building, cx.file.next()) else {
+        let (BuildState::Following { .. }, Some(next)) = (&self.pack.building, cx.file.next())
+        else {
             return (0, 0);
         };
         let done = next.shelf.tip().offset - next.shelf.base_end();
@@ -99,11 +104,13 @@ impl Generations {
     fn job_bytes(&self, cx: &Context) -> Option<u64> {
         let file = cx.file.tip().offset;
         match (&self.pack.marking, &self.pack.building) {
-            (_, Building::Making { base: NewBase::Building { .. }, .. }) => {
+            (_, BuildState::Making { base: NewBase::Building { .. }, .. }) => {
                 let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
-            (Marking::Running { .. }, Building::Waiting) => Some(2 * file - self.garbage_bytes(cx)),
+            (MarkState::Running { .. }, BuildState::Waiting) => {
+                Some(2 * file - self.garbage_bytes(cx))
+            }
             _ => None,
         }
     }
@@ -140,7 +147,7 @@ mod tests {
     use super::*;
     use crate::delays::Retry;
     use crate::node::Core;
-    use crate::node::state::Next;
+    use crate::node::state::NextGeneration;
     use crate::node::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;
@@ -161,9 +168,12 @@ mod tests {
         let mut core = first_of_three(disk, NOW);
         let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
         let (durable, removed) = (next.tip(), Default::default());
-        core.cx.file.begin_next(Next { durable, ..Next::new(next, Some(removed), NOW) });
+        core.cx.file.begin_next(NextGeneration {
+            durable,
+            ..NextGeneration::new(next, Some(removed), NOW)
+        });
         core.generations.pack.of = Some((PackId(7), Generation(2)));
-        core.generations.pack.building = Building::Following { proposed: Retry::default() };
+        core.generations.pack.building = BuildState::Following { proposed: Retry::default() };
         let told = |core: &Core| {
             let told = core.generations.pack_progress(&core.cx).unwrap();
             (told.phase, told.permille)

@@ -8,14 +8,14 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackBase, RestoreSource};
 use roaring::RoaringTreemap;
 
-use super::{Building, Marking, settled};
+use super::{BuildState, MarkState, settled};
 use crate::control::{GenerationRecord, Pack, Seal};
 use crate::delays::Retry;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::new_base::{NewBase, source_file};
 use crate::node::handlers::generations::rebase::Rebase;
-use crate::node::state::{Context, GenerationJob, Next, consensus, jobs, local_file};
+use crate::node::state::{Context, GenerationJob, NextGeneration, consensus, jobs, local_file};
 use crate::pack::{Job, Mark};
 use crate::replication::wire;
 use crate::shelf::Shelf;
@@ -56,7 +56,7 @@ impl Generations {
         let job =
             jobs::start_job(GenerationJob::Mark, Job::Mark(Mark::new(file, Seq(source.seq))), cx);
         self.pack.begin(cx.now);
-        self.pack.marking = Marking::Running { job, extensions: 0 };
+        self.pack.marking = MarkState::Running { job, extensions: 0 };
     }
 
     /// `kept`: the objects of the earlier state; None if it could not be read here.
@@ -77,7 +77,7 @@ impl Generations {
         self.pack.reuses_oids = unused.is_none();
         cx.file.note_revived(unused);
         let (cut, proposed) = (settled(cx), Retry::since(cx.now));
-        self.pack.marking = Marking::Done { p: cut, f: cut, kept_bytes: 0, proposed };
+        self.pack.marking = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
         self.propose_seal(cx);
     }
 
@@ -94,7 +94,7 @@ impl Generations {
                 Some(base) => {
                     slog::info!(cx.log, "restore: building"; "generation" => pack.generation.0);
                     self.pack.begin(cx.now);
-                    self.pack.building = Building::making(base);
+                    self.pack.building = BuildState::making(base);
                 }
                 None => self.pack.lacks_source = Some("it has no file with that state".into()),
             }
@@ -128,9 +128,9 @@ impl Generations {
         };
         self.note_rebased(pack.generation, false, cx);
         self.pack.mine = pack.agreed();
-        cx.file.begin_next(Next::new(shelf, None, cx.now));
+        cx.file.begin_next(NextGeneration::new(shelf, None, cx.now));
         self.pack.begin(cx.now);
-        self.pack.building = Building::Following { proposed: Retry::default() };
+        self.pack.building = BuildState::Following { proposed: Retry::default() };
     }
 
     /// A node counts as ready only with the base that it has reported.

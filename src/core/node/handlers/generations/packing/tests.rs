@@ -43,9 +43,11 @@ fn re_chaining() -> Core {
     disk.rename("built", &name).unwrap();
     let shelf = Shelf::open(&*disk, &name).unwrap().shelf;
     let (durable, removed) = (shelf.tip(), RoaringTreemap::new());
-    core.cx.file.begin_next(Next { durable, ..Next::new(shelf, Some(removed), at(0)) });
+    core.cx
+        .file
+        .begin_next(NextGeneration { durable, ..NextGeneration::new(shelf, Some(removed), at(0)) });
     core.generations.pack.of = Some((PackId(7), Generation(2)));
-    core.generations.pack.building = Building::Following { proposed: Retry::default() };
+    core.generations.pack.building = BuildState::Following { proposed: Retry::default() };
     core
 }
 
@@ -70,7 +72,7 @@ fn a_promise_re_chains_only_a_bounded_part_if_the_node_was_not_ready() {
 fn a_late_rename_of_another_base_changes_nothing() {
     let mut core = re_chaining();
     core.generations.on_base_named(99, &mut core.cx);
-    assert!(matches!(core.generations.pack.building, Building::Following { .. }));
+    assert!(matches!(core.generations.pack.building, BuildState::Following { .. }));
 }
 
 /// The switch began because enough nodes had reported that they are ready. So none of them may report otherwise.

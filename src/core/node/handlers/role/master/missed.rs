@@ -17,7 +17,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// The last read for each slave.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Missed(BTreeMap<NodeId, Read>);
+pub struct CatchUpReads(BTreeMap<NodeId, Read>);
 
 #[derive(Serialize, Deserialize)]
 struct Read {
@@ -25,7 +25,7 @@ struct Read {
     is_done: bool,
 }
 
-impl Missed {
+impl CatchUpReads {
     /// Whether the core may read these bytes for the slave now. Otherwise they are being fetched.
     pub(super) fn is_ready(&mut self, id: NodeId, range: Range<u64>, cx: &mut Context) -> bool {
         // A file that is too short for a saved index is read in a moment.

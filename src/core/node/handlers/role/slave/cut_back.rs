@@ -6,7 +6,7 @@ use packmaster_proto::replication as pb;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::slave::is_in_file;
-use crate::node::state::{Context, Handled, local_file};
+use crate::node::state::{Context, HandlerResult, local_file};
 use crate::replication::{points, wire};
 use crate::types::NodeId;
 
@@ -17,7 +17,7 @@ impl Role {
         from: NodeId,
         common: pb::CommonPoint,
         cx: &mut Context,
-    ) -> Handled {
+    ) -> HandlerResult {
         let Role::Slave(slave) = &*self else { return Ok(()) };
         let same = slave.epoch == cx.voter.promised()
             && (slave.epoch.0, slave.master, slave.boot.0) == (common.epoch, from, common.boot)

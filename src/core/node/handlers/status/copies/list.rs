@@ -5,11 +5,11 @@ use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, ST
 
 use crate::admin::done_reply;
 use crate::control::GenerationRecord;
-use crate::node::state::{Context, Extent, Given};
+use crate::node::state::{Context, Extent, ServedFile};
 use crate::replication::wire;
 
 /// `Extent::Committed` says that a majority has confirmed the end of the newest file.
-pub fn reply(id: u64, given: &[Given], extent: Extent, cx: &Context) -> AdminReply {
+pub fn reply(id: u64, given: &[ServedFile], extent: Extent, cx: &Context) -> AdminReply {
     AdminReply {
         files: given.iter().map(|file| offered(file, extent, cx)).collect(),
         provenance: Some(provenance(extent == Extent::Committed, cx)),
@@ -17,8 +17,8 @@ pub fn reply(id: u64, given: &[Given], extent: Extent, cx: &Context) -> AdminRep
     }
 }
 
-fn offered(file: &Given, extent: Extent, cx: &Context) -> OfferedFile {
-    let Given { generation, len, .. } = file;
+fn offered(file: &ServedFile, extent: Extent, cx: &Context) -> OfferedFile {
+    let ServedFile { generation, len, .. } = file;
     let base = if *generation == cx.file.generation() {
         Some(cx.file.base_hash())
     } else {
