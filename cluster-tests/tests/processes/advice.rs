@@ -5,7 +5,7 @@ use std::fs;
 
 use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
-use packmaster::admin::advice::{Advice, At};
+use packmaster::admin::advice::{Advice, NodeLocation};
 
 use crate::replicate::Follower;
 
@@ -289,8 +289,12 @@ fn proof(advice: &Advice) -> Result<&'static str, &'static str> {
 
 #[test]
 fn every_advice_is_tested_or_has_a_reason_not_to_be() {
-    let at =
-        || At { name: "n3".into(), host: "host3".into(), peer: "host3:3972".into(), process: None };
+    let at = || NodeLocation {
+        name: "n3".into(),
+        host: "host3".into(),
+        peer: "host3:3972".into(),
+        process: None,
+    };
     let why = || "why".to_string();
     let all = [
         Advice::FreeSpaceToStart { at: at(), why: why() },

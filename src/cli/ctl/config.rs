@@ -2,7 +2,7 @@
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{ContentArrangement, Table};
-use packmaster_core::admin::config::{Shown, readable};
+use packmaster_core::admin::config::{ConfigListing, readable};
 use packmaster_core::control::{ARCHIVE_RECIPIENT, ARCHIVE_URL, check_setting};
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb as Ask;
@@ -76,13 +76,13 @@ fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
 }
 
 fn show(client: &Client) -> Result<Answer, Failure> {
-    let shown: Shown = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
+    let shown: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
     let text = table(&shown, Table::new().width().unwrap_or(WIDTH)).to_string();
     let json = serde_json::to_value(&shown).expect("settings are always representable");
     Ok(Answer { text, json, code: 0 })
 }
 
-fn table(shown: &Shown, width: u16) -> Table {
+fn table(shown: &ConfigListing, width: u16) -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(width).set_header(["setting", "value", "unit", "meaning"]);

@@ -9,7 +9,7 @@ mod world;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use packmaster_core::admin::config::Shown;
+use packmaster_core::admin::config::ConfigListing;
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
@@ -104,7 +104,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 }
 
 /// Brings the simulated cluster to the state of the live one. Returns what it assumes for that.
-fn imitate(world: &mut World, live: &Status, settings: &Shown) -> anyhow::Result<Vec<String>> {
+fn imitate(
+    world: &mut World,
+    live: &Status,
+    settings: &ConfigListing,
+) -> anyhow::Result<Vec<String>> {
     let (master, leader) = live
         .master
         .clone()

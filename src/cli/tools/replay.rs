@@ -9,7 +9,7 @@ use std::sync::mpsc::{Sender, channel};
 use anyhow::Context;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::printable;
-use packmaster_core::recorder::{Outcome, Recording, Replayed, Shown};
+use packmaster_core::recorder::{Outcome, Recording, Replayed, StepDescription};
 use packmaster_server::system::fail;
 use packmaster_server::terminal::EscapingWriter;
 use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
@@ -54,7 +54,7 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
     let log = Logger::root(Lines(lines).filter_level(level).ignore_res(), o!());
     let time = |wall_us| rfc3339(wall_us).unwrap_or_default();
     let Replayed { first, last, steps, outcome } = recording.replay(&log, &mut |step| {
-        let Shown { number, now, gap, input, actions, is_routine } = step;
+        let StepDescription { number, now, gap, input, actions, is_routine } = step;
         times.get_or_insert((now.wall_us, 0)).1 = now.wall_us;
         if gap > 0 {
             line(format!("({gap} steps were not recorded)"));

@@ -27,7 +27,7 @@ use node::for_node;
 
 /// A node, its host, and its process.
 #[derive(Clone, Debug, PartialEq)]
-pub struct At {
+pub struct NodeLocation {
     /// The member's name, as `ctl` commands take it.
     pub name: String,
     /// The host of its peer address.
@@ -44,49 +44,49 @@ pub enum Advice {
     /// Its process stopped because its disk was full, and waits for free space.
     FreeSpaceToStart {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Its port refuses connections, so no process runs there.
     Start {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// It does not answer, and its port does not refuse connections: it hangs, or its host or the network is down.
     Restart {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// It does not answer, and nothing is known about its process, or the network is the likely reason.
     AskIt {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// Its process runs, and has not finished its start.
     AskHowFar {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// It recovers automatically.
     Watch {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// Its Raft log, its promise or its whole disk is lost or older than it was.
     PutDirectoryBack {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// It runs on another disk than the cluster knows.
     ReplaceDisk {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
     },
     /// It does not answer, and a process at this address reports that the node has moved there.
     SetAddress {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The new peer address, HOST:PORT.
         peer: String,
     },
@@ -100,42 +100,42 @@ pub enum Advice {
     /// A person must check its file.
     VerifyFile {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Its data file was removed while it runs and cannot be restored. Only the process still has the file open.
     KeepRunning {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Other files of its directory cannot be restored, or the directory is not the right one.
     LookAtDirectory {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// It reports that its disk is slow, full or failing.
     LookAtDisk {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Its file is damaged, and no node can provide the data for the repair.
     LookAtKernelLog {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Its certificate expires soon, has expired or was revoked.
     RenewCertificate {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// Where the node reads its certificate.
         directory: String,
         /// The problem, as the advice prints it.
@@ -144,16 +144,16 @@ pub enum Advice {
     /// Its certificate, which would renew itself, has expired or was revoked.
     InviteAgain {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Only one member has the key of the cluster's own authority.
     CopyAuthority {
         /// That member.
-        at: At,
+        at: NodeLocation,
         /// Another one.
-        to: At,
+        to: NodeLocation,
     },
     /// No running member has that key, or the authority expires soon.
     ReplaceAuthority {
@@ -170,21 +170,21 @@ pub enum Advice {
     /// An authority in its chain expires before its own certificate, and soon.
     RenewAuthority {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// It runs, but the changed files of its certificate cannot be used, or it and another node refuse each other.
     CheckConfiguration {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
     /// Its disk has too little free space for a pack.
     FreeSpaceToPack {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
@@ -213,14 +213,14 @@ pub enum Advice {
     /// Its clock differs from those of the others.
     CheckClock {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// In seconds; negative if it is behind.
         ahead_s: i64,
     },
     /// Its disk works, but slowly.
     MeasureDisk {
         /// The node that this is about.
-        at: At,
+        at: NodeLocation,
         /// How long an append waits for it.
         ms: u64,
     },
@@ -232,17 +232,17 @@ pub enum Advice {
     /// The same block is damaged on all nodes, so none can repair it.
     RepairFromBackup {
         /// The node whose file is to be repaired. The others then fetch the block from it.
-        at: At,
+        at: NodeLocation,
     },
     /// No node can repair its damage, which holds only garbage.
     PackPastDamage {
         /// The first such node.
-        at: At,
+        at: NodeLocation,
     },
     /// No node can repair its damage, which may hold live objects.
     Salvage {
         /// The first such node.
-        at: At,
+        at: NodeLocation,
     },
     /// The last pack has failed.
     PackAgain {
@@ -349,6 +349,10 @@ fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
     let is_better = best.priority > master.priority && view.state.pack.is_none();
     is_better.then(|| Advice::PromoteBetter { name: best.name.clone(), priority: best.priority })
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::NodeLocation as At;
 
 #[cfg(test)]
 mod tests;

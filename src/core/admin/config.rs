@@ -7,7 +7,7 @@ use crate::control::settings::{DEFAULT, Kind, TABLE};
 
 /// `ctl config show --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Shown {
+pub struct ConfigListing {
     /// Version of this layout: 1.
     pub version: u32,
     /// The cluster's name.
@@ -36,7 +36,7 @@ pub struct Setting {
 }
 
 /// `keep_generations` comes from the configuration of the answering node.
-pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Shown {
+pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> ConfigListing {
     let setting = |known: &crate::control::settings::Definition| {
         let default = match known.name {
             "keep.generations" => keep_generations.to_string(),
@@ -54,7 +54,7 @@ pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> Shown
         }
     };
     let settings = TABLE.iter().map(setting).collect();
-    Shown { version: 1, cluster: cluster.to_owned(), settings }
+    ConfigListing { version: 1, cluster: cluster.to_owned(), settings }
 }
 
 fn kind(kind: Kind) -> &'static str {
@@ -77,6 +77,10 @@ pub fn readable(setting: &Setting) -> String {
     };
     if setting.is_default { format!("{value} ({DEFAULT})") } else { value }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ConfigListing as Shown;
 
 #[cfg(test)]
 mod tests {

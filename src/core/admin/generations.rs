@@ -10,7 +10,7 @@ use super::past::{ages_wall_us, ways_back};
 use super::view::ClusterView;
 use super::{hex, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
-use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
+use crate::policy::keep::{KeepReason, OldGeneration, OtherMember, Rules, why_kept};
 use crate::types::NodeId;
 
 /// `ctl generations --output json`.
@@ -109,9 +109,10 @@ fn behind(view: &ClusterView) -> Vec<String> {
         let beat = view.fresh_beat(NodeId(member.id))?;
         Some(why(view, beat, &settings, &others(view, member)))
     };
-    let reasons: Vec<Why> = view.data_members().filter_map(reasons).flatten().flatten().collect();
+    let reasons: Vec<KeepReason> =
+        view.data_members().filter_map(reasons).flatten().flatten().collect();
     let is_named = |name: &String| {
-        reasons.iter().any(|why| matches!(why, Why::Needed(by) if by.contains(name)))
+        reasons.iter().any(|why| matches!(why, KeepReason::Needed(by) if by.contains(name)))
     };
     view.data_members().map(|member| member.name.clone()).filter(is_named).collect()
 }
@@ -120,8 +121,8 @@ fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
     view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
 }
 
-fn others(view: &ClusterView, member: &Member) -> Vec<Other> {
-    let other = |other: &Member| Other {
+fn others(view: &ClusterView, member: &Member) -> Vec<OtherMember> {
+    let other = |other: &Member| OtherMember {
         name: other.name.clone(),
         generation: generation_of(view, other),
         answers: view.fresh_beat(NodeId(other.id)).is_some(),
@@ -130,21 +131,21 @@ fn others(view: &ClusterView, member: &Member) -> Vec<Other> {
         .state
         .settings
         .get(ARCHIVE_URL)
-        .map(|_| Other::archive(super::backups::newest_report(view)));
+        .map(|_| OtherMember::archive(super::backups::newest_report(view)));
     view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
-fn old(beat: &Beat) -> Vec<Old> {
+fn old(beat: &Beat) -> Vec<OldGeneration> {
     let files = beat.report().old_files.iter();
-    files.map(|file| Old { generation: file.generation, bytes: file.bytes }).collect()
+    files.map(|file| OldGeneration { generation: file.generation, bytes: file.bytes }).collect()
 }
 
 fn why(
     view: &ClusterView,
     beat: &Beat,
     settings: &Settings,
-    members: &[Other],
-) -> Vec<Option<Why>> {
+    members: &[OtherMember],
+) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
         view.state.generations.iter().map(|it| (it.number, it.since_wall_us)).collect();
     let rules = Rules {
@@ -176,13 +177,13 @@ fn held(view: &ClusterView, member: &Member, beat: &Beat) -> Vec<GenerationFile>
     files
 }
 
-fn reason_text(why: Why) -> String {
+fn reason_text(why: KeepReason) -> String {
     match why {
-        Why::Needed(names) => format!("needed by {}", names.join(", ")),
-        Why::Number => "by number (keep.generations)".to_owned(),
-        Why::Age => "by age (keep.age)".to_owned(),
-        Why::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
-        Why::Restore { until_wall_us } => {
+        KeepReason::Needed(names) => format!("needed by {}", names.join(", ")),
+        KeepReason::Number => "by number (keep.generations)".to_owned(),
+        KeepReason::Age => "by age (keep.age)".to_owned(),
+        KeepReason::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
+        KeepReason::Restore { until_wall_us } => {
             format!(
                 "to take a restore back, until {} or `ctl restore --release`",
                 clock_time(until_wall_us)

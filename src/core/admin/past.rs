@@ -5,7 +5,7 @@ use packmaster_proto::control::Beat;
 use super::maintenance::clock_time;
 use super::view::ClusterView;
 use crate::clock::TOLERANCE_US;
-use crate::policy::way_back::{self, WayBack};
+use crate::policy::way_back::{self, PreRestoreFiles};
 use crate::types::NodeId;
 
 /// The time up to which that node measures ages.
@@ -14,7 +14,7 @@ pub(super) fn ages_wall_us(view: &ClusterView, beat: &Beat) -> u64 {
 }
 
 /// What that node is to keep.
-pub(super) fn ways_back(view: &ClusterView, beat: &Beat) -> Vec<WayBack> {
+pub(super) fn ways_back(view: &ClusterView, beat: &Beat) -> Vec<PreRestoreFiles> {
     let restores = view.state.restores.as_ref().map_or(&[][..], |restores| &restores.done);
     let reported = view.heard.values().map(|heard| heard.beat.report().released_restore);
     let record =

@@ -9,7 +9,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{About, Decided, refuse_if};
+use super::apply::{CommandResult, HistoryDetails, refuse_if};
 use super::member_set::because;
 use super::rescue::disk_of;
 use super::state::{LOSS_ACCEPTED, Role, State};
@@ -17,7 +17,11 @@ use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
 impl State {
-    pub(super) fn on_loss_accepted(&mut self, at: u64, accepted: &pb::LossAccepted) -> Decided {
+    pub(super) fn on_loss_accepted(
+        &mut self,
+        at: u64,
+        accepted: &pb::LossAccepted,
+    ) -> CommandResult {
         self.is_last_change(accepted.after)?;
         let node = NodeId(accepted.node);
         self.known(node)?;
@@ -53,8 +57,13 @@ impl State {
         self.settled_voters = vec![node];
         self.forget_proxies();
         self.members_changed = self.applied;
-        let about = About { what: LOSS_ACCEPTED, why: &why, node: Some(node), ..About::default() };
-        self.record(at, About { asked_by: &accepted.asked_by, ..about });
+        let about = HistoryDetails {
+            what: LOSS_ACCEPTED,
+            why: &why,
+            node: Some(node),
+            ..HistoryDetails::default()
+        };
+        self.record(at, HistoryDetails { asked_by: &accepted.asked_by, ..about });
         Ok(())
     }
 }

@@ -10,8 +10,8 @@ use super::levels::level_of;
 use super::packs::how_it_went;
 use super::refusal::Refusal;
 use super::state::{
-    GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, Mastership, Phase, Reason,
-    Rested, Role, State,
+    GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd, Mastership, Phase,
+    Reason, Role, State,
 };
 use super::{legacy, settings};
 use crate::mutants::{self, Mutant};
@@ -32,13 +32,13 @@ pub(super) const AUTOMATIC: &str = "automatic";
 
 /// What a committed command has done to the state. The same on every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Applied {
+pub enum ApplyOutcome {
     Changed,
     /// The state is unchanged.
     Refused(Refusal),
 }
 
-pub(super) type Decided = Result<(), Refusal>;
+pub(super) type CommandResult = Result<(), Refusal>;
 
 /// A command that the node `by` proposes, decided on a state of epoch `on_epoch`.
 pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::Command {
@@ -48,7 +48,7 @@ pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::
 
 /// What the history says about a decision.
 #[derive(Default)]
-pub(super) struct About<'a> {
+pub(super) struct HistoryDetails<'a> {
     pub(super) what: &'a str,
     pub(super) why: &'a str,
     pub(super) asked_by: &'a str,
@@ -56,7 +56,7 @@ pub(super) struct About<'a> {
     pub(super) clients_waited_us: u64,
 }
 
-pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> Decided {
+pub(super) fn refuse_if(refused: bool, why: impl FnOnce() -> String) -> CommandResult {
     if refused { Err(Refusal(why())) } else { Ok(()) }
 }
 
@@ -66,24 +66,24 @@ pub(super) fn clip(text: &str) -> String {
 
 impl State {
     /// Applies the bytes of a committed entry, an encoded `Command`. Panics if `index` does not grow.
-    pub fn apply_bytes(&mut self, index: u64, bytes: &[u8]) -> Applied {
+    pub fn apply_bytes(&mut self, index: u64, bytes: &[u8]) -> ApplyOutcome {
         match pb::Command::decode(bytes) {
             Ok(command) => self.apply(index, &command),
             Err(error) => {
                 self.pass(index);
-                Applied::Refused(format!("not a command: {error}").into())
+                ApplyOutcome::Refused(format!("not a command: {error}").into())
             }
         }
     }
 
     /// Applies a committed command. Panics if `index` does not grow.
-    pub fn apply(&mut self, index: u64, command: &pb::Command) -> Applied {
+    pub fn apply(&mut self, index: u64, command: &pb::Command) -> ApplyOutcome {
         self.pass(index);
         // A refused command is in the log too.
         self.command_level = self.command_level.max(command.level);
         match self.decide(command) {
-            Ok(()) => Applied::Changed,
-            Err(why) => Applied::Refused(why),
+            Ok(()) => ApplyOutcome::Changed,
+            Err(why) => ApplyOutcome::Refused(why),
         }
     }
 
@@ -92,7 +92,7 @@ impl State {
         self.applied = index;
     }
 
-    fn decide(&mut self, command: &pb::Command) -> Decided {
+    fn decide(&mut self, command: &pb::Command) -> CommandResult {
         let (on, epoch, at) = (command.on_epoch, self.epoch, command.at_wall_us);
         refuse_if(on != epoch.0, || {
             format!("decided in epoch {on}, but the epoch is {epoch} now")
@@ -135,14 +135,15 @@ impl State {
             Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
             Kind::TailLost(lost) => {
                 let (why, node) = self.on_tail_lost(lost)?;
-                let about = About { what: "transactions lost", why: &why, ..Default::default() };
-                self.record(at, About { node: Some(node), asked_by: AUTOMATIC, ..about });
+                let about =
+                    HistoryDetails { what: "transactions lost", why: &why, ..Default::default() };
+                self.record(at, HistoryDetails { node: Some(node), asked_by: AUTOMATIC, ..about });
                 Ok(())
             }
         }
     }
 
-    pub(super) fn record(&mut self, wall_us: u64, about: About<'_>) {
+    pub(super) fn record(&mut self, wall_us: u64, about: HistoryDetails<'_>) {
         self.decisions += 1;
         self.history.push_back(HistoryEntry {
             number: self.decisions,
@@ -160,7 +161,7 @@ impl State {
         }
     }
 
-    pub(super) fn known(&self, node: NodeId) -> Decided {
+    pub(super) fn known(&self, node: NodeId) -> CommandResult {
         let unknown = !self.members.contains_key(&node);
         refuse_if(unknown, || format!("node {node} is not a member"))
     }
@@ -169,14 +170,19 @@ impl State {
     /// not recorded.
     pub(super) fn record_once(&mut self, at: u64, what: &str, why: &str, node: NodeId) {
         if self.history.iter().all(|decision| decision.what != what || decision.why != why) {
-            let about =
-                About { what, why, asked_by: AUTOMATIC, node: Some(node), ..Default::default() };
+            let about = HistoryDetails {
+                what,
+                why,
+                asked_by: AUTOMATIC,
+                node: Some(node),
+                ..Default::default()
+            };
             self.record(at, about);
         }
     }
 
     /// Changes nothing but the history, as `on_barrier`.
-    fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> Decided {
+    fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> CommandResult {
         let node = NodeId(rejoin.node);
         self.known(node)?;
         let (name, boot) = (self.name_of(node), rejoin.boot);
@@ -186,7 +192,7 @@ impl State {
     }
 
     /// The command itself changes nothing but the history. What counts is its place in the log.
-    fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> Decided {
+    fn on_barrier(&mut self, at: u64, barrier: &pb::Barrier) -> CommandResult {
         let node = NodeId(barrier.node);
         self.known(node)?;
         let (name, epoch) = (self.name_of(node), self.epoch);
@@ -195,7 +201,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> Decided {
+    pub(super) fn on_fence(&mut self, at: u64, fence: &pb::FenceCommand) -> CommandResult {
         let mut fencing = get_fencing(fence)?;
         fencing.why = clip(&fencing.why);
         fencing.asked_by = clip(&fencing.asked_by);
@@ -225,7 +231,7 @@ impl State {
         self.fenced_wall_us = at;
         self.record(
             at,
-            About {
+            HistoryDetails {
                 what: "fence",
                 why: &fencing.why,
                 asked_by: &fencing.asked_by,
@@ -237,7 +243,7 @@ impl State {
         Ok(())
     }
 
-    fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> Decided {
+    fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> CommandResult {
         let mut mastership = get_mastership(elect)?;
         mastership.why = clip(&mastership.why);
         let fenced = self.fencing.as_ref().is_some_and(|it| it.epoch == mastership.epoch);
@@ -246,8 +252,9 @@ impl State {
         self.check_reported(&mastership, elect.lives)?;
         let switched = self.check_generation(&mastership.generation)?;
         let asked_by = self.fencing.take().expect("just looked at").asked_by;
-        let about = About { why: &mastership.why, asked_by: &asked_by, ..Default::default() };
-        self.record(at, About { what: "elect", node: Some(mastership.master), ..about });
+        let about =
+            HistoryDetails { why: &mastership.why, asked_by: &asked_by, ..Default::default() };
+        self.record(at, HistoryDetails { what: "elect", node: Some(mastership.master), ..about });
         if switched {
             let agreed = self.pack.as_ref().and_then(|pack| pack.block_root);
             mastership.generation.since_wall_us = at;
@@ -280,7 +287,7 @@ impl State {
         }
     }
 
-    fn check_master(&self, elected: &Mastership) -> Decided {
+    fn check_master(&self, elected: &Mastership) -> CommandResult {
         let Mastership { master, boot, voters, floor_holder, .. } = elected;
         self.known(*master)?;
         self.known(*floor_holder)?;
@@ -300,7 +307,7 @@ impl State {
 
     /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the last elected
     /// master alone if the same process still runs (`lives` is its boot). The earliest versions did not say who reported.
-    fn check_reported(&self, elected: &Mastership, lives: u64) -> Decided {
+    fn check_reported(&self, elected: &Mastership, lives: u64) -> CommandResult {
         let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
             return Ok(());
         };
@@ -362,12 +369,12 @@ impl State {
             format!("generation {} with base {} is current", record.number, record.base_hash);
         if let Some(pack) = &pack {
             why.push_str(&how_it_went(pack, at));
-            self.rested = Rested { since_wall_us: at, failed: false };
+            self.rested = LastPackEnd { since_wall_us: at, failed: false };
             self.packs_changed = self.applied;
         }
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
-        let about = About { what: "generation", why: &why, ..Default::default() };
-        self.record(at, About { asked_by: &asked_by, ..about });
+        let about = HistoryDetails { what: "generation", why: &why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         self.finish_restore(at, floor, &asked_by);
         self.packed_oids = self.oid_limit;
         self.generations.push_back(record.clone());
@@ -376,7 +383,7 @@ impl State {
         }
     }
 
-    fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> Decided {
+    fn on_opened(&mut self, at: u64, opened: &pb::Opened) -> CommandResult {
         let (epoch, seq) = (opened.epoch, Seq(opened.seq));
         let waits = epoch == self.epoch.0 && self.phase() == Phase::Elected { opened: false };
         refuse_if(!waits, || format!("epoch {epoch} does not wait for its master to open"))?;
@@ -385,14 +392,15 @@ impl State {
         let follows = seq.0 > floor && seq.0 < NUMBER_MAX;
         refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
         let why = format!("its epoch start is committed at seq {seq}");
-        let about = About { what: "opened", why: &why, asked_by: AUTOMATIC, ..Default::default() };
+        let about =
+            HistoryDetails { what: "opened", why: &why, asked_by: AUTOMATIC, ..Default::default() };
         let node = Some(mastership.master);
         let shrinks = mastership.voters.len() < self.settled_voters.len();
         if !(shrinks && mutants::broken(Mutant::DroppedStillCounts)) {
             self.settled_voters = mastership.voters.clone();
         }
         let clients_waited_us = opened.clients_waited_us;
-        self.record(at, About { node, clients_waited_us, ..about });
+        self.record(at, HistoryDetails { node, clients_waited_us, ..about });
         self.opened = Some(seq);
         self.note_restore_opened(seq);
         Ok(())
@@ -404,7 +412,7 @@ impl State {
     }
 
     /// Not recorded in the history, since a busy master takes many blocks.
-    fn on_oid_block(&mut self, block: &pb::OidBlock) -> Decided {
+    fn on_oid_block(&mut self, block: &pb::OidBlock) -> CommandResult {
         let (epoch, limit) = (block.epoch, self.oid_limit);
         let own = epoch == self.epoch.0 && self.master().is_some();
         refuse_if(!own, || format!("epoch {epoch} has no master to give out oids"))?;
@@ -418,7 +426,7 @@ impl State {
     }
 
     /// Hooks get at most a quarter of the history, so that they do not displace the decisions that caused them.
-    fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> Decided {
+    fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> CommandResult {
         let node = NodeId(ran.node);
         self.known(node)?;
         let hooks: Vec<usize> = (0..self.history.len())
@@ -430,7 +438,7 @@ impl State {
         let what = if ran.failed { "hook failed" } else { "hook" };
         self.record(
             at,
-            About {
+            HistoryDetails {
                 what,
                 why: &ran.text,
                 asked_by: &ran.asked_by,
@@ -441,7 +449,7 @@ impl State {
         Ok(())
     }
 
-    fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> Decided {
+    fn on_setting(&mut self, at: u64, setting: &pb::Setting) -> CommandResult {
         let pb::Setting { name, value, asked_by, after } = setting;
         let fits =
             value.len() <= if name == settings::ARCHIVE_RECIPIENT { KEYS_MAX } else { TEXT_MAX };
@@ -468,7 +476,10 @@ impl State {
             None => self.settings.remove(name),
         };
         self.settings_changed.insert(name.clone(), self.applied);
-        self.record(at, About { what: "setting", why: &why, asked_by, ..Default::default() });
+        self.record(
+            at,
+            HistoryDetails { what: "setting", why: &why, asked_by, ..Default::default() },
+        );
         self.note_alone();
         Ok(())
     }

@@ -5,7 +5,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{AUTOMATIC, About, Decided, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, refuse_if};
 use super::settings::ARCHIVE_URL;
 use super::state::State;
 use crate::types::NodeId;
@@ -22,14 +22,18 @@ impl State {
         self.archiver.index
     }
 
-    pub(super) fn on_archiver_named(&mut self, at: u64, named: &pb::ArchiverNamed) -> Decided {
+    pub(super) fn on_archiver_named(
+        &mut self,
+        at: u64,
+        named: &pb::ArchiverNamed,
+    ) -> CommandResult {
         let node = NodeId(named.node);
         self.known(node)?;
         refuse_if(self.is_witness(node), || "a witness has nothing to archive".into())?;
         refuse_if(named.after != self.archiver.index, || "another node was named since".into())?;
         self.archiver = pb::Archiver { node: node.0, index: self.applied };
-        let about = About { what: "archiver", why: &named.why, ..Default::default() };
-        self.record(at, About { asked_by: AUTOMATIC, node: Some(node), ..about });
+        let about = HistoryDetails { what: "archiver", why: &named.why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: AUTOMATIC, node: Some(node), ..about });
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
 use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
 use super::state::{
     BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
-    Mastership, Member, OddBuild, Pack, PackAgain, Reason, Rested, Role, Seal, State,
+    LastPackEnd, Mastership, Member, OddBuild, Pack, PackAgain, Reason, Role, Seal, State,
 };
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
@@ -175,7 +175,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         alone: state.alone.iter().map(|(epoch, node)| (Epoch(*epoch), NodeId(*node))).collect(),
         losses: state.losses.iter().map(get_loss).collect::<Result<_, FieldError>>()?,
         lost_transactions: state.lost_transactions,
-        rested: Rested { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
+        rested: LastPackEnd { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
         applied: state.applied,
         settled_voters: state.settled_voters.iter().copied().map(NodeId).collect(),
         origin: state.origin[..].try_into().ok(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use packmaster_proto::control as pb;
 
-use super::apply::{AUTOMATIC, About, Decided, changed_since, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, changed_since, clip, refuse_if};
 use super::member_set::because;
 use super::state::{Role, State};
 use crate::mutants::{self, Mutant};
@@ -41,14 +41,14 @@ impl State {
             && self.mastership.as_ref().is_some_and(|it| it.master != node)
     }
 
-    pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> Decided {
+    pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> CommandResult {
         let present = self.paused.then_some(self.maintenance.pause_until_wall_us);
         let until = self.change_pause(at, None, present, pause)?;
         (self.paused, self.maintenance.pause_until_wall_us) = (until.is_some(), until.unwrap_or(0));
         Ok(())
     }
 
-    pub(super) fn on_node_pause(&mut self, at: u64, command: &pb::NodePause) -> Decided {
+    pub(super) fn on_node_pause(&mut self, at: u64, command: &pb::NodePause) -> CommandResult {
         let (node, pause) =
             (NodeId(command.node), command.pause.as_ref().ok_or("the command has no pause")?);
         self.known(node)?;
@@ -82,12 +82,18 @@ impl State {
         };
         self.arranged(
             at,
-            About { what, why: &why, asked_by: &pause.asked_by, node, ..Default::default() },
+            HistoryDetails {
+                what,
+                why: &why,
+                asked_by: &pause.asked_by,
+                node,
+                ..Default::default()
+            },
         );
         Ok(wanted)
     }
 
-    pub(super) fn on_node_drain(&mut self, at: u64, drain: &pb::NodeDrain) -> Decided {
+    pub(super) fn on_node_drain(&mut self, at: u64, drain: &pb::NodeDrain) -> CommandResult {
         let node = NodeId(drain.node);
         self.known(node)?;
         self.is_last_arrangement(drain.after)?;
@@ -119,7 +125,7 @@ impl State {
         let why = because(&why, &drain.reason);
         self.arranged(
             at,
-            About {
+            HistoryDetails {
                 what,
                 why: &why,
                 asked_by: &drain.asked_by,
@@ -134,14 +140,17 @@ impl State {
         &mut self,
         at: u64,
         schedule: &pb::PromoteSchedule,
-    ) -> Decided {
+    ) -> CommandResult {
         let &pb::PromoteSchedule { target, at_wall_us, ref asked_by, ref reason, after } = schedule;
         self.is_last_arrangement(after)?;
-        let about = About { asked_by, ..Default::default() };
+        let about = HistoryDetails { asked_by, ..Default::default() };
         if target == 0 {
             let cancelled = self.maintenance.promote.take().ok_or("no promote is scheduled")?;
             let node = Some(NodeId(cancelled.target));
-            self.arranged(at, About { what: "promote cancelled", why: reason, node, ..about });
+            self.arranged(
+                at,
+                HistoryDetails { what: "promote cancelled", why: reason, node, ..about },
+            );
             return Ok(());
         }
         if let Some(other) = &self.maintenance.promote {
@@ -162,7 +171,7 @@ impl State {
         let why = because(&when, reason);
         self.arranged(
             at,
-            About { what: "promote scheduled", why: &why, node: Some(node), ..about },
+            HistoryDetails { what: "promote scheduled", why: &why, node: Some(node), ..about },
         );
         let (id, asked_by, reason) = (self.applied, clip(asked_by), clip(reason));
         self.maintenance.promote =
@@ -171,7 +180,7 @@ impl State {
     }
 
     /// A fence uses up the schedule with this id, so that it is carried out once, and not after it was cancelled. 0: it names none.
-    pub(super) fn take_scheduled(&mut self, id: u64) -> Decided {
+    pub(super) fn take_scheduled(&mut self, id: u64) -> CommandResult {
         let is_gone = id != 0 && self.maintenance.promote.take_if(|it| it.id == id).is_none();
         refuse_if(is_gone, || "this promote is no longer scheduled".into())
     }
@@ -181,13 +190,13 @@ impl State {
         may && !self.is_leaving(node) && !self.maintenance.is_drained(node)
     }
 
-    fn is_last_arrangement(&self, after: u64) -> Decided {
+    fn is_last_arrangement(&self, after: u64) -> CommandResult {
         let changed = self.pause_changed;
         let stale = after != changed && !mutants::broken(Mutant::LateSettingTaken);
         refuse_if(stale, || changed_since("the planned work", after, changed, "status"))
     }
 
-    fn arranged(&mut self, at: u64, about: About<'_>) {
+    fn arranged(&mut self, at: u64, about: HistoryDetails<'_>) {
         self.pause_changed = self.applied;
         self.record(at, about);
     }

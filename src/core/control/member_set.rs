@@ -8,7 +8,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{AUTOMATIC, About, Decided, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, clip, refuse_if};
 use super::refusal::Refusal;
 use super::state::{Configured, Member, Role, State};
 use crate::types::NodeId;
@@ -152,9 +152,13 @@ impl State {
         }
         if self.mastership.is_some() && is_edited {
             let why = format!("{}'s configuration was edited: {changes}", member.name);
-            let about =
-                About { what: "member set", why: &why, node: Some(member.id), ..About::default() };
-            self.record(at, About { asked_by: AUTOMATIC, ..about });
+            let about = HistoryDetails {
+                what: "member set",
+                why: &why,
+                node: Some(member.id),
+                ..HistoryDetails::default()
+            };
+            self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
         }
         member
     }
@@ -166,7 +170,7 @@ impl State {
         Ok(present.changes(&present.after_change(change)?))
     }
 
-    pub(super) fn on_member_set(&mut self, at: u64, set: &pb::MemberSet) -> Decided {
+    pub(super) fn on_member_set(&mut self, at: u64, set: &pb::MemberSet) -> CommandResult {
         self.is_last_change(set.after)?;
         let node = NodeId(set.node);
         self.known(node)?;
@@ -204,8 +208,13 @@ impl State {
         let why = because(&format!("{name}: {changes}"), &set.reason);
         self.members.insert(node, member);
         self.members_changed = self.applied;
-        let about = About { what: "member set", why: &why, node: Some(node), ..About::default() };
-        self.record(at, About { asked_by: &set.asked_by, ..about });
+        let about = HistoryDetails {
+            what: "member set",
+            why: &why,
+            node: Some(node),
+            ..HistoryDetails::default()
+        };
+        self.record(at, HistoryDetails { asked_by: &set.asked_by, ..about });
         Ok(())
     }
 

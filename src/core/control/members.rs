@@ -24,7 +24,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::MemberRole;
 use sha1::{Digest, Sha1};
 
-use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
 use super::state::{DISK_REPLACED, Role, State};
@@ -43,7 +43,7 @@ impl State {
         Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
     }
 
-    pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> Decided {
+    pub(super) fn on_member_up(&mut self, at: u64, up: &pb::MemberUp) -> CommandResult {
         let mut member = get_member(up.member.as_ref().ok_or("no member is named")?)?;
         for text in [&mut member.name, &mut member.durus, &mut member.peer, &mut member.http] {
             *text = clip(text);
@@ -70,8 +70,9 @@ impl State {
                     "{name} started for the first time; its disk is now bound to node {id}"
                 );
                 let node = Some(id);
-                let about = About { what: "member up", why: &why, node, ..Default::default() };
-                self.record(at, About { asked_by: AUTOMATIC, ..about });
+                let about =
+                    HistoryDetails { what: "member up", why: &why, node, ..Default::default() };
+                self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
             }
         }
         let member = self.reported(at, member);
@@ -80,7 +81,11 @@ impl State {
     }
 
     /// From now on, only the new disk speaks for the member.
-    pub(super) fn on_disk_replaced(&mut self, at: u64, replaced: &pb::DiskReplaced) -> Decided {
+    pub(super) fn on_disk_replaced(
+        &mut self,
+        at: u64,
+        replaced: &pb::DiskReplaced,
+    ) -> CommandResult {
         let node = NodeId(replaced.node);
         self.known(node)?;
         let [was, uuid] = [&replaced.was, &replaced.disk_uuid]
@@ -99,13 +104,17 @@ impl State {
         self.replace_disk(node, uuid);
         let why = format!("{name} has a new disk; what the old one says no longer counts");
         let why = because(&why, &replaced.reason);
-        let about =
-            About { what: DISK_REPLACED, why: &why, node: Some(node), ..Default::default() };
-        self.record(at, About { asked_by: &replaced.asked_by, ..about });
+        let about = HistoryDetails {
+            what: DISK_REPLACED,
+            why: &why,
+            node: Some(node),
+            ..Default::default()
+        };
+        self.record(at, HistoryDetails { asked_by: &replaced.asked_by, ..about });
         Ok(())
     }
 
-    pub(super) fn is_last_change(&self, after: u64) -> Decided {
+    pub(super) fn is_last_change(&self, after: u64) -> CommandResult {
         let changed = self.members_changed;
         refuse_if(after != changed, || {
             format!(
@@ -115,7 +124,7 @@ impl State {
         })
     }
 
-    pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> Decided {
+    pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> CommandResult {
         self.is_last_change(added.after)?;
         // It would be among the voters of that election without having joined (simulator, seed 65).
         refuse_if(self.mastership.is_none(), || {
@@ -149,12 +158,17 @@ impl State {
         self.last_node = id;
         self.members.insert(id, member.with_own_configuration());
         self.members_changed = self.applied;
-        let about = About { what: "member added", why: &why, node: Some(id), ..Default::default() };
-        self.record(at, About { asked_by: &added.asked_by, ..about });
+        let about = HistoryDetails {
+            what: "member added",
+            why: &why,
+            node: Some(id),
+            ..Default::default()
+        };
+        self.record(at, HistoryDetails { asked_by: &added.asked_by, ..about });
         Ok(())
     }
 
-    pub(super) fn on_member_leaves(&mut self, at: u64, leaves: &pb::MemberLeaves) -> Decided {
+    pub(super) fn on_member_leaves(&mut self, at: u64, leaves: &pb::MemberLeaves) -> CommandResult {
         self.is_last_change(leaves.after)?;
         let node = NodeId(leaves.node);
         self.known(node)?;
@@ -169,13 +183,17 @@ impl State {
         self.leaving.insert(node);
         self.members_changed = self.applied;
         let why = because(&format!("{name} leaves the cluster"), &leaves.reason);
-        let about =
-            About { what: "member leaves", why: &why, node: Some(node), ..Default::default() };
-        self.record(at, About { asked_by: &leaves.asked_by, ..about });
+        let about = HistoryDetails {
+            what: "member leaves",
+            why: &why,
+            node: Some(node),
+            ..Default::default()
+        };
+        self.record(at, HistoryDetails { asked_by: &leaves.asked_by, ..about });
         Ok(())
     }
 
-    pub(super) fn on_member_step(&mut self, at: u64, step: &pb::MemberStep) -> Decided {
+    pub(super) fn on_member_step(&mut self, at: u64, step: &pb::MemberStep) -> CommandResult {
         self.is_last_change(step.after)?;
         let node = NodeId(step.node);
         self.known(node)?;
@@ -207,8 +225,9 @@ impl State {
         }
         self.members_changed = self.applied;
         let why = format!("{name} {what}");
-        let about = About { what: "member", why: &why, node: Some(node), ..Default::default() };
-        self.record(at, About { asked_by: AUTOMATIC, ..about });
+        let about =
+            HistoryDetails { what: "member", why: &why, node: Some(node), ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
         Ok(())
     }
 }

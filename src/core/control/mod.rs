@@ -64,7 +64,7 @@ pub(crate) mod settings;
 mod state;
 
 pub use apply::command;
-pub(crate) use apply::{Applied, COMMAND_FORMAT, EPOCH_MAX};
+pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
 pub(crate) use levels::RECOVER_LEVEL;
 pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
@@ -74,7 +74,7 @@ pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;
 pub use rescue::{disk_of, is_successor};
 pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
-pub(crate) use state::{BuiltBase, Fencing, Pack, Rested, Seal};
+pub(crate) use state::{BuiltBase, Fencing, LastPackEnd, Pack, Seal};
 pub use state::{
     Configured, GenerationRecord, Mastership, Member, Phase, Reason, Role, State, VOTES_MIN,
 };

@@ -2,10 +2,10 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{AUTOMATIC, About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::Refusal;
-use super::state::{OddBuild, Pack, PackAgain, Rested, State, VOTES_MIN};
+use super::state::{LastPackEnd, OddBuild, Pack, PackAgain, State, VOTES_MIN};
 use crate::mutants::{self, Mutant};
 use crate::types::bytes_text;
 use crate::types::{Generation, NodeId, PackId, Seq};
@@ -28,19 +28,20 @@ impl State {
         let Some(pack) = self.pack.take() else { return };
         if self.restores.running.take().is_some() {
             let why = "an election cancelled the restore, and nothing was restored";
-            let about = About { what: "restore cancelled", why, ..Default::default() };
-            self.record(at, About { asked_by: &pack.asked_by, ..about });
+            let about = HistoryDetails { what: "restore cancelled", why, ..Default::default() };
+            self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
             self.packs_changed = self.applied;
             return;
         }
         let why = format!("an election cancelled the pack to generation {}", pack.generation);
-        let about = About { what: "pack cancelled by election", why: &why, ..Default::default() };
-        self.record(at, About { asked_by: &pack.asked_by, ..about });
+        let about =
+            HistoryDetails { what: "pack cancelled by election", why: &why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
         self.pack_again = Some(PackAgain { id: pack.id, asked_by: pack.asked_by });
         self.packs_changed = self.applied;
     }
 
-    pub(super) fn on_pack_start(&mut self, at: u64, start: &pb::PackStart) -> Decided {
+    pub(super) fn on_pack_start(&mut self, at: u64, start: &pb::PackStart) -> CommandResult {
         refuse_if(!self.is_open(), || "no master is open".into())?;
         if let Some(pack) = &self.pack {
             return Err(format!("the pack to generation {} is in progress", pack.generation).into());
@@ -61,8 +62,8 @@ impl State {
         let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
         let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
         let why = format!("generation {generation} is being made (pack {})", self.applied);
-        let about = About { what: "pack start", why: &why, ..Default::default() };
-        self.record(at, About { asked_by: &asked_by, ..about });
+        let about = HistoryDetails { what: "pack start", why: &why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         self.pack_again = None;
         self.packs_changed = self.applied;
         self.pack = Some(Pack {
@@ -105,12 +106,12 @@ impl State {
         Ok(pack)
     }
 
-    pub(super) fn on_pack_seal(&mut self, at: u64, command: &pb::PackSeal) -> Decided {
+    pub(super) fn on_pack_seal(&mut self, at: u64, command: &pb::PackSeal) -> CommandResult {
         refuse_if(self.restoring().is_some(), || "the pack in progress is a restore".into())?;
         self.seal_pack(at, command)
     }
 
-    pub(super) fn seal_pack(&mut self, at: u64, command: &pb::PackSeal) -> Decided {
+    pub(super) fn seal_pack(&mut self, at: u64, command: &pb::PackSeal) -> CommandResult {
         let seal = get_seal(command)?;
         let counts =
             [seal.cut_seq.0, seal.dead_count, seal.file_bytes, seal.kept_bytes, seal.tail_bytes];
@@ -131,14 +132,14 @@ impl State {
         pack.seal = Some(seal);
         pack.sealed_wall_us = at;
         self.garbage_permille = garbage_permille.unwrap_or(self.garbage_permille);
-        let about = About { what: "pack seal", why: &why, ..Default::default() };
-        self.record(at, About { asked_by: &asked_by, ..about });
+        let about = HistoryDetails { what: "pack seal", why: &why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         Ok(())
     }
 
     /// Takes a node's report of the base that it has built. The first reported base is agreed until two nodes have
     /// built another one. So a node with a broken disk fails alone, and the pack goes on.
-    pub(super) fn on_pack_base(&mut self, at: u64, base: &pb::PackBase) -> Decided {
+    pub(super) fn on_pack_base(&mut self, at: u64, base: &pb::PackBase) -> CommandResult {
         let built = get_build(base)?;
         let node = NodeId(base.node);
         self.known(node)?;
@@ -155,8 +156,8 @@ impl State {
             let asked_by = pack.asked_by.clone();
             let (hash, len) = (built.base_hash, built.base_len);
             let why = format!("base {hash} of {len} bytes was built first here");
-            let about = About { what: "pack base", why: &why, ..Default::default() };
-            self.record(at, About { asked_by: &asked_by, node: Some(node), ..about });
+            let about = HistoryDetails { what: "pack base", why: &why, ..Default::default() };
+            self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
         }
         self.count_builds(at);
         Ok(())
@@ -200,12 +201,13 @@ impl State {
                 others.join(" and "),
                 agreed.base_hash,
             );
-            let about = About { what: "pack base outvoted", why: &why, ..Default::default() };
-            self.record(at, About { asked_by: &asked_by, node: Some(node), ..about });
+            let about =
+                HistoryDetails { what: "pack base outvoted", why: &why, ..Default::default() };
+            self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
         }
     }
 
-    pub(super) fn on_pack_ready(&mut self, at: u64, ready: &pb::PackReady) -> Decided {
+    pub(super) fn on_pack_ready(&mut self, at: u64, ready: &pb::PackReady) -> CommandResult {
         let node = NodeId(ready.node);
         let has = get_chain("the base hash", &ready.base_hash)?;
         self.known(node)?;
@@ -221,7 +223,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_pack_cancel(&mut self, at: u64, cancel: &pb::PackCancel) -> Decided {
+    pub(super) fn on_pack_cancel(&mut self, at: u64, cancel: &pb::PackCancel) -> CommandResult {
         let id = PackId(cancel.pack);
         refuse_if(id == PackId(0), || "the command does not say which pack".into())?;
         let present = self.cancellable();
@@ -240,13 +242,13 @@ impl State {
         self.pack = None;
         self.pack_again = None;
         self.packs_changed = self.applied;
-        self.rested = Rested { since_wall_us: at, failed: true };
+        self.rested = LastPackEnd { since_wall_us: at, failed: true };
         let asked_by = cancel.asked_by.as_str();
         let asked_by = if asked_by.is_empty() { AUTOMATIC } else { asked_by };
         let why = format!("{} (pack {present})", cancel.why);
         let what = self.restores.running.take().map_or("pack cancel", |_| "restore cancelled");
-        let about = About { what, why: &why, ..Default::default() };
-        self.record(at, About { asked_by, ..about });
+        let about = HistoryDetails { what, why: &why, ..Default::default() };
+        self.record(at, HistoryDetails { asked_by, ..about });
         Ok(())
     }
 }

@@ -6,7 +6,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{Decided, refuse_if};
+use super::apply::{CommandResult, refuse_if};
 use super::state::State;
 use crate::mutants::{self, Mutant};
 use crate::types::BootId;
@@ -25,7 +25,7 @@ impl State {
         self.proxies.get(&proxy.0).copied()
     }
 
-    pub(super) fn on_proxy_enrolled(&mut self, it: &pb::ProxyEnrolled) -> Decided {
+    pub(super) fn on_proxy_enrolled(&mut self, it: &pb::ProxyEnrolled) -> CommandResult {
         refuse_if(self.proxies.contains_key(&it.proxy), || "the proxy is enrolled already".into())?;
         refuse_if(self.proxies.len() >= PROXIES_MAX, || {
             format!("there are {PROXIES_MAX} proxies already")
@@ -34,7 +34,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_proxy_forgotten(&mut self, it: &pb::ProxyForgotten) -> Decided {
+    pub(super) fn on_proxy_forgotten(&mut self, it: &pb::ProxyForgotten) -> CommandResult {
         let is_other = self.proxies.get(&it.proxy) != Some(&it.enrolled);
         refuse_if(is_other, || "the proxy does not have this enrollment".into())?;
         self.proxies.remove(&it.proxy);

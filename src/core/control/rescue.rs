@@ -13,7 +13,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::{Command, Rescue};
 use prost::Message;
 
-use super::apply::{About, clip};
+use super::apply::{HistoryDetails, clip};
 use super::codec::{FieldError, get_member};
 use super::state::{GenerationRecord, Mastership, Member, RESCUE, Role, State};
 use crate::replication::wire::{Position, put_position};
@@ -103,8 +103,13 @@ impl State {
         self.note_promises();
         self.rescues.push(id);
         (self.applied, self.members_changed) = (index, index);
-        let about = About { what: RESCUE, why: &rescue.why, node: Some(node), ..About::default() };
-        self.record(wall_us, About { asked_by: &rescue.asked_by, ..about });
+        let about = HistoryDetails {
+            what: RESCUE,
+            why: &rescue.why,
+            node: Some(node),
+            ..HistoryDetails::default()
+        };
+        self.record(wall_us, HistoryDetails { asked_by: &rescue.asked_by, ..about });
         Ok(self)
     }
 

@@ -7,7 +7,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::apply::{About, Decided, NUMBER_MAX, clip, refuse_if};
+use super::apply::{CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_chain;
 use super::state::{GENERATIONS_MAX, State};
 use crate::mutants::{self, Mutant};
@@ -39,7 +39,11 @@ impl State {
         self.restores.reused_in > generation.0
     }
 
-    pub(super) fn on_restore_start(&mut self, at: u64, restore: &pb::RestoreStart) -> Decided {
+    pub(super) fn on_restore_start(
+        &mut self,
+        at: u64,
+        restore: &pb::RestoreStart,
+    ) -> CommandResult {
         let (Some(start), Some(source)) = (&restore.start, &restore.source) else {
             return Err("the restore does not say what to restore".into());
         };
@@ -62,7 +66,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn on_restore_seal(&mut self, at: u64, sealed: &pb::RestoreSeal) -> Decided {
+    pub(super) fn on_restore_seal(&mut self, at: u64, sealed: &pb::RestoreSeal) -> CommandResult {
         refuse_if(self.restoring().is_none(), || "no restore is in progress".into())?;
         self.seal_pack(at, sealed.seal.as_ref().ok_or("the command has no seal")?)?;
         self.restores.running.as_mut().expect("checked above").reuses_oids = sealed.reuses_oids;
@@ -76,7 +80,10 @@ impl State {
         let why = format!(
             "the present state is {what}; to take this back: packmaster ctl restore --at-seq {floor}"
         );
-        self.record(at, About { what: "restore", why: &why, asked_by, ..Default::default() });
+        self.record(
+            at,
+            HistoryDetails { what: "restore", why: &why, asked_by, ..Default::default() },
+        );
         if restore.reuses_oids && !mutants::broken(Mutant::ReusedOidsStayConnected) {
             self.restores.reused_in = restore.generation;
             self.forget_proxies();

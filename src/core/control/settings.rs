@@ -95,7 +95,7 @@ macro_rules! settings {
         impl Settings {
             /// Texts that are missing, or that this version does not understand, count as the default.
             pub fn from_texts(texts: &BTreeMap<String, String>) -> Settings {
-                Settings { $($($field: Given { name: $name, texts }.convert($convert),)?)* }
+                Settings { $($($field: SettingText { name: $name, texts }.convert($convert),)?)* }
             }
         }
     };
@@ -144,7 +144,7 @@ settings! {
     "repair.replace_after", Kind::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is let in automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
-            |given| (Given { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
+            |given| (SettingText { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
     DURABILITY, Kind::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
@@ -173,12 +173,12 @@ impl Settings {
 
 /// One setting among the texts of all.
 #[derive(Clone, Copy)]
-struct Given<'a> {
+struct SettingText<'a> {
     name: &'static str,
     texts: &'a BTreeMap<String, String>,
 }
 
-impl Given<'_> {
+impl SettingText<'_> {
     fn convert<T>(self, convert: fn(Self) -> T) -> T {
         convert(self)
     }

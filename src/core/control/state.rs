@@ -281,7 +281,7 @@ pub struct Seal {
 
 /// How and when the last pack ended, by its proposer's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Rested {
+pub struct LastPackEnd {
     /// 0: no pack has ended yet.
     pub since_wall_us: u64,
     pub failed: bool,
@@ -373,7 +373,7 @@ pub struct State {
     pub(super) settings_changed: BTreeMap<String, u64>,
     /// Nodes whose newest base was outvoted.
     pub(super) odd_builds: BTreeMap<NodeId, OddBuild>,
-    pub(super) rested: Rested,
+    pub(super) rested: LastPackEnd,
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
     pub(super) alone: BTreeMap<Epoch, NodeId>,
@@ -538,7 +538,7 @@ impl State {
     }
 
     /// How the last pack ended. A cancelled pack that starts again automatically does not count.
-    pub fn rested(&self) -> Rested {
+    pub fn rested(&self) -> LastPackEnd {
         self.rested
     }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
 use super::hold_down::HoldDown;
-use super::maintenance::Planned;
+use super::maintenance::PlannedWork;
 pub use super::maintenance::may_drain;
 use super::packs::Packs;
 pub use super::packs::preflight;
@@ -86,7 +86,7 @@ pub struct Controller {
     /// Since when clients have been waiting for a master.
     pub(super) outage: Option<Now>,
     pub(super) packs: Packs,
-    pub(super) planned: Planned,
+    pub(super) planned: PlannedWork,
     pub(super) stalls: Stalls,
     alarmed: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.

@@ -10,7 +10,7 @@ use packmaster_proto::{control as pb, replication};
 use super::controller::{Controller, ControllerAction, Timing, View};
 use super::health::Health;
 use crate::control::legacy::decided_on;
-use crate::control::{Applied, Member, Role, State, command};
+use crate::control::{ApplyOutcome, Member, Role, State, command};
 use crate::types::{NodeId, Now};
 
 /// 2026-11-25, 03:00 UTC.
@@ -100,7 +100,7 @@ impl Fixture {
         self.index += 1;
         let kind = decided_on(&self.state, kind);
         let command = command(self.state.epoch(), self.now.wall_us, NodeId(1), kind);
-        assert_eq!(self.state.apply(self.index, &command), Applied::Changed);
+        assert_eq!(self.state.apply(self.index, &command), ApplyOutcome::Changed);
         self.controller.on_state_changed();
     }
 

@@ -71,28 +71,28 @@ struct Link {
     probe_arrived: Retry,
     probe_sent: Retry,
     /// For how long this node has been at this position, behind the peer as its master.
-    behind: Option<(Received, u64)>,
+    behind: Option<(ReceivedPosition, u64)>,
     /// It stays stalled as long as it is suspected, even if the first sign has passed.
     is_stalled: bool,
 }
 
 /// The newest transaction of this node, and the bytes of the next one that it has.
-pub type Received = (Seq, u64);
+pub type ReceivedPosition = (Seq, u64);
 
 /// What this node needs from a peer as its master.
 #[derive(Clone, Copy)]
-pub enum Need {
+pub enum DataNeed {
     Nothing,
     /// The transactions after this position.
-    DataAfter(Received),
+    DataAfter(ReceivedPosition),
     /// An election is in progress, which must see the links as they were at its start.
     AsBefore,
 }
 
 /// What this node knows of a peer that it has just heard.
-pub struct Observed {
+pub struct Observation {
     pub boot: u64,
-    pub need: Need,
+    pub need: DataNeed,
     /// Some node suspects a link, or has clients that wait.
     pub is_in_doubt: bool,
 }
@@ -142,7 +142,7 @@ impl Flow {
     pub fn advance(
         &mut self,
         peer: NodeId,
-        observed: &Observed,
+        observed: &Observation,
         elapsed_ms: u64,
         limits: FlowLimits,
         now: Now,
@@ -157,12 +157,12 @@ impl Flow {
             && !mutants::broken(Mutant::LinksNotProbed);
         link.probe_ms = link.probe_ms.map(|ms| ms + elapsed_ms).or(asks.then_some(0));
         link.behind = match (observed.need, link.behind) {
-            (Need::Nothing, _) => None,
-            (Need::AsBefore, behind) => behind,
-            (Need::DataAfter(at), Some((before, ms))) if at == before => {
+            (DataNeed::Nothing, _) => None,
+            (DataNeed::AsBefore, behind) => behind,
+            (DataNeed::DataAfter(at), Some((before, ms))) if at == before => {
                 Some((at, ms + elapsed_ms))
             }
-            (Need::DataAfter(at), _) => Some((at, 0)),
+            (DataNeed::DataAfter(at), _) => Some((at, 0)),
         };
         link.is_stalled = link.blocked_ms()
             >= if link.is_stalled { limits.suspected_ms } else { limits.stalled_ms };
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FINE: Observed = Observed { boot: 7, need: Need::Nothing, is_in_doubt: false };
+    const FINE: Observation = Observation { boot: 7, need: DataNeed::Nothing, is_in_doubt: false };
 
     #[derive(Default)]
     struct Fixture {
@@ -232,7 +232,7 @@ mod tests {
 
     impl Fixture {
         /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
-        fn is_stalled_after(&mut self, ms: u64, observed: &Observed) -> bool {
+        fn is_stalled_after(&mut self, ms: u64, observed: &Observation) -> bool {
             let limits = FlowLimits::of(&Timing::default()).unwrap();
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
@@ -248,10 +248,10 @@ mod tests {
     #[test]
     fn a_slave_that_gets_no_part_of_what_it_lacks_is_stalled_also_during_the_election() {
         let mut fixture = Fixture::default();
-        let lacks = |bytes| Observed { need: Need::DataAfter((Seq(9), bytes)), ..FINE };
+        let lacks = |bytes| Observation { need: DataNeed::DataAfter((Seq(9), bytes)), ..FINE };
         assert!((0..5).all(|bytes| !fixture.is_stalled_after(2000, &lacks(bytes))));
         assert!(fixture.is_stalled_after(1000, &lacks(4)));
-        assert!(fixture.is_stalled_after(1000, &Observed { need: Need::AsBefore, ..FINE }));
+        assert!(fixture.is_stalled_after(1000, &Observation { need: DataNeed::AsBefore, ..FINE }));
         assert!(!fixture.is_stalled_after(100, &FINE));
     }
 
@@ -259,14 +259,15 @@ mod tests {
     fn a_link_stays_stalled_until_a_probe_arrives_or_the_peer_restarts() {
         for restarts in [false, true] {
             let mut fixture = Fixture::default();
-            assert!(!fixture.is_stalled_after(100, &Observed { is_in_doubt: true, ..FINE }));
+            assert!(!fixture.is_stalled_after(100, &Observation { is_in_doubt: true, ..FINE }));
             assert!(fixture.is_stalled_after(60_000, &FINE));
             if !restarts {
                 let probe = fixture.flow.take_probe(PEER, fixture.now).unwrap();
                 fixture.flow.on_keepalive(PEER, &probe, fixture.now);
             }
             assert!(
-                !fixture.is_stalled_after(100, &Observed { boot: 7 + u64::from(restarts), ..FINE })
+                !fixture
+                    .is_stalled_after(100, &Observation { boot: 7 + u64::from(restarts), ..FINE })
             );
         }
     }

@@ -11,9 +11,9 @@ use packmaster_proto::control::{Beat, PeerView, Pulse};
 use serde::{Deserialize, Serialize};
 
 use super::processes::{Processes, succeeds_master};
-use super::silence::{Delays, Pulses};
+use super::silence::{Pulses, WorstDelay};
 use super::timing::Timing;
-use super::watch::{Finding, Watch};
+use super::watch::{Watch, WatchAction};
 use crate::control::State;
 use crate::delays::VIEW_VALID_MS;
 use crate::mutants::{self, Mutant};
@@ -54,7 +54,7 @@ impl Peer {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Health {
     peers: BTreeMap<NodeId, Peer>,
-    own_delays: Delays,
+    own_delays: WorstDelay,
     watch: Watch,
 }
 
@@ -72,7 +72,7 @@ impl Health {
         let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
         Health {
             peers: peers.into_iter().map(fresh).collect(),
-            own_delays: Delays::default(),
+            own_delays: WorstDelay::default(),
             watch: Watch::default(),
         }
     }
@@ -139,7 +139,7 @@ impl Health {
         is_cheap: bool,
         timing: &Timing,
         now: Now,
-    ) -> Option<Finding> {
+    ) -> Option<WatchAction> {
         self.watch.set_master(master, now);
         let peer = self.peers.get_mut(&master?).filter(|peer| is_cheap && !peer.overdue)?;
         let finding = self.watch.look(
@@ -147,7 +147,7 @@ impl Health {
             timing.silence_ms,
             now,
         )?;
-        peer.overdue = finding != Finding::Ask;
+        peer.overdue = finding != WatchAction::Ask;
         Some(finding)
     }
 

@@ -18,7 +18,7 @@ use crate::types::{NodeId, Now};
 
 /// What the leader remembers of planned work.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Planned {
+pub(super) struct PlannedWork {
     expiry: Retry,
     handed_over: HoldDown,
     /// The master's newest transaction, and since when it is the newest.
@@ -62,7 +62,7 @@ impl Controller {
     }
 }
 
-impl Planned {
+impl PlannedWork {
     fn drained(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
         let transfer_target = view

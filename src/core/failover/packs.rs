@@ -16,7 +16,7 @@ use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, P
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, View, name};
-use crate::control::{Member, Pack, Phase, Refusal, Rested, Role, Settings};
+use crate::control::{LastPackEnd, Member, Pack, Phase, Refusal, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
@@ -28,9 +28,9 @@ const AUTOMATIC: &str = "automatic";
 /// What this leader remembers about packs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Packs {
-    running: Running,
+    running: ActivePack,
     /// The end of the last pack, and when this leader first saw it.
-    rested: Option<(Rested, Now)>,
+    rested: Option<(LastPackEnd, Now)>,
     /// The last reported reason why a pack that is due does not begin.
     waits: String,
     /// Since when a pack would remove damage.
@@ -39,10 +39,10 @@ pub(super) struct Packs {
 
 /// What the leader remembers about the pack in progress.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Running {
+struct ActivePack {
     /// The pack; None if there is none.
     of: Option<PackId>,
-    turns: BTreeMap<NodeId, Turn>,
+    turns: BTreeMap<NodeId, BuildTurn>,
     majority_ready: Option<Now>,
     /// Since when no remaining node could build, although too few have.
     nobody_left: Option<Now>,
@@ -54,14 +54,14 @@ struct Running {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Turn {
+struct BuildTurn {
     told: Retry,
     /// The last progress of the node, and when it was made.
     at: (String, u64),
     since: Now,
 }
 
-impl Running {
+impl ActivePack {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
     fn transfer_target(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
@@ -87,7 +87,7 @@ impl Running {
 
     /// Whether the node has made progress lately, or has not started yet.
     fn makes_progress(&self, view: &View<'_>, node: NodeId) -> bool {
-        let stands = |turn: &Turn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
+        let stands = |turn: &BuildTurn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
         !self.turns.get(&node).is_some_and(stands)
     }
 }
@@ -101,7 +101,7 @@ impl Controller {
         // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
         let of = view.state.pack().map(|pack| pack.id);
         if self.packs.running.of != of {
-            self.packs.running = Running { of, ..Running::default() };
+            self.packs.running = ActivePack { of, ..ActivePack::default() };
         }
         let since = self.packs.damaged.unwrap_or(view.now);
         self.packs.damaged = removes_damage(view).then_some(since);
@@ -293,7 +293,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let now = view.now;
-        let turn = self.packs.running.turns.entry(node).or_insert_with(|| Turn {
+        let turn = self.packs.running.turns.entry(node).or_insert_with(|| BuildTurn {
             told: Retry::default(),
             at: progress(view, pack, node),
             since: now,

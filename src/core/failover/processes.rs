@@ -20,12 +20,12 @@ pub struct Processes {
     believed: Option<u64>,
     replaced: VecDeque<u64>,
     /// The process of the last heartbeat that has arrived, whether that was believed or not.
-    newest: Option<Run>,
+    newest: Option<HeartbeatRun>,
 }
 
 /// Heartbeats of one process, without one of another process in between.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Run {
+struct HeartbeatRun {
     boot: u64,
     first: Now,
     last: Now,
@@ -34,7 +34,7 @@ struct Run {
 impl Processes {
     pub fn on_arrived(&mut self, boot: u64, now: Now) {
         let first = self.newest.filter(|run| run.boot == boot).map_or(now, |run| run.first);
-        self.newest = Some(Run { boot, first, last: now });
+        self.newest = Some(HeartbeatRun { boot, first, last: now });
     }
 
     pub fn on_believed(&mut self, boot: u64) {

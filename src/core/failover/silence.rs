@@ -17,7 +17,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::timing::Timing;
-use super::watch::Signs;
+use super::watch::PeerActivity;
 use crate::delays::PULSE_EVERY_MS;
 use crate::mutants::{self, Mutant};
 use crate::types::Now;
@@ -29,14 +29,14 @@ const MARGIN: u64 = 8;
 
 /// The worst recent delay of something that should be regular. It is remembered for one to two periods.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Delays<const PERIOD_MS: u64 = 60_000> {
+pub struct WorstDelay<const PERIOD_MS: u64 = 60_000> {
     /// In the present period, and in the one before it.
     worst_ms: [u64; 2],
     /// The beginning of the present period.
     since: Now,
 }
 
-impl<const PERIOD_MS: u64> Delays<PERIOD_MS> {
+impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     pub fn note(&mut self, late_ms: u64, now: Now) {
         if now.since_ms(self.since) >= PERIOD_MS {
             (self.worst_ms, self.since) = ([0, self.worst_ms[0]], now);
@@ -57,9 +57,9 @@ impl<const PERIOD_MS: u64> Delays<PERIOD_MS> {
 pub struct Pulses {
     first: Now,
     last: Now,
-    delays: Delays,
+    delays: WorstDelay,
     /// The delays of the last seconds; None if the peer answers no question.
-    recent: Option<Delays<4000>>,
+    recent: Option<WorstDelay<4000>>,
 }
 
 impl Pulses {
@@ -68,7 +68,7 @@ impl Pulses {
         Pulses {
             first: now,
             last: now,
-            delays: Delays { since: now, ..Delays::default() },
+            delays: WorstDelay { since: now, ..WorstDelay::default() },
             recent: None,
         }
     }
@@ -90,10 +90,10 @@ impl Pulses {
     }
 
     /// None if the peer is not to be judged by questions. `heard`: when its last other message arrived.
-    pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<Signs> {
+    pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<PeerActivity> {
         let recent = self.recent.as_ref().filter(|_| self.are_enough(timing))?;
         let last = if heard.mono_us > self.last.mono_us { heard } else { self.last };
-        Some(Signs { last, delay_ms: recent.worst_ms().max(self.late_ms(heard)) })
+        Some(PeerActivity { last, delay_ms: recent.worst_ms().max(self.late_ms(heard)) })
     }
 
     fn are_enough(&self, timing: &Timing) -> bool {
@@ -108,7 +108,13 @@ impl Pulses {
 
     /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived. `own`:
     /// the delays of this node's timer. While this node stalls, all others seem silent.
-    pub fn exceeded_ms(&self, heard: Now, own: &Delays, timing: &Timing, now: Now) -> Option<u64> {
+    pub fn exceeded_ms(
+        &self,
+        heard: Now,
+        own: &WorstDelay,
+        timing: &Timing,
+        now: Now,
+    ) -> Option<u64> {
         // A pulse that other messages have overtaken is late, even if it never arrives.
         let worst_ms = self.delays.worst_ms().max(own.worst_ms()).max(self.late_ms(heard));
         let limit_ms = (PULSE_EVERY_MS + MARGIN * worst_ms).max(LIMIT_MS_MIN);
@@ -136,7 +142,7 @@ mod tests {
     }
 
     /// After how much silence the peer is overdue, if ever.
-    fn limit_ms(pulses: &Pulses, own: &Delays, timing: &Timing) -> Option<u64> {
+    fn limit_ms(pulses: &Pulses, own: &WorstDelay, timing: &Timing) -> Option<u64> {
         let last_ms = pulses.last.mono_us / 1000;
         (0..2000)
             .find(|ms| pulses.exceeded_ms(pulses.last, own, timing, at(last_ms + ms)).is_some())
@@ -145,7 +151,7 @@ mod tests {
     #[test]
     fn the_limit_follows_the_worst_recent_delay() {
         let limit = |seconds, late_ms| {
-            limit_ms(&pulses(seconds, late_ms), &Delays::default(), &Timing::default())
+            limit_ms(&pulses(seconds, late_ms), &WorstDelay::default(), &Timing::default())
         };
         assert_eq!(limit(9, 0), None, "too few pulses to judge by");
         assert_eq!(limit(10, 0), Some(200));
@@ -158,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_node_that_stalls_itself_blames_no_other() {
-        let mut own = Delays::default();
+        let mut own = WorstDelay::default();
         own.note(180, at(10_200));
         assert_eq!(limit_ms(&pulses(10, 0), &own, &Timing::default()), None);
     }
@@ -166,12 +172,12 @@ mod tests {
     #[test]
     fn a_configured_silence_is_not_shortened() {
         let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
-        assert_eq!(limit_ms(&pulses(10, 0), &Delays::default(), &fixed), None);
+        assert_eq!(limit_ms(&pulses(10, 0), &WorstDelay::default(), &fixed), None);
     }
 
     #[test]
     fn a_busy_core_is_not_overdue_nor_one_whose_pulses_are_held_up() {
-        let (pulses, own, timing) = (pulses(10, 0), Delays::default(), Timing::default());
+        let (pulses, own, timing) = (pulses(10, 0), WorstDelay::default(), Timing::default());
         assert_eq!(pulses.exceeded_ms(at(9600), &own, &timing, at(10_040)), None);
         assert_eq!(pulses.exceeded_ms(at(11_000), &own, &timing, at(11_400)), None);
     }

@@ -31,7 +31,7 @@ const HALF_LIFE_MS: u64 = 1_800_000;
 
 /// What has arrived from a peer.
 #[derive(Clone, Copy)]
-pub struct Signs {
+pub struct PeerActivity {
     pub last: Now,
     /// The worst recent delay of a pulse or an answer.
     pub delay_ms: u64,
@@ -39,7 +39,7 @@ pub struct Signs {
 
 /// What the caller must do.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum WatchAction {
     Ask,
     Overdue { limit_ms: u64 },
 }
@@ -121,7 +121,7 @@ impl Watch {
     }
 
     /// To be called after `set_master`, unless the master is overdue already. No limit reaches `silence_ms`.
-    pub fn look(&mut self, signs: Signs, silence_ms: u64, now: Now) -> Option<Finding> {
+    pub fn look(&mut self, signs: PeerActivity, silence_ms: u64, now: Now) -> Option<WatchAction> {
         let added_ms = self.added_ms(now);
         let master = self.master.as_mut()?;
         let answer_ms = ANSWER_MS_MIN.max(MARGIN * signs.delay_ms) + added_ms / QUESTIONS;
@@ -143,7 +143,7 @@ impl Watch {
                     soon_us: now.mono_us + limit_ms * 1000,
                     is_back: false,
                 });
-                return Some(Finding::Overdue { limit_ms });
+                return Some(WatchAction::Overdue { limit_ms });
             }
             (master.suspicion, master.is_busy) = (Some((in_vain, now)), false);
             self.due_us = Some(now.mono_us + answer_ms * 1000);
@@ -155,7 +155,7 @@ impl Watch {
         }
         master.measured = Retry::since(now);
         master.asked.get_or_insert(now);
-        Some(Finding::Ask)
+        Some(WatchAction::Ask)
     }
 
     /// When `look` must be called, in microseconds of the monotonic clock.
@@ -181,13 +181,13 @@ mod tests {
         delay_ms: u64,
         every_ms: usize,
     ) -> Option<u64> {
-        let signs = Signs { last: at(from_ms), delay_ms };
+        let signs = PeerActivity { last: at(from_ms), delay_ms };
         watch.set_master(Some(MASTER), signs.last);
-        assert_eq!(watch.look(signs, 500, signs.last), Some(Finding::Ask));
+        assert_eq!(watch.look(signs, 500, signs.last), Some(WatchAction::Ask));
         watch.on_answer(MASTER, signs.last);
         watch.on_busy(MASTER);
         (0..1000).step_by(every_ms).find(|ms| {
-            matches!(watch.look(signs, 500, at(from_ms + ms)), Some(Finding::Overdue { .. }))
+            matches!(watch.look(signs, 500, at(from_ms + ms)), Some(WatchAction::Overdue { .. }))
         })
     }
 

@@ -31,7 +31,7 @@ use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
 use super::handlers::status::{admin, copies, heartbeats};
-use crate::control::{Applied, Mastership, Phase, State};
+use crate::control::{ApplyOutcome, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
@@ -561,7 +561,7 @@ impl Core {
         let applied = self.cx.control.apply(index, &command);
         self.admin.on_asked_applied(&command, outdated, &applied, &mut self.cx);
         match applied {
-            Applied::Changed => {
+            ApplyOutcome::Changed => {
                 self.on_control_changed(&before);
                 match &command.kind {
                     Some(CommandKind::Barrier(it)) => self.role.on_barrier(it, &mut self.cx),
@@ -572,7 +572,7 @@ impl Core {
                     _ => {}
                 }
             }
-            Applied::Refused(why) => {
+            ApplyOutcome::Refused(why) => {
                 slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
                 self.leader.on_state_changed();
             }

@@ -8,7 +8,7 @@ use packmaster_proto::control::{
 };
 
 use crate::control::legacy::decided_on;
-use crate::control::{self, Applied};
+use crate::control::{self, ApplyOutcome};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
 use crate::node::state::voter;
@@ -92,7 +92,7 @@ pub(super) fn decide(core: &mut Core, kind: command::Kind) {
     let kind = decided_on(&core.cx.control, kind);
     let command = control::command(core.cx.control.epoch(), 1, NodeId(1), kind);
     let applied = core.cx.control.apply(core.cx.control.applied() + 1, &command);
-    assert_eq!(applied, Applied::Changed);
+    assert_eq!(applied, ApplyOutcome::Changed);
 }
 
 /// Elects node 2 in this generation. The greatest reported position is that of node 1.

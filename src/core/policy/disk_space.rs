@@ -39,22 +39,22 @@ pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
     bytes(*free_bytes),
     bytes(*needed_bytes)
 )]
-pub struct TooLittle {
+pub struct SpaceShortage {
     free_bytes: u64,
     needed_bytes: u64,
 }
 
 /// Checks that the node has enough space for a pack, or can free it.
-pub fn check(beat: &Beat) -> Result<(), TooLittle> {
+pub fn check(beat: &Beat) -> Result<(), SpaceShortage> {
     let needed = for_pack(beat.file_bytes, beat.garbage_bytes);
     enough(beat.free_bytes.saturating_add(beat.releasable_bytes), needed)
 }
 
 /// Checks that `needed_bytes` are free.
-pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), TooLittle> {
+pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), SpaceShortage> {
     match free_bytes >= needed_bytes {
         true => Ok(()),
-        false => Err(TooLittle { free_bytes, needed_bytes }),
+        false => Err(SpaceShortage { free_bytes, needed_bytes }),
     }
 }
 

@@ -16,29 +16,29 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::control::ArchiveReport;
 
-use super::way_back::WayBack;
+use super::way_back::PreRestoreFiles;
 use crate::control::Settings;
 
 /// A file of an older generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Old {
+pub struct OldGeneration {
     pub generation: u64,
     pub bytes: u64,
 }
 
 /// Another member that has data.
-pub struct Other {
+pub struct OtherMember {
     pub name: String,
     /// As it has last reported; None if it was not seen since this node started.
     pub generation: Option<u64>,
     pub answers: bool,
 }
 
-impl Other {
+impl OtherMember {
     /// The archive needs files like a member that is away.
-    pub fn archive(report: Option<&ArchiveReport>) -> Other {
+    pub fn archive(report: Option<&ArchiveReport>) -> OtherMember {
         let generation = report.map(|report| report.generation);
-        Other { name: "the archive".into(), generation, answers: false }
+        OtherMember { name: "the archive".into(), generation, answers: false }
     }
 }
 
@@ -47,18 +47,18 @@ pub struct Rules<'a> {
     pub settings: &'a Settings,
     /// From this node's configuration.
     pub keep_generations: u64,
-    pub members: &'a [Other],
+    pub members: &'a [OtherMember],
     /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
     /// Ages count up to this time, which is earlier while the clock is in doubt.
     pub ages_wall_us: u64,
-    pub ways_back: &'a [WayBack],
+    pub ways_back: &'a [PreRestoreFiles],
 }
 
 /// Why a file of an older generation is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Why {
+pub enum KeepReason {
     /// These members do not have the current generation yet.
     Needed(Vec<String>),
     /// Because of `keep.generations` or the configuration's `keep_generations`.
@@ -72,7 +72,7 @@ pub enum Why {
 }
 
 /// The reason why each file is kept, in the given order; None if it can be removed.
-pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
+pub fn why_kept(files: &[OldGeneration], rules: &Rules<'_>) -> Vec<Option<KeepReason>> {
     let mut newest_first: Vec<usize> = (0..files.len()).collect();
     newest_first.sort_by_key(|nth| std::cmp::Reverse(files[*nth].generation));
     let mut why = vec![None; files.len()];
@@ -85,7 +85,7 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
         }
         let with_it = bytes.saturating_add(file.bytes);
         is_full |= rules.settings.keep_bytes != 0 && with_it > rules.settings.keep_bytes;
-        let needs = |member: &&Other| {
+        let needs = |member: &&OtherMember| {
             if is_full {
                 generations == 1 && member.answers && member.generation == Some(file.generation)
             } else {
@@ -95,11 +95,11 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
         let needed_by: Vec<String> =
             rules.members.iter().filter(needs).map(|member| member.name.clone()).collect();
         why[nth] = match () {
-            () if !needed_by.is_empty() => Some(Why::Needed(needed_by)),
+            () if !needed_by.is_empty() => Some(KeepReason::Needed(needed_by)),
             () if is_full => None,
-            () if generations <= rules.count() => Some(Why::Number),
-            () if rules.is_young(file.generation, rules.now_wall_us) => Some(Why::Age),
-            () if rules.is_young(file.generation, rules.ages_wall_us) => Some(Why::Clock),
+            () if generations <= rules.count() => Some(KeepReason::Number),
+            () if rules.is_young(file.generation, rules.now_wall_us) => Some(KeepReason::Age),
+            () if rules.is_young(file.generation, rules.ages_wall_us) => Some(KeepReason::Clock),
             () => None,
         };
         if why[nth].is_some() {
@@ -107,8 +107,8 @@ pub fn why_kept(files: &[Old], rules: &Rules<'_>) -> Vec<Option<Why>> {
         }
         let way_back =
             rules.ways_back.iter().rfind(|way| way.generations.contains(&file.generation));
-        if let Some(way) = way_back.filter(|_| !matches!(why[nth], Some(Why::Needed(_)))) {
-            why[nth] = Some(Why::Restore { until_wall_us: way.until_wall_us });
+        if let Some(way) = way_back.filter(|_| !matches!(why[nth], Some(KeepReason::Needed(_)))) {
+            why[nth] = Some(KeepReason::Restore { until_wall_us: way.until_wall_us });
         }
     }
     why
@@ -134,10 +134,13 @@ mod tests {
     const DAY_US: u64 = 86_400_000_000;
 
     /// Generations 1 to 5, where generation n became current on day n, with 10 bytes each. It is day 6.
-    fn kept(settings: &[(&str, &str)], members: &[(&str, Option<u64>, bool)]) -> Vec<Option<Why>> {
+    fn kept(
+        settings: &[(&str, &str)],
+        members: &[(&str, Option<u64>, bool)],
+    ) -> Vec<Option<KeepReason>> {
         let texts = settings.iter().map(|(name, text)| (name.to_string(), text.to_string()));
         let settings = Settings::from_texts(&texts.collect());
-        let other = |&(name, generation, answers): &(&str, _, _)| Other {
+        let other = |&(name, generation, answers): &(&str, _, _)| OtherMember {
             name: name.to_owned(),
             generation,
             answers,
@@ -152,7 +155,8 @@ mod tests {
             ages_wall_us: 6 * DAY_US,
             ways_back: &[],
         };
-        let files: Vec<Old> = (1..=4).map(|generation| Old { generation, bytes: 10 }).collect();
+        let files: Vec<OldGeneration> =
+            (1..=4).map(|generation| OldGeneration { generation, bytes: 10 }).collect();
         why_kept(&files, &rules)
     }
 
@@ -160,8 +164,8 @@ mod tests {
 
     #[test]
     fn by_number_age_and_space() {
-        let number = || Some(Why::Number);
-        let age = || Some(Why::Age);
+        let number = || Some(KeepReason::Number);
+        let age = || Some(KeepReason::Age);
         assert_eq!(kept(&[], ALL_MOVED), [None, None, None, number()], "as configured");
         let three = ("keep.generations", "3");
         assert_eq!(kept(&[three], ALL_MOVED), [None, number(), number(), number()]);
@@ -184,16 +188,20 @@ mod tests {
             since_wall_us: &(1..=5).map(|number| (number, number * DAY_US)).collect(),
             now_wall_us: 400 * DAY_US,
             ages_wall_us: 6 * DAY_US,
-            ways_back: &[WayBack { restore: 2, generations: 1..=1, until_wall_us: 7 }],
+            ways_back: &[PreRestoreFiles { restore: 2, generations: 1..=1, until_wall_us: 7 }],
         };
-        let files = Vec::from_iter((1..=4).map(|generation| Old { generation, bytes: 10 }));
-        let way_back = Some(Why::Restore { until_wall_us: 7 });
-        assert_eq!(why_kept(&files, &rules), [way_back, None, Some(Why::Clock), Some(Why::Number)]);
+        let files =
+            Vec::from_iter((1..=4).map(|generation| OldGeneration { generation, bytes: 10 }));
+        let way_back = Some(KeepReason::Restore { until_wall_us: 7 });
+        assert_eq!(
+            why_kept(&files, &rules),
+            [way_back, None, Some(KeepReason::Clock), Some(KeepReason::Number)]
+        );
     }
 
     #[test]
     fn files_that_a_member_needs_stay_and_the_member_is_named() {
-        let needed = || Some(Why::Needed(vec!["n3".to_owned()]));
+        let needed = || Some(KeepReason::Needed(vec!["n3".to_owned()]));
         let behind = [("n1", Some(5), true), ("n3", Some(3), false)];
         assert_eq!(kept(&[], &behind), [None, None, needed(), needed()]);
         let unheard = [("n1", Some(5), true), ("n3", None, false)];
@@ -203,7 +211,7 @@ mod tests {
     /// Regression: a dead member made the others keep every generation, until their disks were full.
     #[test]
     fn no_member_makes_a_node_keep_more_than_one_file_beyond_the_limit() {
-        let needed = || Some(Why::Needed(vec!["n3".to_owned()]));
+        let needed = || Some(KeepReason::Needed(vec!["n3".to_owned()]));
         // A dead member, one that has never run, and one that runs but does not catch up.
         for member in [("n3", Some(1), false), ("n3", None, false), ("n3", Some(1), true)] {
             assert_eq!(kept(&[("keep.bytes", "25")], &[member]), [None, None, needed(), needed()]);
@@ -231,7 +239,10 @@ mod tests {
             ways_back: &[],
         };
         let kept = |bytes: [u64; 3]| {
-            let files = bytes.iter().zip(2..).map(|(&bytes, generation)| Old { generation, bytes });
+            let files = bytes
+                .iter()
+                .zip(2..)
+                .map(|(&bytes, generation)| OldGeneration { generation, bytes });
             let why = why_kept(&files.collect::<Vec<_>>(), &rules);
             why.iter().map(Option::is_some).collect::<Vec<_>>()
         };

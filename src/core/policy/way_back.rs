@@ -9,7 +9,7 @@ const KEPT_US: u64 = 86_400_000_000;
 
 /// The files that have the state before one restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WayBack {
+pub struct PreRestoreFiles {
     /// The generation that the restore has made.
     pub restore: u64,
     pub generations: RangeInclusive<u64>,
@@ -22,14 +22,14 @@ pub fn ways_back(
     record: impl Fn(u64) -> Option<GenerationRecord>,
     released: u64,
     ages_wall_us: u64,
-) -> Vec<WayBack> {
+) -> Vec<PreRestoreFiles> {
     let of = |restore: &Restore| {
         let (number, record) = (restore.generation, record(restore.generation)?);
         // If there were commits while the restore ran, only its own file says which of them was the last.
         let last = if restore.opened_seq == record.cut_seq + 1 { number - 1 } else { number };
         let until_wall_us = record.since_wall_us.saturating_add(KEPT_US);
         let is_kept = number > released && ages_wall_us < until_wall_us;
-        is_kept.then_some(WayBack {
+        is_kept.then_some(PreRestoreFiles {
             restore: number,
             generations: number - 1..=last,
             until_wall_us,

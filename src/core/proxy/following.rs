@@ -9,7 +9,7 @@ use super::cache::Position;
 use super::nodes::{Choice, PendingWork};
 use super::{Proxy, ProxyRegistration, Stage, confirm};
 use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestKind};
-use crate::failover::watch::Finding;
+use crate::failover::watch::WatchAction;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
 use crate::replication::requests::{self, Reply, Request};
@@ -151,8 +151,8 @@ impl Proxy {
         let ProxyRegistration { requests, loads, .. } = &self.enrollment;
         let clients_wait = !requests.is_empty() || loads.oldest().is_some();
         match self.nodes.watch(clients_wait, self.now).zip(self.nodes.followed()) {
-            Some((Finding::Ask, link)) => self.ping(link),
-            Some((Finding::Overdue { .. }, _)) => self.choose_node(),
+            Some((WatchAction::Ask, link)) => self.ping(link),
+            Some((WatchAction::Overdue { .. }, _)) => self.choose_node(),
             None => {}
         }
     }

@@ -16,7 +16,7 @@ use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
     OLDER_EPOCH_MS, WRITING_MS,
 };
-use crate::failover::watch::Finding;
+use crate::failover::watch::WatchAction;
 use crate::types::{Epoch, LinkId, Now, Seq};
 
 /// A node is near if its round trip takes at most twice the shortest one plus this, in microseconds.
@@ -393,7 +393,7 @@ impl Nodes {
     }
 
     /// To be called after every input. After `Ask` the followed node must get a ping, and otherwise `choose` must be called.
-    pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<Finding> {
+    pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
         let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
         // If a change has not helped, the longer limits apply.
         let is_urgent = clients_wait && self.progress.in_vain == 0;

@@ -93,7 +93,7 @@ fn name(leader: &Option<NodeId>) -> String {
 
 /// What the caller must do, in this order: apply `restore`, apply `committed`, persist, send.
 #[derive(Debug, Default, PartialEq)]
-pub struct Polled {
+pub struct RaftOutput {
     /// May be sent at once, in this order.
     pub messages: Vec<RaftMessage>,
     /// The caller makes this record durable and then calls `Driver::persisted` with the number. Never an empty record,
@@ -106,9 +106,9 @@ pub struct Polled {
     pub committed: Vec<(u64, Bytes)>,
 }
 
-impl Polled {
+impl RaftOutput {
     pub fn is_empty(&self) -> bool {
-        *self == Polled::default()
+        *self == RaftOutput::default()
     }
 }
 
@@ -154,7 +154,7 @@ pub struct Driver {
     records: u64,
     applied: u64,
     /// Output that was produced outside `poll`.
-    out: Polled,
+    out: RaftOutput,
     /// A new commit index gets no record of its own.
     commit_waits: bool,
 }
@@ -200,7 +200,7 @@ impl Driver {
             outstanding: None,
             records: 0,
             applied,
-            out: Polled { restore, ..Default::default() },
+            out: RaftOutput { restore, ..Default::default() },
             commit_waits: false,
         })
     }
@@ -411,7 +411,7 @@ impl Driver {
     }
 
     /// Returns everything that may be done now. Empty if there is nothing new.
-    pub fn poll(&mut self) -> Polled {
+    pub fn poll(&mut self) -> RaftOutput {
         while self.node.has_ready() {
             self.take_ready();
         }

@@ -79,7 +79,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// What one copy has at an offset.
-enum At<'a> {
+enum RecordAtOffset<'a> {
     Good {
         seq: u64,
         payload: &'a [u8],
@@ -92,25 +92,25 @@ enum At<'a> {
     Bad,
 }
 
-fn record_at(file: &[u8], offset: usize, generation: u64) -> At<'_> {
+fn record_at(file: &[u8], offset: usize, generation: u64) -> RecordAtOffset<'_> {
     let rest = file.get(offset..).unwrap_or_default();
     if rest.is_empty() {
-        return At::Absent;
+        return RecordAtOffset::Absent;
     }
     let Some((header, rest)) = rest.split_at_checked(RECORD_HEADER) else {
-        return At::Incomplete;
+        return RecordAtOffset::Incomplete;
     };
     if crc32c::crc32c(&header[..24]) != u32_at(header, 24) || u64_at(header, 4) != generation {
-        return At::Bad;
+        return RecordAtOffset::Bad;
     }
     let length = u32_at(header, 0) as usize;
     let Some(payload) = rest.get(..length) else {
-        return At::Incomplete;
+        return RecordAtOffset::Incomplete;
     };
     if crc32c::crc32c(payload) != u32_at(header, 20) {
-        return At::Bad;
+        return RecordAtOffset::Bad;
     }
-    At::Good { seq: u64_at(header, 12), payload, end: offset + RECORD_HEADER + length }
+    RecordAtOffset::Good { seq: u64_at(header, 12), payload, end: offset + RECORD_HEADER + length }
 }
 
 /// The log as both copies of one generation show it.
@@ -138,17 +138,23 @@ pub fn read_copies<'a>(a: &'a [u8], b: &'a [u8], generation: u64) -> Result<Cont
             contents.payloads.is_empty() || Some(seq) == next
         };
         let pair = [a, b].map(|file| match record_at(file, contents.end, generation) {
-            At::Good { seq, .. } if !wanted(seq) => At::Bad,
+            RecordAtOffset::Good { seq, .. } if !wanted(seq) => RecordAtOffset::Bad,
             at => at,
         });
-        contents.whole &=
-            matches!(pair, [At::Good { .. }, At::Good { .. }] | [At::Absent, At::Absent]);
+        contents.whole &= matches!(
+            pair,
+            [RecordAtOffset::Good { .. }, RecordAtOffset::Good { .. }]
+                | [RecordAtOffset::Absent, RecordAtOffset::Absent]
+        );
         match pair {
-            [At::Good { seq, payload, end }, _] | [_, At::Good { seq, payload, end }] => {
+            [RecordAtOffset::Good { seq, payload, end }, _]
+            | [_, RecordAtOffset::Good { seq, payload, end }] => {
                 contents.payloads.push(payload);
                 (contents.last_seq, contents.end) = (seq, end);
             }
-            [_, At::Bad] => return Err(damage(&contents, "both copies are damaged here")),
+            [_, RecordAtOffset::Bad] => {
+                return Err(damage(&contents, "both copies are damaged here"));
+            }
             [_, _] => break,
         }
     }
@@ -169,8 +175,8 @@ fn damage(contents: &Contents<'_>, why: &'static str) -> Damage {
 /// tried.
 fn good_after(file: &[u8], contents: &Contents<'_>, generation: u64) -> bool {
     (contents.end + 1..file.len()).any(|offset| match record_at(file, offset, generation) {
-        At::Good { seq, .. } => seq > contents.last_seq,
-        At::Absent | At::Incomplete | At::Bad => false,
+        RecordAtOffset::Good { seq, .. } => seq > contents.last_seq,
+        RecordAtOffset::Absent | RecordAtOffset::Incomplete | RecordAtOffset::Bad => false,
     })
 }
 

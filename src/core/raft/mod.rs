@@ -37,5 +37,5 @@ mod mem;
 pub(crate) mod test_disk;
 
 pub use driver::{BUSY, Driver, asks_for_vote};
-pub(crate) use driver::{DriverError, HEARTBEAT, Polled};
+pub(crate) use driver::{DriverError, HEARTBEAT, RaftOutput};
 pub use log::{RaftLog, RaftLogError, Recovered};

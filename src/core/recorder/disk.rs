@@ -11,22 +11,22 @@ use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the core.
 pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-    Arc::new(Recorded { name: String::new(), real: Some(disk) })
+    Arc::new(RecordedFile { name: String::new(), real: Some(disk) })
 }
 
-struct Recorded<T: ?Sized> {
+struct RecordedFile<T: ?Sized> {
     name: String,
     real: Option<Arc<T>>,
 }
 
-impl<T: ?Sized> Recorded<T> {
+impl<T: ?Sized> RecordedFile<T> {
     fn real(&self) -> &T {
         self.real.as_deref().expect("a replay reads only from the recording")
     }
 }
 
 fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-    Arc::new(Recorded { name: real.name().to_owned(), real: Some(real) })
+    Arc::new(RecordedFile { name: real.name().to_owned(), real: Some(real) })
 }
 
 macro_rules! recorded {
@@ -37,7 +37,7 @@ macro_rules! recorded {
     )*};
 }
 
-impl Disk for Recorded<dyn Disk> {
+impl Disk for RecordedFile<dyn Disk> {
     recorded! {
         exists(name: &str) -> Result<bool, DiskError>;
         rename(from: &str, to: &str) -> Result<(), DiskError>;
@@ -62,7 +62,7 @@ impl Disk for Recorded<dyn Disk> {
     }
 }
 
-impl DiskFile for Recorded<dyn DiskFile> {
+impl DiskFile for RecordedFile<dyn DiskFile> {
     recorded! {
         is_named(name: &str) -> Result<bool, DiskError>;
         lead_to(name: &str) -> Result<(), DiskError>;
@@ -112,7 +112,7 @@ impl Serialize for dyn DiskFile {
 
 impl<'de> Deserialize<'de> for Box<dyn DiskFile> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Ok(Box::new(Recorded::<dyn DiskFile> { name: String::deserialize(from)?, real: None }))
+        Ok(Box::new(RecordedFile::<dyn DiskFile> { name: String::deserialize(from)?, real: None }))
     }
 }
 
@@ -125,6 +125,6 @@ impl Serialize for dyn Disk {
 impl<'de> Deserialize<'de> for Box<dyn Disk> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         <()>::deserialize(from)?;
-        Ok(Box::new(Recorded::<dyn Disk> { name: String::new(), real: None }))
+        Ok(Box::new(RecordedFile::<dyn Disk> { name: String::new(), real: None }))
     }
 }

@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 pub use describe::task as describe_task;
 pub use disk::recorded;
-pub use replay::{Outcome, Recording, ReplayError, Replayed, Shown};
+pub use replay::{Outcome, Recording, ReplayError, Replayed, StepDescription};
 use serde::{Deserialize, Serialize};
 
 use crate::node::{Action, Core, Input, Poll};
@@ -202,3 +202,7 @@ fn end_frame(tape: &mut ReplayLog, at: usize) {
     let len = u32::try_from(tape.bytes.len() - at - 4).expect("a ring is smaller than 4 GiB");
     tape.bytes[at..at + 4].copy_from_slice(&len.to_be_bytes());
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::StepDescription as Shown;

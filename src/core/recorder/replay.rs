@@ -38,7 +38,7 @@ pub struct Recording {
 }
 
 /// One replayed step, for people. It has lengths and checksums in place of the data of objects.
-pub struct Shown {
+pub struct StepDescription {
     /// Counted from the start of the core.
     pub number: u64,
     /// The time that the core was told.
@@ -103,7 +103,7 @@ impl Recording {
     pub fn replay(
         &self,
         log: &Logger,
-        show: &mut dyn FnMut(Shown),
+        show: &mut dyn FnMut(StepDescription),
     ) -> Result<Replayed, ReplayError> {
         let mut done = Replayed::default();
         for mut segment in self.segments.iter().cloned() {
@@ -114,7 +114,7 @@ impl Recording {
                 if done.steps == 0 {
                     (done.first, done.last) = (number, number);
                 }
-                show(Shown {
+                show(StepDescription {
                     number,
                     gap: number.saturating_sub(done.last).saturating_sub(1),
                     ..shown
@@ -130,7 +130,7 @@ impl Recording {
     }
 }
 
-fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayError> {
+fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
     let (now, input, poll): (Now, Input, Poll) = replay_log::take(&mut bytes)?;
     let (told, is_routine, mut out) =
@@ -150,7 +150,7 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, Shown), ReplayErr
     let is_routine =
         is_routine && outcome == Outcome::Same && out.iter().all(describe::is_routine_action);
     let actions = out.iter().map(describe::action).collect();
-    Ok((outcome, Shown { number: 0, now, gap: 0, input: told, actions, is_routine }))
+    Ok((outcome, StepDescription { number: 0, now, gap: 0, input: told, actions, is_routine }))
 }
 
 fn frame(bytes: &mut Bytes) -> Result<Bytes, ReplayError> {

@@ -10,7 +10,7 @@ mod nodes;
 mod packs;
 
 use maud::{DOCTYPE, Markup, html};
-use packmaster_core::admin::config::Shown;
+use packmaster_core::admin::config::ConfigListing;
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_core::admin::proxies::clients;
@@ -22,7 +22,7 @@ use super::timeline::Sample;
 pub struct Page {
     pub status: Status,
     pub history: History,
-    pub settings: Shown,
+    pub settings: ConfigListing,
     pub samples: Vec<Sample>,
     pub wall_us: u64,
     /// The length of the time axis, if the reader has chosen one.

@@ -1,6 +1,6 @@
 //! Advice for a cluster with its own certificate authority (CA), whose certificates are not made by hand.
 
-use super::{Advice, At};
+use super::{Advice, NodeLocation};
 use crate::admin::authority::{AuthorityStatus, lacks_ledger, report, running_holders};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
@@ -44,7 +44,7 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
 /// None if the problem ends by itself.
 fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice> {
     let is_enrolled = |node: &&NodeStatus| report(view, NodeId(node.id)).is_some();
-    let enrolled = |at: &At| status.node(&at.name).filter(is_enrolled);
+    let enrolled = |at: &NodeLocation| status.node(&at.name).filter(is_enrolled);
     Some(match advice {
         Advice::RenewAuthority { at, why } if enrolled(&at).is_some() => {
             Advice::ReplaceAuthority { why: format!("the certificate of {} {why}", at.name) }
@@ -87,8 +87,8 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
     })
 }
 
-fn at(view: &ClusterView, node: &NodeStatus) -> Option<At> {
-    Some(At::new(view, view.member(NodeId(node.id))?))
+fn at(view: &ClusterView, node: &NodeStatus) -> Option<NodeLocation> {
+    Some(NodeLocation::new(view, view.member(NodeId(node.id))?))
 }
 
 fn has_expired(node: &NodeStatus) -> bool {

@@ -5,7 +5,7 @@ use std::fmt;
 use packmaster_proto::control::container::Manager;
 use packmaster_proto::control::{Member, Process};
 
-use super::At;
+use super::NodeLocation;
 use crate::admin::authority::CONFIGURATION;
 use crate::admin::secrets::public_override;
 use crate::admin::shell::quoted;
@@ -14,7 +14,7 @@ use crate::storage::task::CURRENT;
 use crate::types::NodeId;
 
 /// "on host3: n3", or for the unit of a user "on host3, as ann: n3".
-impl fmt::Display for At {
+impl fmt::Display for NodeLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.process.as_ref().filter(|process| !process.unit_user.is_empty()) {
             Some(process) => write!(f, "on {}, as {}: {}", self.host, process.unit_user, self.name),
@@ -23,12 +23,12 @@ impl fmt::Display for At {
     }
 }
 
-impl At {
-    pub(super) fn new(view: &ClusterView, member: &Member) -> At {
+impl NodeLocation {
+    pub(super) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
         let beat = view.beat(NodeId(member.id));
         let process = beat.and_then(|beat| beat.report().process.as_ref()).filter(|it| it.pid != 0);
-        At {
+        NodeLocation {
             name: member.name.clone(),
             host: host.to_owned(),
             peer: member.peer.clone(),

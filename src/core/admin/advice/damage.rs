@@ -3,7 +3,7 @@
 use packmaster_proto::control::DamageContent;
 
 use super::lost::repair_from_backup;
-use super::{Advice, At};
+use super::{Advice, NodeLocation};
 use crate::admin::view::ClusterView;
 use crate::policy::eligible::damage;
 use crate::types::NodeId;
@@ -14,7 +14,7 @@ pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
         let has_it =
             |id| view.fresh_beat(id).and_then(damage).is_some_and(|bad| bad.content() == content);
         let member = view.data_members().find(|member| has_it(NodeId(member.id)))?;
-        Some(At::new(view, member))
+        Some(NodeLocation::new(view, member))
     };
     let (garbage, needed) = (first_with(DamageContent::Garbage), first_with(DamageContent::Needed));
     let is_hopeful = needed.is_none() && first_with(DamageContent::NotExamined).is_none();

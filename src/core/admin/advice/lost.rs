@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::{Beat, Member, QuarantineCause};
 
-use super::{Advice, At};
+use super::{Advice, NodeLocation};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::admin::words::NodeRole;
@@ -82,11 +82,11 @@ pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> 
         // One repaired file is enough for all that have the same damage.
         let first = view.data_members().find(is_stuck)?;
         return (first.id == member.id)
-            .then(|| Advice::RepairFromBackup { at: At::new(view, member) });
+            .then(|| Advice::RepairFromBackup { at: NodeLocation::new(view, member) });
     }
     let master = view.open_master().and_then(|id| view.fresh_beat(id));
     if master.is_some_and(|beat| eligible::damage(beat).is_none()) {
-        return Some(Advice::Watch { at: At::new(view, member) });
+        return Some(Advice::Watch { at: NodeLocation::new(view, member) });
     }
     let name = member.name.clone();
     let why = format!(
@@ -101,5 +101,5 @@ pub(super) fn repair_from_backup(view: &ClusterView) -> Option<Advice> {
     view.common_damage()?;
     let cost = |id| (view.fresh_beat(id).is_some(), view.open_master() == Some(id));
     let member = view.data_members().min_by_key(|it| cost(NodeId(it.id)))?;
-    Some(Advice::RepairFromBackup { at: At::new(view, member) })
+    Some(Advice::RepairFromBackup { at: NodeLocation::new(view, member) })
 }

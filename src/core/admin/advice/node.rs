@@ -3,7 +3,7 @@
 use packmaster_proto::control::{Member, OddityKind, QuarantineCause};
 
 use super::lost::{self, has_successor, is_first_start, others_suffice};
-use super::{Advice, At, signs};
+use super::{Advice, NodeLocation, signs};
 use crate::admin::certificate::expiry_text;
 use crate::admin::model::{CertificateStatus, NodeStatus};
 use crate::admin::view::ClusterView;
@@ -12,7 +12,7 @@ use crate::types::NodeId;
 
 /// The most urgent advice for this node.
 pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -> Option<Advice> {
-    let at = At::new(view, member);
+    let at = NodeLocation::new(view, member);
     if let Some(why) = node.stopped.clone() {
         return Some(Advice::FreeSpaceToStart { at, why });
     }
@@ -116,7 +116,7 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
-fn certificate_advice(at: At, it: &CertificateStatus) -> Advice {
+fn certificate_advice(at: NodeLocation, it: &CertificateStatus) -> Advice {
     let why =
         it.wrong.clone().unwrap_or_else(|| expiry_text(it.days_left, it.limited_by.as_deref()));
     match it.unused {

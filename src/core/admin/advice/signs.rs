@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::{Advice, At};
+use super::{Advice, NodeLocation};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::Status;
 use crate::admin::view::ClusterView;
@@ -42,7 +42,8 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
         }
     }
     given.extend(
-        view.slow_disks().map(|(it, ms)| Advice::MeasureDisk { at: At::new(view, it), ms }),
+        view.slow_disks()
+            .map(|(it, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, it), ms }),
     );
     given.extend(many_conflicts(view));
     given.extend(wrong_clocks(view));
@@ -103,7 +104,10 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCKS_APART_S_MAX);
     clocks
         .into_iter()
-        .map(|(ahead, it)| Advice::CheckClock { at: At::new(view, it), ahead_s: ahead - median })
+        .map(|(ahead, it)| Advice::CheckClock {
+            at: NodeLocation::new(view, it),
+            ahead_s: ahead - median,
+        })
         .collect()
 }
 

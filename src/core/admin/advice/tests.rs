@@ -2,9 +2,9 @@ use super::*;
 
 const STOP: &str = "packmaster serve --stop --data /srv/data";
 
-fn at(process: Option<Process>) -> At {
+fn at(process: Option<Process>) -> NodeLocation {
     let (name, host) = ("n3".to_owned(), "host3".to_owned());
-    At { name, host, peer: "host3:3972".to_owned(), process }
+    NodeLocation { name, host, peer: "host3:3972".to_owned(), process }
 }
 
 fn process(unit: &str) -> Process {

@@ -38,13 +38,13 @@ impl Trace {
         Trace { replica: state.clone(), state, index: 0 }
     }
 
-    fn apply_on(&mut self, epoch: Epoch, kind: Kind) -> Applied {
+    fn apply_on(&mut self, epoch: Epoch, kind: Kind) -> ApplyOutcome {
         let kind = decided_on(&self.state, kind);
         self.apply_late(epoch, kind)
     }
 
     /// Applies a command that was decided in the earlier epoch `epoch`, some Raft entries later.
-    fn apply_late(&mut self, epoch: Epoch, kind: Kind) -> Applied {
+    fn apply_late(&mut self, epoch: Epoch, kind: Kind) -> ApplyOutcome {
         self.index += 2;
         let command = command(epoch, 1000 + self.index, NodeId(1), kind);
         self.replica = State::decode(&self.replica.encode()).unwrap();
@@ -59,7 +59,7 @@ impl Trace {
     #[track_caller]
     fn ok(&mut self, kind: Kind) {
         let applied = self.apply_on(self.state.epoch(), kind);
-        assert_eq!(applied, Applied::Changed);
+        assert_eq!(applied, ApplyOutcome::Changed);
     }
 
     #[track_caller]
@@ -71,8 +71,8 @@ impl Trace {
     fn no_on(&mut self, epoch: Epoch, kind: Kind, why: &str) {
         let mut before = self.state.clone();
         match self.apply_on(epoch, kind) {
-            Applied::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
-            Applied::Changed => panic!("taken, should be refused: {why}"),
+            ApplyOutcome::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
+            ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
         before.applied = self.index;
         assert_eq!(before, self.state, "a refusal changes nothing");
@@ -83,8 +83,8 @@ impl Trace {
     fn late(&mut self, kind: &Kind, why: &str) {
         let mut before = self.state.clone();
         match self.apply_late(self.state.epoch(), kind.clone()) {
-            Applied::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
-            Applied::Changed => panic!("taken, should be refused: {why}"),
+            ApplyOutcome::Refused(reason) => assert!(reason.0.contains(why), "{reason}"),
+            ApplyOutcome::Changed => panic!("taken, should be refused: {why}"),
         }
         before.applied = self.index;
         assert_eq!(before, self.state, "a refusal changes nothing");
@@ -399,7 +399,7 @@ fn a_pack_goes_through_to_the_switch() {
     let ended = trace.state.history().find(|it| it.what == "generation" && it.number > 4).unwrap();
     let how = ": mark 0.0 s, build 0.0 s, switch 0.0 s; 286.1 MiB became 4.0 KiB";
     assert!(ended.why.ends_with(how), "{}", ended.why);
-    assert_eq!(trace.state.rested(), Rested { since_wall_us: ended.wall_us, failed: false });
+    assert_eq!(trace.state.rested(), LastPackEnd { since_wall_us: ended.wall_us, failed: false });
     let mut history = trace.state.history();
     assert!(history.any(|it| it.what == "generation" && it.asked_by == "bob@desk"));
 }
@@ -516,7 +516,7 @@ fn a_disk_is_bound_to_its_node_for_good() {
     trace.no_on(Epoch(1), up(2, 0xbb), "decided in epoch 1");
     for _ in 0..3 {
         let applied = trace.apply_on(Epoch(0), up(1, 0xcc));
-        assert!(matches!(applied, Applied::Refused(why) if why.0.contains("another disk")));
+        assert!(matches!(applied, ApplyOutcome::Refused(why) if why.0.contains("another disk")));
     }
     assert_eq!(trace.history(), ["member up", "member refused"], "once");
     let Kind::MemberUp(mut renamed) = up(2, 0xbb) else { unreachable!() };
@@ -582,9 +582,9 @@ fn history_and_generations_have_limits() {
 fn invalid_bytes_are_refused() {
     let mut state = State::new((1..=3).map(member));
     let refused = state.apply_bytes(4, b"\xff\xff");
-    assert!(matches!(refused, Applied::Refused(why) if why.0.contains("not a command")));
+    assert!(matches!(refused, ApplyOutcome::Refused(why) if why.0.contains("not a command")));
     let empty = state.apply_bytes(5, b"");
-    assert!(matches!(empty, Applied::Refused(why) if why.0.contains("unknown kind")));
+    assert!(matches!(empty, ApplyOutcome::Refused(why) if why.0.contains("unknown kind")));
     assert_eq!(state.applied(), 5);
 }
 
@@ -798,7 +798,7 @@ fn an_older_program_s_pack_gets_an_identity() {
     assert_ne!(state.pack().unwrap().id, PackId(0));
     assert_ne!(state.pack_again().unwrap().id, PackId(0));
     let cancel = command(state.epoch(), 1, NodeId(1), decided_on(&state, pack_cancel(2)));
-    assert_eq!(state.apply(trace.index + 1, &cancel), Applied::Changed);
+    assert_eq!(state.apply(trace.index + 1, &cancel), ApplyOutcome::Changed);
     assert_eq!((state.pack(), state.pack_again()), (None, None));
 }
 
@@ -837,7 +837,7 @@ fn a_log_of_a_program_without_identities_comes_to_the_same_state() {
         trace.index += 1;
         let mut command = command(trace.state.epoch(), 1000 + trace.index, NodeId(1), kind);
         command.format = 0;
-        assert_eq!(trace.state.apply(trace.index, &command), Applied::Changed, "{command:?}");
+        assert_eq!(trace.state.apply(trace.index, &command), ApplyOutcome::Changed, "{command:?}");
     };
     earlier(oids(1, 1000));
     earlier(pause(true));

@@ -77,7 +77,7 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
         let reason = Reason::Bootstrap.into();
         let kind = Kind::Fence(pb::FenceCommand { epoch, reason, ..Default::default() });
         let command = crate::control::command(state.epoch(), 0, NodeId(1), kind);
-        assert_eq!(state.apply(index, &command), crate::control::Applied::Changed);
+        assert_eq!(state.apply(index, &command), crate::control::ApplyOutcome::Changed);
         state.fencing().expect("fenced").clone()
     };
     let low = fence(&mut state, 1, 1);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::durus::{Answer, Holder};
 use crate::failover::flow::Flow;
 use crate::failover::health::{Health, PeerStatus};
-use crate::failover::watch::Finding;
+use crate::failover::watch::WatchAction;
 use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use crate::node::state::{Context, consensus};
 use crate::plausible::{Claims, OID_AHEAD_MAX, Oddities, SEQ_AHEAD_MAX, within};
@@ -129,10 +129,10 @@ pub fn watch_master(cx: &mut Context) {
         .filter(|id| *id != cx.setup.id && cx.control.is_open());
     let is_cheap = cx.settings.durability != Durability::Local && cx.control.pack().is_none();
     match cx.peers.health.watch_master(master, is_cheap, &cx.setup.timing, cx.now).zip(master) {
-        Some((Finding::Ask, master)) => {
+        Some((WatchAction::Ask, master)) => {
             cx.send(master, Kind::Pulse(Pulse { asks: true, ..Pulse::default() }))
         }
-        Some((Finding::Overdue { limit_ms }, master)) => {
+        Some((WatchAction::Overdue { limit_ms }, master)) => {
             tell_overdue(master, limit_ms, cx);
             cx.decide_soon();
         }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
-use crate::policy::way_back::{self, WayBack};
+use crate::policy::way_back::{self, PreRestoreFiles};
 use crate::types::Generation;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub fn released(cx: &Context) -> u64 {
     way_back::released(cx.control.restores(), reported.chain([cx.releases.asked_here]))
 }
 
-pub fn kept(cx: &Context) -> Vec<WayBack> {
+pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
     if mutants::broken(Mutant::WayBackRemoved) {
         return Vec::new();
     }

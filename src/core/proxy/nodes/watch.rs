@@ -4,8 +4,8 @@
 //! nodes in vain less often than the cluster elects in vain. A node whose core is busy sends pulses in place of answers.
 
 use crate::delays::NODE_SILENT_MS;
-use crate::failover::silence::Delays;
-use crate::failover::watch::{Finding, Signs, Watch};
+use crate::failover::silence::WorstDelay;
+use crate::failover::watch::{PeerActivity, Watch, WatchAction};
 use crate::types::{LinkId, NodeId, Now};
 
 /// The least delay of an answer that the proxy allows for.
@@ -17,7 +17,7 @@ pub(super) struct NodeWatch {
     /// The followed link, if its node sends pulses.
     watched: Option<LinkId>,
     /// The round trips of the last seconds.
-    delays: Delays<4000>,
+    delays: WorstDelay<4000>,
     /// Since when clients have waited without a sign from the node.
     silent_since: Option<Now>,
     /// The link whose node has left the questions unanswered, until it shows a sign again.
@@ -51,19 +51,19 @@ impl NodeWatch {
         followed: Option<LinkId>,
         clients_wait: bool,
         now: Now,
-    ) -> Option<Finding> {
+    ) -> Option<WatchAction> {
         let is_same = std::mem::replace(&mut self.watched, followed) == followed;
         self.silent_since =
             clients_wait.then(|| self.silent_since.filter(|_| is_same).unwrap_or(now));
         self.watch.set_master(followed.map(|link| NodeId(link.0)), now);
         let link = followed.filter(|link| !self.is_overdue(*link))?;
         self.watch.on_busy(NodeId(link.0));
-        let signs = Signs {
+        let signs = PeerActivity {
             last: self.silent_since.unwrap_or(now),
             delay_ms: self.delays.worst_ms().max(DELAY_MS_MIN),
         };
         let finding = self.watch.look(signs, NODE_SILENT_MS, now)?;
-        if finding != Finding::Ask {
+        if finding != WatchAction::Ask {
             self.overdue = Some(link);
         }
         Some(finding)
@@ -85,7 +85,7 @@ mod tests {
     fn overdue_after_ms(clients_wait: bool, round_trip_ms: u64, sign_every_ms: u64) -> Option<u64> {
         let at = |ms: u64| Now { mono_us: (1000 + ms) * 1000, wall_us: 0 };
         let mut watch = NodeWatch::default();
-        assert_eq!(watch.look(Some(LINK), false, at(0)), Some(Finding::Ask));
+        assert_eq!(watch.look(Some(LINK), false, at(0)), Some(WatchAction::Ask));
         watch.on_answer(LINK, round_trip_ms, at(0));
         (0..1000).find(|ms| {
             if ms % sign_every_ms == 0 {

@@ -7,7 +7,7 @@ use packmaster_proto::control::RaftRecord;
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{Batch, Driver, MemLog, Polled, config, convert};
+use super::{Batch, Driver, MemLog, RaftOutput, config, convert};
 use crate::replay_log;
 use crate::types::NodeId;
 
@@ -17,7 +17,7 @@ const STATES: [ProgressState; 3] =
     [ProgressState::Probe, ProgressState::Replicate, ProgressState::Snapshot];
 
 #[derive(Serialize, Deserialize)]
-struct AtRest {
+struct DriverSnapshot {
     id: u64,
     voters: Vec<u64>,
     learners: Vec<u64>,
@@ -93,7 +93,7 @@ impl Serialize for Driver {
             entries: entries.iter().map(convert::entry_from_raft).collect(),
             snapshot: Some(convert::snapshot_from_raft(snapshot)),
         };
-        let at_rest = AtRest {
+        let at_rest = DriverSnapshot {
             id: self.id,
             voters: self.members.voters.clone(),
             learners: self.members.learners.clone(),
@@ -115,13 +115,13 @@ impl Serialize for Driver {
 
 impl<'de> Deserialize<'de> for Driver {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Driver, D::Error> {
-        restore(AtRest::deserialize(from)?)
+        restore(DriverSnapshot::deserialize(from)?)
             .ok_or_else(|| de::Error::custom("an impossible state of Raft"))
     }
 }
 
-fn restore(it: AtRest) -> Option<Driver> {
-    let AtRest { id, voters, learners, last_member, records, applied, log, .. } = it;
+fn restore(it: DriverSnapshot) -> Option<Driver> {
+    let DriverSnapshot { id, voters, learners, last_member, records, applied, log, .. } = it;
     let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
     let log = MemLog::new(
         convert::hard_state_to_raft(&log.hard_state?),
@@ -138,7 +138,7 @@ fn restore(it: AtRest) -> Option<Driver> {
     for (id, follower) in it.followers {
         follower.restore(raft.mut_prs().get_mut(id)?)?;
     }
-    let (pending, out) = (Batch::default(), Polled::default());
+    let (pending, out) = (Batch::default(), RaftOutput::default());
     let mut driver = Driver {
         id,
         members,

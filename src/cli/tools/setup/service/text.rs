@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use packmaster_core::admin::config::Shown;
+use packmaster_core::admin::config::ConfigListing;
 use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::admin::ConfigShow;
@@ -294,7 +294,7 @@ pub(super) fn socket_drop_in(unit: &Unit) -> Option<PathBuf> {
 /// The setting `archive.url` if it is a directory. One that does not exist yet needs its parent.
 fn archive_directory(home: &Home) -> Option<PathBuf> {
     let url = match here::running_in(home)
-        .map(|node| node.client.read::<Shown>(Verb::ConfigShow(ConfigShow {})))
+        .map(|node| node.client.read::<ConfigListing>(Verb::ConfigShow(ConfigShow {})))
     {
         Some(Ok(shown)) => {
             shown.settings.into_iter().find(|setting| setting.name == ARCHIVE_URL)?.value

@@ -7,7 +7,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Elect, Reason};
 
 use super::super::{ElectionOutcome, Report, decide};
-use crate::control::{Applied, State, command};
+use crate::control::{ApplyOutcome, State, command};
 use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{Fixture, NIGHT_US, bytes20};
 use crate::replication::wire::Position;
@@ -155,21 +155,21 @@ fn the_state_refuses_an_election_by_too_few() {
         change(&mut elect);
         state.apply(5, &command(state.epoch(), NIGHT_US, NodeId(1), Kind::Elect(elect)))
     };
-    assert_eq!(apply(&|_| ()), Applied::Changed);
-    assert_eq!(apply(&|elect| elect.reported = vec![1, 3]), Applied::Changed);
+    assert_eq!(apply(&|_| ()), ApplyOutcome::Changed);
+    assert_eq!(apply(&|elect| elect.reported = vec![1, 3]), ApplyOutcome::Changed);
     for lives in [0, 7] {
         let refused = apply(&|elect| elect.lives = lives);
         assert!(
-            matches!(&refused, Applied::Refused(why) if why.0.contains("less than half")),
+            matches!(&refused, ApplyOutcome::Refused(why) if why.0.contains("less than half")),
             "{refused:?}"
         );
     }
     assert!(
-        matches!(apply(&|elect| elect.reported = vec![2]), Applied::Refused(_)),
+        matches!(apply(&|elect| elect.reported = vec![2]), ApplyOutcome::Refused(_)),
         "not the elected"
     );
     let stranger = apply(&|elect| (elect.reported, elect.lives) = (vec![1, 9], 0));
-    assert!(matches!(stranger, Applied::Refused(_)), "a stranger's report counts for nothing");
+    assert!(matches!(stranger, ApplyOutcome::Refused(_)), "a stranger's report counts for nothing");
 }
 
 /// While the master is healthy, nothing else would start a new epoch, and the node would recover forever.

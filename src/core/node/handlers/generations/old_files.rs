@@ -12,7 +12,7 @@ use crate::delays::{OLD_FILES_EVERY_MS, Retry};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::disk_space;
-use crate::policy::keep::{Old, Other, Rules, Why, why_kept};
+use crate::policy::keep::{KeepReason, OldGeneration, OtherMember, Rules, why_kept};
 use crate::storage::task::generation_of;
 use crate::types::{Generation, Now};
 
@@ -167,12 +167,12 @@ impl Generations {
 
     fn remove_old(&mut self, cx: &mut Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let mut members: Vec<Other> = others
+        let mut members: Vec<OtherMember> = others
             .map(|member| {
                 let beat = cx.peers.health().beat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
                 let generation = position.map(|position| position.generation);
-                Other {
+                OtherMember {
                     name: member.name.clone(),
                     generation,
                     answers: peers::is_heard(member.id, cx),
@@ -186,7 +186,7 @@ impl Generations {
             && !is_short
             && !mutants::broken(Mutant::UnarchivedRemoved)
         {
-            members.push(Other::archive(archive::newest_report(cx)));
+            members.push(OtherMember::archive(archive::newest_report(cx)));
         }
         let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
         let rules = Rules {
@@ -198,16 +198,16 @@ impl Generations {
             ages_wall_us: cx.clock.ages_us(),
             ways_back: &way_back::kept(cx),
         };
-        let old: Vec<Old> = self
+        let old: Vec<OldGeneration> = self
             .old_files
             .files
             .iter()
-            .map(|file| Old { generation: file.generation.0, bytes: file.bytes })
+            .map(|file| OldGeneration { generation: file.generation.0, bytes: file.bytes })
             .collect();
         let mut reasons = why_kept(&old, &rules).into_iter();
         let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| {
             let why = reasons.next().flatten();
-            file.is_releasable = matches!(why, Some(Why::Restore { .. }));
+            file.is_releasable = matches!(why, Some(KeepReason::Restore { .. }));
             why.is_none()
         }));
         if !gone.is_empty() {

@@ -25,7 +25,7 @@ use crate::node::state::{
     members,
 };
 use crate::pack::{Built, JobError};
-use crate::policy::disk_space::{self, TooLittle};
+use crate::policy::disk_space::{self, SpaceShortage};
 use crate::replication::wire;
 use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
 
@@ -266,7 +266,12 @@ impl Generations {
     }
 
     /// Checks that the disk has enough space for the build. A node whose disk is full cannot continue.
-    fn check_disk_space(&self, pack: &Pack, seal: &Seal, cx: &Context) -> Result<(), TooLittle> {
+    fn check_disk_space(
+        &self,
+        pack: &Pack,
+        seal: &Seal,
+        cx: &Context,
+    ) -> Result<(), SpaceShortage> {
         let needed = self.space_to_build(pack, seal, cx);
         cx.file.free_bytes().map_or(Ok(()), |free| disk_space::enough(free, needed))
     }

@@ -18,7 +18,7 @@ use crate::admin::view::{ClusterView, LastBeat};
 use crate::admin::{
     config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
 };
-use crate::control::{self, Applied, Member, Refusal, settings};
+use crate::control::{self, ApplyOutcome, Member, Refusal, settings};
 use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, Retry};
 use crate::failover::controller::{PromoteRequest, may_promote, preflight};
 use crate::failover::health::PeerStatus;
@@ -219,7 +219,7 @@ impl Admin {
         &mut self,
         command: &Command,
         outdated: bool,
-        applied: &Applied,
+        applied: &ApplyOutcome,
         cx: &mut Context,
     ) {
         let (Some(asked), Some(kind)) = (&command.asked, &command.kind) else { return };
@@ -227,13 +227,13 @@ impl Admin {
             return;
         }
         match applied {
-            Applied::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
-            Applied::Refused(_) if outdated => {
+            ApplyOutcome::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
+            ApplyOutcome::Refused(_) if outdated => {
                 if let Some(open) = self.open.get_mut(&asked.number) {
                     open.given = None;
                 }
             }
-            Applied::Refused(why) => {
+            ApplyOutcome::Refused(why) => {
                 let Some(open) = self.open.get(&asked.number) else { return };
                 let declined = Rejection::by_state(why.clone(), &open.seen, cx);
                 self.tell(asked.number, Err(declined), cx);
@@ -438,8 +438,8 @@ fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<Plan, Refusa
     let mut state = cx.control.clone();
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
-        Applied::Changed => Ok(Plan::Already(what)),
-        Applied::Refused(why) => Err(why),
+        ApplyOutcome::Changed => Ok(Plan::Already(what)),
+        ApplyOutcome::Refused(why) => Err(why),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::node::state::{
     Action, Change, Context, HandlerResult, REMEDY, bad, consensus, local_file, peers, voter,
 };
 use crate::plausible::{Claim, Implausible};
-use crate::raft::{Driver, DriverError, HEARTBEAT, Polled, asks_for_vote};
+use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, asks_for_vote};
 use crate::replication::quorum::majority;
 use crate::storage::DiskError;
 use crate::types::NodeId;
@@ -518,7 +518,7 @@ pub fn poll_raft_clock(cx: &mut Context) {
 
 /// What Raft wants done now. During an election, entries follow each other at once and clients wait for each one. So the
 /// commit index gets no record of its own then, which would stand in their way.
-pub fn poll_driver(cx: &mut Context) -> Polled {
+pub fn poll_driver(cx: &mut Context) -> RaftOutput {
     if !cx.raft.driver.has_unwritten() {
         cx.raft.all_given = cx.now;
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::followed_master;
 use crate::delays::Retry;
-use crate::failover::flow::{FlowLimits, Need, Observed};
+use crate::failover::flow::{DataNeed, FlowLimits, Observation};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, local_file, members, voter};
 use crate::policy::links::Links;
@@ -79,15 +79,15 @@ fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
         if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
-        let observed = Observed { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
+        let observed = Observation { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
         cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
     }
 }
 
 /// What this node waits for from this peer. Nothing if its own disk or the master's can be the reason for a delay.
-fn need(id: NodeId, beat: &Beat, cx: &Context) -> Need {
+fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataNeed {
     if cx.control.fencing().is_some() {
-        return Need::AsBefore;
+        return DataNeed::AsBefore;
     }
     let tip = cx.file.tip().seq;
     let is_master =
@@ -103,8 +103,10 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> Need {
             && !is_damaged(local_file::rot_report(cx).as_ref())
     };
     match is_behind && is_ready() {
-        true => Need::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes))),
-        false => Need::Nothing,
+        true => {
+            DataNeed::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes)))
+        }
+        false => DataNeed::Nothing,
     }
 }
 

@@ -8,7 +8,7 @@ use packmaster_proto::control::{
 };
 use prost::Message;
 
-use crate::control::{Applied, COMMAND_LEVEL};
+use crate::control::{ApplyOutcome, COMMAND_LEVEL};
 use crate::node::router::heartbeat::full_heartbeat;
 use crate::node::state::consensus;
 use crate::node::testing::{carry_out, first_of_three, says};
@@ -209,7 +209,7 @@ fn a_node_that_was_away_for_long_comes_back_through_a_snapshot() {
     const INDEX: u64 = 3 * INDEX_AHEAD_MAX;
     let mut core = away();
     let mut state = core.cx.control.clone();
-    assert_eq!(state.apply(INDEX, &fence_at(0, AWAY_EPOCH)), Applied::Changed);
+    assert_eq!(state.apply(INDEX, &fence_at(0, AWAY_EPOCH)), ApplyOutcome::Changed);
     let place = SnapshotPlace { raft_index: INDEX, raft_term: AWAY_TERM };
     let data = [state.encode(), place.encode_to_vec()].concat().into();
     let conf_state = Some(RaftConfState { voters: vec![1, 2, 3], ..Default::default() });
