@@ -10,7 +10,7 @@
 use std::io::{self, Read};
 
 use crate::milestones::{self, Pass};
-use crate::shelf::{INDEX_BYTES_MIN, ShelfError, Taken};
+use crate::shelf::{INDEX_BYTES_MIN, ShelfError, VerifiedFile};
 use crate::storage::checked::IMPORTED;
 use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{Disk, DiskError, disk_space, synced};
@@ -74,14 +74,18 @@ pub fn import_with(
     }
 }
 
-fn spare_the_start(disk: &dyn Disk, taken: &Taken, index_bytes_min: u64) -> Result<(), ShelfError> {
+fn spare_the_start(
+    disk: &dyn Disk,
+    taken: &VerifiedFile,
+    index_bytes_min: u64,
+) -> Result<(), ShelfError> {
     let shelf = &taken.opened.shelf;
     synced::begin(disk, shelf.generation(), shelf.tip().offset)?;
     if shelf.tip().offset >= index_bytes_min { taken.save_index(disk) } else { Ok(()) }
 }
 
 /// Creates the sealed and durable copy under a temporary name.
-fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<Taken, ImportError> {
+fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedFile, ImportError> {
     let copy = disk.create(IMPORTED)?;
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut at = 0;
@@ -96,12 +100,12 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<Taken, Im
         at += read as u64;
         milestones::passed(Pass::Copy, at, len);
     }
-    match Taken::take(disk, IMPORTED) {
+    match VerifiedFile::take(disk, IMPORTED) {
         // A killed stock server may have left an incomplete transaction. It stays in the source, which is never changed.
         Err(ShelfError::Torn { offset, .. }) => {
             copy.truncate(offset)?;
             copy.sync()?;
-            Ok(Taken::take(disk, IMPORTED)?)
+            Ok(VerifiedFile::take(disk, IMPORTED)?)
         }
         taken => Ok(taken?),
     }

@@ -16,7 +16,9 @@ use sha1::{Digest, Sha1};
 use super::blocks::Lister;
 use super::output::Output;
 use super::walk::{History, Records, Walk};
-use super::{Built, JobError, JobOutcome, Mark, Marked, STEP_BYTES, STEP_OBJECTS, Step, between};
+use super::{
+    Built, JobError, JobOutcome, Mark, MarkResult, STEP_BYTES, STEP_OBJECTS, Step, between,
+};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
     self, DamageMap, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
@@ -40,13 +42,13 @@ pub struct Build {
     read: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
-    past: Option<Past>,
+    past: Option<EarlierState>,
     stage: BuildStage,
 }
 
 /// What makes a build that of a restore.
 #[derive(Clone, Copy)]
-pub struct Past {
+pub struct EarlierState {
     /// The transaction after which the objects are taken, and its chain. None: the end of a file of any history.
     pub state: Option<(Seq, Chain)>,
     /// The transaction of the present file after which the new one continues.
@@ -107,7 +109,7 @@ impl Build {
     }
 
     /// Builds the base of a restore: what the root reaches in an earlier state, which `file` has.
-    pub fn restore(file: String, generation: Generation, past: Past, to: String) -> Build {
+    pub fn restore(file: String, generation: Generation, past: EarlierState, to: String) -> Build {
         Build { generation, past: Some(past), ..Build::whole(file, to) }
     }
 
@@ -236,7 +238,7 @@ impl Build {
     fn mark(&mut self, mut mark: Mark, disk: &dyn Disk) -> Result<u32, JobError> {
         match mark.step(disk)? {
             Step::Done(JobOutcome::Marked(marked)) => {
-                let Marked { kept, dead, history, .. } = marked;
+                let MarkResult { kept, dead, history, .. } = marked;
                 let history = history.expect("this job has made the mark");
                 self.read = mark.moved();
                 self.begin_walk(Base::begin(history, Some(kept), dead, disk, &self.to)?);
@@ -422,11 +424,12 @@ impl Base {
         before: Chain,
         mut blocks: Option<Lister>,
         generation: Option<Generation>,
-        past: Option<Past>,
+        past: Option<EarlierState>,
         disk: &dyn Disk,
     ) -> Result<Built, JobError> {
         let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
-        let mark = |past: Past| TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq));
+        let mark =
+            |past: EarlierState| TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq));
         let mut chain = before;
         if let Some(generation) = generation {
             let info = SealInfo { generation, cut: cut.seq, previous_chain: cut.chain };

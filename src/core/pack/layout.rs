@@ -31,7 +31,7 @@ pub struct Objects {
 }
 
 /// The result of arranging a base.
-pub struct Laid {
+pub struct BaseLayout {
     /// Ranges of missing bytes, ascending.
     pub gaps: Vec<Range<u64>>,
     /// An object that the old file does not have.
@@ -86,11 +86,11 @@ impl Objects {
     }
 
     /// Writes the records of a base to the places that its map names.
-    pub fn lay_out(&mut self, map: &OffsetMap, to: &dyn DiskFile) -> Result<Laid, JobError> {
+    pub fn lay_out(&mut self, map: &OffsetMap, to: &dyn DiskFile) -> Result<BaseLayout, JobError> {
         let start = map.shape().start;
         let places = map.places()?;
-        let mut laid = Laid { gaps: Vec::new(), unknown: None };
-        let mut out = Run { to, at: 0, bytes: Vec::new() };
+        let mut laid = BaseLayout { gaps: Vec::new(), unknown: None };
+        let mut out = ByteRun { to, at: 0, bytes: Vec::new() };
         let mut end = RECORDS_AT;
         for (nth, (offset, oid)) in places.iter().enumerate() {
             laid.gap(end, *offset);
@@ -158,7 +158,7 @@ impl Objects {
     }
 }
 
-impl Laid {
+impl BaseLayout {
     fn gap(&mut self, from: u64, to: u64) {
         match self.gaps.last_mut() {
             _ if from >= to => {}
@@ -169,13 +169,13 @@ impl Laid {
 }
 
 /// Consecutive bytes to write.
-struct Run<'a> {
+struct ByteRun<'a> {
     to: &'a dyn DiskFile,
     at: u64,
     bytes: Vec<u8>,
 }
 
-impl Run<'_> {
+impl ByteRun<'_> {
     fn push(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         if offset != self.at + self.bytes.len() as u64 || self.bytes.len() >= WRITE_BYTES {
             self.flush()?;
@@ -193,3 +193,7 @@ impl Run<'_> {
         Ok(())
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::BaseLayout as Laid;

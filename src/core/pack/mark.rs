@@ -17,7 +17,7 @@ use crate::types::{Oid, Seq};
 
 /// The result of a mark at (`p`, `f`).
 #[derive(Serialize, Deserialize)]
-pub struct Marked {
+pub struct MarkResult {
     /// The transaction as of which the walk from the root began.
     pub p: Seq,
     /// The cut: the transaction up to which the mark was extended.
@@ -36,7 +36,7 @@ pub struct Marked {
     reached_bytes: u64,
 }
 
-/// The job that computes a [`Marked`].
+/// The job that computes a [`MarkResult`].
 pub struct Mark {
     file: String,
     p: Seq,
@@ -99,7 +99,7 @@ impl Mark {
     }
 
     /// Extends a mark to a later F. `file` must be the same as for the first mark.
-    pub fn extend(file: String, marked: Marked, f: Seq) -> Mark {
+    pub fn extend(file: String, marked: MarkResult, f: Seq) -> Mark {
         assert!(marked.f <= f, "a mark at {} cannot be extended to {f}", marked.f);
         let Some(history) = marked.history else { return Mark::new(file, f) };
         let (reached_bytes, skipped) = (marked.reached_bytes, history.position().0);
@@ -196,7 +196,7 @@ impl Mark {
         reached: RoaringTreemap,
         mut walk: Walk,
         mut records: Records,
-    ) -> Result<Option<Marked>, JobError> {
+    ) -> Result<Option<MarkResult>, JobError> {
         let over = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
         self.count(&history, &records);
         if !over {
@@ -208,7 +208,7 @@ impl Mark {
         let reached_bytes = self.reached_bytes;
         let kept_bytes = reached_bytes + self.touched_bytes;
         let Mark { p, f, .. } = *self;
-        Ok(Some(Marked {
+        Ok(Some(MarkResult {
             p,
             f,
             kept,

@@ -29,17 +29,17 @@ mod walk;
 use std::sync::Arc;
 
 pub use blocks::{BLOCK_BYTES, Blocks};
-pub use build::{Build, Past};
+pub use build::{Build, EarlierState};
 use bytes::Bytes;
-pub use mark::{Mark, Marked};
+pub use mark::{Mark, MarkResult};
 pub use pace::Pace;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 pub use verify_blocks::{BlockVerifier, Proof, Verification};
 
 use crate::shelf::{
-    DamageInfo, Indexing, Opened, Opening, ShelfError, Verified, Verify, Written, blocks_of,
-    reconstruct,
+    DamageInfo, IndexSummary, IndexWriter, Opened, ShelfError, ShelfLoader, Verify, VerifySummary,
+    blocks_of, reconstruct,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -59,7 +59,7 @@ pub enum Job {
     /// Opens and verifies the shelf file with this name.
     Open(String),
     /// `Open` after its first step.
-    Opening(Box<Opening>),
+    Opening(Box<ShelfLoader>),
     /// Hashes the blocks of a base.
     List(blocks::List),
     /// Finds the valid blocks of an unfinished copy of a base.
@@ -78,7 +78,7 @@ pub enum Job {
     /// A part of the restoration of a damaged file from other damaged ones.
     Restore(Box<reconstruct::ReconstructJob>),
     /// Saves the index of a file that is in use.
-    Index(Box<Indexing>),
+    Index(Box<IndexWriter>),
 }
 
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
@@ -105,7 +105,7 @@ pub enum Step {
 #[derive(Serialize, Deserialize)]
 pub enum JobOutcome {
     /// Of [`Job::Mark`].
-    Marked(Marked),
+    Marked(MarkResult),
     /// Of [`Job::Build`].
     Built(Built),
     /// Of [`Job::Open`].
@@ -117,13 +117,13 @@ pub enum JobOutcome {
     /// Of [`Job::Read`].
     Read(Bytes),
     /// Of [`Job::Verify`].
-    Verified(Verified),
+    Verified(VerifySummary),
     /// Of [`Job::BlockVerifier`].
     Judged(Verification),
     /// Of [`Job::Restore`].
     Restore(reconstruct::ReconstructOutcome),
     /// Of [`Job::Index`].
-    Indexed(Box<Written>),
+    Indexed(Box<IndexSummary>),
 }
 
 /// A new base, complete and durable under its temporary name.
@@ -241,7 +241,7 @@ impl Job {
             Job::Mark(mark) => mark.step(disk),
             Job::Build(build) => build.step(disk),
             Job::Open(name) => {
-                *self = Job::Opening(Box::new(Opening::new(disk, name)?));
+                *self = Job::Opening(Box::new(ShelfLoader::new(disk, name)?));
                 Ok(Step::More { permille: 0 })
             }
             Job::Opening(opening) => Ok(match opening.step(STEP_BYTES)? {
@@ -313,7 +313,9 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{BlockVerifier as Judge, Verification as Judged};
+pub use self::{
+    BlockVerifier as Judge, EarlierState as Past, MarkResult as Marked, Verification as Judged,
+};
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use crate::shelf::{self, Kind, Shelf, adopt};
 use crate::storage::mem::MemDisk;
 use crate::types::Generation;
 
-fn mark(disk: &MemDisk, mark: Mark) -> Marked {
+fn mark(disk: &MemDisk, mark: Mark) -> MarkResult {
     match Job::Mark(mark).run(disk).unwrap() {
         JobOutcome::Marked(marked) => marked,
         _ => panic!("a mark had another result"),
@@ -373,7 +373,7 @@ fn restore_of_many(disk: &MemDisk) -> Job {
     let large = vec![7; 400_000];
     commit(&mut shelf, &[(0, b"", &[1, 2]), (1, &large, &[3]), (2, &large, &[]), (3, &large, &[])]);
     let cut = shelf.tip();
-    let past = Past { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
+    let past = EarlierState { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
     Job::Build(Build::restore("f".into(), Generation(2), past, "g".into()))
 }
 

@@ -249,7 +249,7 @@ impl Records {
 /// Follows references, and always visits the smallest known oid first.
 #[derive(Default)]
 pub(super) struct Walk {
-    waiting: Waiting,
+    waiting: OidQueue,
     /// All existing objects that were visited or will be.
     pub seen: RoaringTreemap,
 }
@@ -257,7 +257,7 @@ pub(super) struct Walk {
 impl Walk {
     /// A walk that stops at the objects in `seen`.
     pub fn beyond(seen: RoaringTreemap) -> Walk {
-        Walk { waiting: Waiting::default(), seen }
+        Walk { waiting: OidQueue::default(), seen }
     }
 
     /// Adds `oid` to the objects to visit, unless it was seen or does not exist.
@@ -293,14 +293,14 @@ impl Walk {
 ///
 /// An object is usually older than those that it refers to. So most numbers arrive in ascending order and need no heap.
 #[derive(Default)]
-struct Waiting {
+struct OidQueue {
     /// Numbers in ascending order.
     rising: VecDeque<u64>,
     /// Numbers that arrived when `rising` contained a greater one.
     others: BinaryHeap<Reverse<u64>>,
 }
 
-impl Waiting {
+impl OidQueue {
     fn push(&mut self, number: u64) {
         match self.rising.back() {
             Some(last) if *last > number => self.others.push(Reverse(number)),
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn the_smallest_number_is_returned_first() {
-        let (mut waiting, mut model) = (Waiting::default(), BTreeSet::new());
+        let (mut waiting, mut model) = (OidQueue::default(), BTreeSet::new());
         for n in 0..10_000_u64 {
             let scrambled = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
             // Ascending sequences, some numbers far ahead of them, and some between and below.

@@ -8,7 +8,7 @@ use sha1::{Digest, Sha1};
 use super::{FileOffer, ReplicaError, SharedSource, locked};
 use crate::shelf::{Scan, ScanItem, ScanState, announced_len};
 use crate::storage::DiskFile;
-use crate::storage::view::Beginning;
+use crate::storage::view::FilePrefix;
 use crate::types::{Chain, Seq, Tip};
 
 /// Sizes in bytes of the pieces that are compared by their hashes: first the whole file in large pieces, and then the
@@ -51,7 +51,7 @@ struct End {
 
 fn ends(file: &Arc<dyn DiskFile>, reached: &ScanState) -> Result<Vec<End>, ReplicaError> {
     let mut ends = Vec::new();
-    let part = Beginning::of(file.clone(), reached.end);
+    let part = FilePrefix::of(file.clone(), reached.end);
     let mut scan = Scan::up_to(part, reached.end).skipping_base();
     scan.finish(&mut |found| match found {
         ScanItem::Base { .. } => {}

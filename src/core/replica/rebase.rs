@@ -26,7 +26,7 @@ use crate::shelf::{
     ScanItem, ScanState, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
 };
 use crate::storage::DiskFile;
-use crate::storage::view::Beginning;
+use crate::storage::view::FilePrefix;
 use crate::types::{Chain, Generation, Seq, Tip};
 
 /// Bytes that are compared by a hash, and read from the source if they differ.
@@ -241,7 +241,7 @@ impl Replica {
             Proof::Seal(info) => Some(Moment::Seq(info.cut)),
             Proof::Objects => None,
         };
-        let old = Beginning::of(have.file.clone(), have.reached.end);
+        let old = FilePrefix::of(have.file.clone(), have.reached.end);
         let mut objects = Objects::of(old, until, &mut |_, _| {})?;
         let file = self.disk.create(&self.part())?;
         let mut moved = fetch(source, onto, &*file, 0..16)?;
@@ -276,7 +276,7 @@ impl Replica {
             Proof::Seal(info) => lost_after(info.cut, have, &file, &pulled.reached)?
                 .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.name)),
             Proof::Objects => {
-                let new = Beginning::of(file.clone(), pulled.reached.end);
+                let new = FilePrefix::of(file.clone(), pulled.reached.end);
                 objects.lost_in(&new)?.map(|oid| {
                     format!("{} does not have object {oid} as it is in {}", onto.name, self.name)
                 })
@@ -354,7 +354,7 @@ fn contents(
     with_objects: bool,
 ) -> Result<BTreeMap<Seq, [u8; 20]>, ReplicaError> {
     let mut contents = BTreeMap::new();
-    let mut scan = Scan::up_to(Beginning::of(file.clone(), end), end).skipping_base();
+    let mut scan = Scan::up_to(FilePrefix::of(file.clone(), end), end).skipping_base();
     scan.finish(&mut |found| {
         if let ScanItem::Chained { bytes, meta, .. } = found
             && meta.seq > after

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::reader::hash_before;
 use super::{
-    End, Kind, OidMap, Opened, Opening, Scan, ScanItem, SealInfo, ShelfError, Torn, TxMeta,
+    End, Kind, OidMap, Opened, Scan, ScanItem, SealInfo, ShelfError, ShelfLoader, Torn, TxMeta,
     index_file, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
@@ -34,36 +34,40 @@ pub struct Adopted {
 /// and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
-    let mut seen = Seen::default();
+    let mut seen = ScanSummary::default();
     let end = scan.finish(&mut |found| seen.note(&found))?;
     seal(name, &mut scan, seen, end)
 }
 
 /// A file that was verified in one pass, and adopted if it was plain.
-pub(crate) struct Taken {
+pub(crate) struct VerifiedFile {
     pub opened: Opened,
     /// Its length before that.
     pub bytes: u64,
     sums: BlockSums,
 }
 
-impl Taken {
+impl VerifiedFile {
     /// Opens the file, after adopting it if it has no seal. When this returns, all of it is durable. The errors are
     /// those of `Shelf::open`, and of `adopt` for a plain file.
-    pub fn take(disk: &dyn Disk, name: &str) -> Result<Taken, ShelfError> {
+    pub fn take(disk: &dyn Disk, name: &str) -> Result<VerifiedFile, ShelfError> {
         let file = disk.open(name)?;
         let bytes = file.len()?;
         let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
-        let (mut opening, mut seen) = (Opening::by(name, scan), Seen::default());
+        let (mut opening, mut seen) = (ShelfLoader::by(name, scan), ScanSummary::default());
         let mut end = run(&mut opening, &mut seen)?;
         if opening.scan().sealed().is_some() {
             file.sync()?;
         } else {
             seal(name, opening.scan(), seen, end)?;
             opening.scan().go_on(None)?;
-            end = run(&mut opening, &mut Seen::default())?;
+            end = run(&mut opening, &mut ScanSummary::default())?;
         }
-        Ok(Taken { opened: opening.opened(end)?, bytes, sums: opening.scan().sums().clone() })
+        Ok(VerifiedFile {
+            opened: opening.opened(end)?,
+            bytes,
+            sums: opening.scan().sums().clone(),
+        })
     }
 
     /// Saves the index of the whole file, unless its end is torn.
@@ -75,7 +79,7 @@ impl Taken {
     }
 }
 
-fn run(opening: &mut Opening, seen: &mut Seen) -> Result<End, ShelfError> {
+fn run(opening: &mut ShelfLoader, seen: &mut ScanSummary) -> Result<End, ShelfError> {
     loop {
         if let Some(end) = opening.advance(u64::MAX, |found| seen.note(found))? {
             return Ok(end);
@@ -85,13 +89,13 @@ fn run(opening: &mut Opening, seen: &mut Seen) -> Result<End, ShelfError> {
 
 /// What an adoption needs from a scan.
 #[derive(Default)]
-struct Seen {
+struct ScanSummary {
     base: OidMap,
     twice: Option<Oid>,
     plain_transactions: u64,
 }
 
-impl Seen {
+impl ScanSummary {
     fn note(&mut self, found: &ScanItem<'_>) {
         match *found {
             ScanItem::Base { oid, offset } => {
@@ -107,8 +111,8 @@ impl Seen {
 }
 
 /// Appends the seal to a file whose scan has ended.
-fn seal(name: &str, scan: &mut Scan, seen: Seen, end: End) -> Result<Adopted, ShelfError> {
-    let (file, Seen { base, twice, plain_transactions }) = (scan.file(), seen);
+fn seal(name: &str, scan: &mut Scan, seen: ScanSummary, end: End) -> Result<Adopted, ShelfError> {
+    let (file, ScanSummary { base, twice, plain_transactions }) = (scan.file(), seen);
     if let Some(Torn { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }

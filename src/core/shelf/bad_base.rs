@@ -11,7 +11,7 @@
 
 use super::ShelfError;
 use super::offset_map::OffsetMap;
-use super::open::Opening;
+use super::open::ShelfLoader;
 use super::scan::BASE_START;
 use super::store::{Opened, Shelf};
 use super::suspect_blocks::DamageInfo;
@@ -41,7 +41,7 @@ fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     file.read_at(0, &mut head)?;
     let base_end = BASE_START.saturating_add(u64_at(&head, 8).unwrap_or_default());
     let Some(map) = OffsetMap::open(&file, base_end)? else { return Ok(None) };
-    let mut opening = Opening::skipping_base(disk, name, &map)?;
+    let mut opening = ShelfLoader::skipping_base(disk, name, &map)?;
     let Opened { shelf, torn: None } = opening.finish()? else { return Ok(None) };
     let of = Identity { generation: shelf.generation(), base_hash: shelf.base_hash() };
     let end = shelf.base_end();

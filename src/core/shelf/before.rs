@@ -13,7 +13,7 @@ const PLACES_MAX: usize = 1_000_000;
 const FORGOTTEN_MAX: usize = 4096;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Before {
+pub(super) struct EarlierVersions {
     /// The oldest state that can be read.
     since: Seq,
     /// For each object, oldest first: the transaction that replaced it, and its place before that. None: where the
@@ -23,15 +23,15 @@ pub(super) struct Before {
     noted: VecDeque<(Seq, Oid)>,
 }
 
-impl Before {
-    pub fn new(since: Seq) -> Before {
-        Before { since, places: BTreeMap::new(), noted: VecDeque::new() }
+impl EarlierVersions {
+    pub fn new(since: Seq) -> EarlierVersions {
+        EarlierVersions { since, places: BTreeMap::new(), noted: VecDeque::new() }
     }
 
     /// Transaction `seq` has stored an object that was at `place`.
     pub fn note(&mut self, oid: Oid, seq: Seq, place: Option<u64>) {
         if self.noted.len() == PLACES_MAX {
-            *self = Before::new(seq);
+            *self = EarlierVersions::new(seq);
         }
         // Not after the reset above: the state before `seq` cannot be read any more.
         if seq > self.since {
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn earlier_places_are_found_by_seq() {
-        let mut before = Before::new(Seq(5));
+        let mut before = EarlierVersions::new(Seq(5));
         before.note(Oid(1), Seq(6), None);
         before.note(Oid(1), Seq(8), Some(600));
         before.note(Oid(2), Seq(7), Some(70));
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn unneeded_places_are_dropped() {
-        let mut before = Before::new(Seq(5));
+        let mut before = EarlierVersions::new(Seq(5));
         for seq in 6..=9 {
             before.note(Oid(1), Seq(seq), Some(100 * (seq - 1)));
             before.note(Oid(seq), Seq(seq), None);
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn the_number_of_places_is_bounded() {
-        let mut before = Before::new(Seq(0));
+        let mut before = EarlierVersions::new(Seq(0));
         (0..PLACES_MAX as u64).for_each(|oid| before.note(Oid(oid), Seq(1), None));
         assert!(before.knows(Seq(0)) && before.noted.len() == PLACES_MAX);
         // The limit is reached in the middle of transaction 2: the state before it cannot be read any more, the one

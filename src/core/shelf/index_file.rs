@@ -34,7 +34,7 @@ use super::index::Index;
 use super::offset_map::{MapShape, OffsetMap};
 use super::open::Base;
 use super::saved_places::{Directory, PAGE, Pages, SavedPlaces};
-use super::store::{RECENT_MAX, Recent, Shelf};
+use super::store::{RECENT_MAX, RecentChains, Shelf};
 use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
 use super::{ScanState, ShelfError};
 use crate::mutants::{self, Mutant};
@@ -64,7 +64,7 @@ pub struct SavedIndex {
 
 /// An index that was just saved.
 #[derive(Serialize, Deserialize)]
-pub struct Written {
+pub struct IndexSummary {
     /// What it covers.
     pub saved: SavedIndex,
     /// A recording lacks it, like the index that takes it.
@@ -78,7 +78,7 @@ pub(super) struct Prefix {
     pub reached: ScanState,
     pub seal: (TxMeta, Chain),
     pub ends: Vec<u64>,
-    pub recent: Recent,
+    pub recent: RecentChains,
     pub sums: BlockSums,
     pub base: Base,
     pub index: Index,
@@ -89,7 +89,7 @@ pub(super) fn write(
     disk: &dyn Disk,
     shelf: &Shelf,
     sums: &BlockSums,
-) -> Result<Written, ShelfError> {
+) -> Result<IndexSummary, ShelfError> {
     let tip = shelf.tip();
     assert_eq!(sums.end(), tip.offset, "the checksums are of another prefix than {tip}");
     let mut oids = shelf.index().oids_after_base();
@@ -109,7 +109,7 @@ pub(super) fn write(
     disk.rename(INDEX_UNFINISHED, INDEX)?;
     disk.sync_dir()?;
     let places = SavedPlaces { tip, oids, file, start, directory };
-    Ok(Written { saved: SavedIndex { tip, bytes }, places: Some(Arc::new(places)) })
+    Ok(IndexSummary { saved: SavedIndex { tip, bytes }, places: Some(Arc::new(places)) })
 }
 
 /// Returns the offset of the pages, their directory, and the length of the file.
@@ -192,7 +192,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let seal = parse_chain_record(&seal_record).ok()?;
     let Kind::Seal(info) = seal.0.kind else { return None };
     let recent = records.iter().map(|record| parse_chain_record(record).ok());
-    let recent: Recent = recent.collect::<Option<_>>()?;
+    let recent: RecentChains = recent.collect::<Option<_>>()?;
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
     let sealed = Some((info, tip));

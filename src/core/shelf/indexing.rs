@@ -5,8 +5,8 @@
 //! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
 
 use super::ShelfError;
-use super::index_file::{self, Written};
-use super::open::Opening;
+use super::index_file::{self, IndexSummary};
+use super::open::ShelfLoader;
 use super::scan::Scan;
 use super::store::{Opened, Shelf};
 use crate::mutants::{self, Mutant};
@@ -26,22 +26,22 @@ impl Shelf {
             file.vouch_sums(&prefix.sums);
         }
         let scan = Scan::going_on(file, end, &prefix.reached).vouching();
-        Opening::after(name, prefix, |_| scan).finish().map(Some)
+        ShelfLoader::after(name, prefix, |_| scan).finish().map(Some)
     }
 }
 
 /// Saves the index of a file that is in use, in steps.
-pub struct Indexing {
+pub struct IndexWriter {
     name: String,
     until: Tip,
     /// With the offset at which its scan has begun.
-    opening: Option<(Opening, u64)>,
+    opening: Option<(ShelfLoader, u64)>,
 }
 
-impl Indexing {
+impl IndexWriter {
     /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
-    pub fn new(name: String, until: Tip) -> Indexing {
-        Indexing { name, until, opening: None }
+    pub fn new(name: String, until: Tip) -> IndexWriter {
+        IndexWriter { name, until, opening: None }
     }
 
     /// Bytes of the data file that were read so far.
@@ -56,7 +56,11 @@ impl Indexing {
 
     /// Reads about `budget` bytes more. The first step also reads the previous index, and the last one writes the new
     /// one. Must not be called again after `Some` or an error.
-    pub fn step(&mut self, disk: &dyn Disk, budget: u64) -> Result<Option<Written>, ShelfError> {
+    pub fn step(
+        &mut self,
+        disk: &dyn Disk,
+        budget: u64,
+    ) -> Result<Option<IndexSummary>, ShelfError> {
         let (opening, _) = match &mut self.opening {
             Some(begun) => begun,
             None => {
@@ -73,14 +77,14 @@ impl Indexing {
     }
 }
 
-fn begin(disk: &dyn Disk, name: &str, end: u64) -> Result<Opening, ShelfError> {
+fn begin(disk: &dyn Disk, name: &str, end: u64) -> Result<ShelfLoader, ShelfError> {
     let file = disk.open(name)?;
     Ok(match index_file::read(disk, &file, end) {
         Some(prefix) => {
             let scan = Scan::going_on(file, end, &prefix.reached);
-            Opening::after(name, prefix, |sums| scan.keeping_sums(sums))
+            ShelfLoader::after(name, prefix, |sums| scan.keeping_sums(sums))
         }
-        None => Opening::by(name, Scan::up_to(file, end).keeping_sums(BlockSums::new(0))),
+        None => ShelfLoader::by(name, Scan::up_to(file, end).keeping_sums(BlockSums::new(0))),
     })
 }
 

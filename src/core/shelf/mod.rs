@@ -52,17 +52,17 @@ mod verify;
 
 use std::path::Path;
 
-pub(crate) use adopt::Taken;
+pub(crate) use adopt::VerifiedFile;
 pub use adopt::{Adopted, adopt};
 pub(crate) use damage_map::{DamageMap, Gap};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;
-pub use index_file::{INDEX, INDEX_BYTES_MIN, SavedIndex, Written};
-pub use indexing::Indexing;
+pub use index_file::{INDEX, INDEX_BYTES_MIN, IndexSummary, SavedIndex};
+pub use indexing::IndexWriter;
 pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, Stitch};
 pub use oid_map::OidMap;
-pub(crate) use open::Opening;
+pub(crate) use open::ShelfLoader;
 pub use prefetch::{Prefetch, Prefetched};
 pub use reader::Reader;
 pub(crate) use reader::hash_before;
@@ -75,13 +75,13 @@ pub use store::{Opened, Shelf};
 pub(crate) use suspect_blocks::blocks_of;
 pub use suspect_blocks::{DamageInfo, Span};
 pub use transaction::{
-    Building, BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt,
-    SEAL_RECORD_LEN, SealInfo, TxMeta, announced_len, build, check_chain, check_record, parse,
+    BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SEAL_RECORD_LEN,
+    SealInfo, TxBuilder, TxMeta, announced_len, build, check_chain, check_record, parse,
     parse_chain_record, rechain, refs, split_transactions, verify,
 };
 pub(crate) use transaction::{RecordError, data, u64_at, verify_made};
-pub(crate) use verify::Verified;
 pub use verify::Verify;
+pub(crate) use verify::VerifySummary;
 
 use crate::storage::DiskError;
 use crate::types::Seq;
@@ -188,6 +188,7 @@ pub mod testing;
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamageInfo as Doubtful, ScanItem as Found, ScanState as Reached,
-    find_flipped_bit as turned_bit, reconstruct as restore,
+    DamageInfo as Doubtful, IndexSummary as Written, IndexWriter as Indexing, ScanItem as Found,
+    ScanState as Reached, TxBuilder as Building, find_flipped_bit as turned_bit,
+    reconstruct as restore,
 };

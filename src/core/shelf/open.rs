@@ -9,7 +9,7 @@ use super::index_file::{Prefix, SavedIndex};
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
 use super::scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, Torn};
-use super::store::{Opened, Parts, Recent, Shelf, remember};
+use super::store::{Opened, Parts, RecentChains, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
@@ -37,9 +37,9 @@ impl Shelf {
         Ok(Shelf::open(disk, name)?.shelf)
     }
 
-    /// Reads, verifies and indexes the whole file. `Opening` does the same in steps.
+    /// Reads, verifies and indexes the whole file. `ShelfLoader` does the same in steps.
     pub fn open(disk: &dyn Disk, name: &str) -> Result<Opened, ShelfError> {
-        Opening::new(disk, name)?.finish()
+        ShelfLoader::new(disk, name)?.finish()
     }
 
     /// Opens a file that may be damaged, to repair it. Returns the part before the damage, reports the rest as `torn`
@@ -58,7 +58,7 @@ impl Shelf {
         name: &str,
         hashing: Box<dyn Hashing>,
     ) -> Result<(Opened, Option<ShelfError>), ShelfError> {
-        let mut opening = Opening::new(disk, name)?;
+        let mut opening = ShelfLoader::new(disk, name)?;
         opening.scan = opening.scan.hashed_by(hashing);
         let damage = loop {
             match opening.step(u64::MAX) {
@@ -122,12 +122,12 @@ fn copy_torn(file: &dyn DiskFile, torn: &Torn, kept: &dyn DiskFile) -> Result<()
 }
 
 /// A shelf file that is being read, verified and indexed.
-pub struct Opening {
+pub struct ShelfLoader {
     name: String,
     scan: Scan,
     index: Index,
     ends: Vec<u64>,
-    recent: Recent,
+    recent: RecentChains,
     seal: Option<(TxMeta, Chain)>,
     /// If the scan began after a prefix: its index, and what that says about the base.
     skipped: Option<(SavedIndex, Base)>,
@@ -141,16 +141,16 @@ pub(super) struct Base {
     pub unused: Option<RoaringTreemap>,
 }
 
-impl Opening {
-    pub fn new(disk: &dyn Disk, name: &str) -> Result<Opening, ShelfError> {
-        Ok(Opening::by(name, Scan::new(disk.open(name)?, None)?.vouching()))
+impl ShelfLoader {
+    pub fn new(disk: &dyn Disk, name: &str) -> Result<ShelfLoader, ShelfError> {
+        Ok(ShelfLoader::by(name, Scan::new(disk.open(name)?, None)?.vouching()))
     }
 
     /// `scan` is at the beginning of the file.
-    pub(super) fn by(name: &str, scan: Scan) -> Opening {
+    pub(super) fn by(name: &str, scan: Scan) -> ShelfLoader {
         let name = name.to_owned();
-        let (index, ends, recent) = (Index::default(), Vec::new(), Recent::new());
-        Opening { name, scan, index, ends, recent, seal: None, skipped: None }
+        let (index, ends, recent) = (Index::default(), Vec::new(), RecentChains::new());
+        ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
     }
 
     /// Continues after a prefix. `scan` gets its checksums, and returns a scan that is at its end.
@@ -158,10 +158,10 @@ impl Opening {
         name: &str,
         prefix: Prefix,
         scan: impl FnOnce(BlockSums) -> Scan,
-    ) -> Opening {
+    ) -> ShelfLoader {
         let Prefix { saved, seal, ends, recent, sums, base, index, .. } = prefix;
         let (name, skipped) = (name.to_owned(), Some((saved, base)));
-        Opening { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
+        ShelfLoader { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
     }
 
     pub(super) fn scan(&mut self) -> &mut Scan {
@@ -173,8 +173,8 @@ impl Opening {
         disk: &dyn Disk,
         name: &str,
         map: &OffsetMap,
-    ) -> Result<Opening, ShelfError> {
-        let mut opening = Opening::new(disk, name)?;
+    ) -> Result<ShelfLoader, ShelfError> {
+        let mut opening = ShelfLoader::new(disk, name)?;
         opening.scan = opening.scan.skipping_base();
         let base = &mut opening.index.base;
         map.for_each_used(|oid| {
@@ -213,7 +213,7 @@ impl Opening {
         budget: u64,
         mut visit: impl FnMut(&ScanItem<'_>),
     ) -> Result<Option<End>, ShelfError> {
-        let Opening { scan, index, ends, recent, seal, .. } = self;
+        let ShelfLoader { scan, index, ends, recent, seal, .. } = self;
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
             match found {

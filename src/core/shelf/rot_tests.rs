@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::testing::{Objects, commit, get, plain_file, plain_transaction, put, record};
-use super::{Opening, Shelf, ShelfError, adopt};
+use super::{Shelf, ShelfError, ShelfLoader, adopt};
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
@@ -59,7 +59,7 @@ fn every_byte_of_an_opened_file_has_a_checksum() {
     let bytes = twice_sealed();
     for budget in [1, 5000, u64::MAX] {
         let (disk, mem) = checked(&bytes);
-        let mut opening = Opening::new(&disk, NAME).unwrap();
+        let mut opening = ShelfLoader::new(&disk, NAME).unwrap();
         let opened = loop {
             if let Some(opened) = opening.step(budget).unwrap() {
                 break opened;

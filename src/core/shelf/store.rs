@@ -16,7 +16,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::before::Before;
+use super::before::EarlierVersions;
 use super::index::Index;
 use super::index_file::SavedIndex;
 use super::offset_map::OffsetMap;
@@ -43,9 +43,9 @@ const REINDEX_READ: u64 = 1 << 20;
 pub(super) const RECENT_MAX: usize = 1024;
 
 /// The chain records of the newest transactions, oldest first.
-pub(super) type Recent = VecDeque<(TxMeta, Chain)>;
+pub(super) type RecentChains = VecDeque<(TxMeta, Chain)>;
 
-pub(super) fn remember(recent: &mut Recent, meta: TxMeta, chain: Chain) {
+pub(super) fn remember(recent: &mut RecentChains, meta: TxMeta, chain: Chain) {
     recent.push_back((meta, chain));
     if recent.len() > RECENT_MAX {
         recent.pop_front();
@@ -86,14 +86,14 @@ pub struct Shelf {
     #[serde(skip)]
     index: Index,
     /// Earlier versions of objects, while a client reads a state before `indexed`.
-    before: Option<Before>,
+    before: Option<EarlierVersions>,
     /// Transactions after `indexed`, oldest first.
-    unindexed: VecDeque<Unindexed>,
+    unindexed: VecDeque<UnindexedTx>,
     /// Appended bytes that may not be in the file yet.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<UnwrittenBytes>,
     /// Other nodes and clients mostly ask about these transactions. In memory, they are also available if their block
     /// is damaged.
-    recent: Recent,
+    recent: RecentChains,
     doubts: SuspectBlocks,
     step_reads: StepReads,
     #[serde(skip)]
@@ -106,19 +106,19 @@ pub struct Shelf {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Unindexed {
+struct UnindexedTx {
     offset: u64,
     meta: TxMeta,
     records: Vec<RecordAt>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Pending {
+struct UnwrittenBytes {
     offset: u64,
     bytes: Bytes,
 }
 
-impl Pending {
+impl UnwrittenBytes {
     fn end(&self) -> u64 {
         self.offset + self.bytes.len() as u64
     }
@@ -135,7 +135,7 @@ pub(super) struct Parts {
     pub base_records: u64,
     pub base_unused: Option<RoaringTreemap>,
     pub ends: Vec<u64>,
-    pub recent: Recent,
+    pub recent: RecentChains,
     pub tip: Tip,
     pub time_us: u64,
     pub index: Index,
@@ -153,7 +153,7 @@ pub struct Opened {
 
 /// A transaction that has become visible.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Applied {
+pub struct VisibleTx {
     pub seq: Seq,
     pub meta: TxMeta,
     /// The objects that it stored, in order.
@@ -397,9 +397,13 @@ impl Shelf {
         self.tip = tx.tip(offset);
         self.time_us = tx.meta.time_us;
         self.ends.push(self.tip.offset);
-        self.pending.push_back(Pending { offset, bytes });
+        self.pending.push_back(UnwrittenBytes { offset, bytes });
         remember(&mut self.recent, tx.meta, tx.chain);
-        self.unindexed.push_back(Unindexed { offset, meta: tx.meta, records: tx.records.clone() });
+        self.unindexed.push_back(UnindexedTx {
+            offset,
+            meta: tx.meta,
+            records: tx.records.clone(),
+        });
     }
 
     /// The file contains all bytes before `offset`: they are read from there, and dropped from memory. The caller must
@@ -459,14 +463,16 @@ impl Shelf {
     pub fn keep_before(&mut self, oldest: Option<Seq>) {
         match oldest {
             Some(oldest) => {
-                self.before.get_or_insert_with(|| Before::new(self.indexed)).forget(oldest);
+                self.before
+                    .get_or_insert_with(|| EarlierVersions::new(self.indexed))
+                    .forget(oldest);
             }
             None => self.before = None,
         }
     }
 
     /// Makes all transactions up to `seq` visible to loads, and returns them.
-    pub fn index_to(&mut self, seq: Seq) -> Vec<Applied> {
+    pub fn index_to(&mut self, seq: Seq) -> Vec<VisibleTx> {
         assert!(seq <= self.tip.seq, "index to seq {seq} with the tip at {}", self.tip);
         let mut applied = Vec::new();
         while self.unindexed.front().is_some_and(|tx| tx.meta.seq <= seq) {
@@ -486,7 +492,7 @@ impl Shelf {
             replay_log::read(|| self.index.add(tx.offset, &tx.records));
             let oids = tx.records.iter().map(|record| record.oid).collect();
             self.indexed = tx.meta.seq;
-            applied.push(Applied { seq: tx.meta.seq, meta: tx.meta, oids });
+            applied.push(VisibleTx { seq: tx.meta.seq, meta: tx.meta, oids });
         }
         applied
     }

@@ -197,14 +197,14 @@ pub fn build(prev: &Chain, meta: &TxMeta, records: &[(Oid, Bytes)]) -> BuiltTx {
         matches!(meta.kind, Kind::Commit) || records.is_empty(),
         "only a commit holds objects: {meta:?}"
     );
-    let mut building = Building::with_tail(prev, records, tail);
+    let mut building = TxBuilder::with_tail(prev, records, tail);
     building.go_on(records, usize::MAX);
     building.finish(meta)
 }
 
 /// A transaction that is built in steps. Its meta data, which are known only when it is appended, come last.
 #[derive(Serialize, Deserialize)]
-pub struct Building {
+pub struct TxBuilder {
     prev: Chain,
     #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
@@ -214,18 +214,18 @@ pub struct Building {
     tail: usize,
 }
 
-impl Building {
+impl TxBuilder {
     /// Begins a commit that follows `prev`.
-    pub fn new(prev: &Chain, records: &[(Oid, Bytes)]) -> Building {
-        Building::with_tail(prev, records, CHAIN_RECORD_LEN)
+    pub fn new(prev: &Chain, records: &[(Oid, Bytes)]) -> TxBuilder {
+        TxBuilder::with_tail(prev, records, CHAIN_RECORD_LEN)
     }
 
-    fn with_tail(prev: &Chain, records: &[(Oid, Bytes)], tail: usize) -> Building {
+    fn with_tail(prev: &Chain, records: &[(Oid, Bytes)], tail: usize) -> TxBuilder {
         let body: usize = records.iter().map(|(_, record)| 16 + record.len()).sum();
         let mut bytes = Vec::with_capacity(8 + body + tail);
         bytes.extend_from_slice(&((body + tail) as u64).to_be_bytes());
         let chain = ChainSoFar::new(prev, (8 + body + tail) as u64);
-        Building { prev: *prev, bytes, chain, next: (0, 0), tail }
+        TxBuilder { prev: *prev, bytes, chain, next: (0, 0), tail }
     }
 
     /// Adds at most about `bytes_max` bytes of `records`, which must be the same in each call. True: all records are

@@ -15,7 +15,7 @@ const NOTED_MAX: usize = 1 << 16;
 #[derive(Default)]
 pub(super) struct Undo {
     /// The newest transactions, oldest first.
-    transactions: VecDeque<Indexed>,
+    transactions: VecDeque<IndexedTx>,
     /// The stored objects and their places before, in the order of the records. None: not in memory.
     places: VecDeque<(Oid, Option<u64>)>,
     /// All transactions are remembered that begin at this offset or later.
@@ -23,7 +23,7 @@ pub(super) struct Undo {
 }
 
 #[derive(Clone, Copy)]
-struct Indexed {
+struct IndexedTx {
     offset: u64,
     records: usize,
     garbage_before: u64,
@@ -48,7 +48,7 @@ impl Undo {
 
     /// All records of the transaction at `offset` were passed to `stored`.
     pub fn indexed(&mut self, offset: u64, records: usize, garbage_before: u64) {
-        self.transactions.push_back(Indexed { offset, records, garbage_before });
+        self.transactions.push_back(IndexedTx { offset, records, garbage_before });
         while self.transactions.len() > 1
             && self.transactions.len() + self.places.len() > NOTED_MAX
             && let Some(oldest) = self.transactions.pop_front()

@@ -17,7 +17,7 @@ pub struct Verify {
 
 /// The result of a successful verification.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Verified {
+pub struct VerifySummary {
     pub generation: Generation,
     /// The chain is correct up to the end of this transaction.
     pub tip: Tip,
@@ -41,7 +41,11 @@ impl Verify {
 
     /// Reads about `budget` bytes more. Must not be called again after `Some` or an error. `ShelfError::Corrupt` if the
     /// file has changed since `until` was appended.
-    pub fn step(&mut self, disk: &dyn Disk, budget: u64) -> Result<Option<Verified>, ShelfError> {
+    pub fn step(
+        &mut self,
+        disk: &dyn Disk,
+        budget: u64,
+    ) -> Result<Option<VerifySummary>, ShelfError> {
         let scan = match &mut self.scan {
             Some(scan) => scan,
             None => self.scan.insert(Scan::up_to(disk.open(&self.name)?, self.until.offset)),
@@ -50,7 +54,7 @@ impl Verify {
             Progress::More => Ok(None),
             Progress::Stopped | Progress::End(_) => match scan.sealed() {
                 Some((seal, tip)) if tip == self.until => {
-                    Ok(Some(Verified { generation: seal.generation, tip }))
+                    Ok(Some(VerifySummary { generation: seal.generation, tip }))
                 }
                 _ => Err(scan.corrupt("the transaction that was there has changed")),
             },
@@ -65,7 +69,7 @@ mod tests {
     use crate::shelf::testing::{commit, get, put};
     use crate::storage::mem::MemDisk;
 
-    fn run(disk: &MemDisk, until: Tip) -> Result<Verified, ShelfError> {
+    fn run(disk: &MemDisk, until: Tip) -> Result<VerifySummary, ShelfError> {
         let mut verify = Verify::new("f".into(), until);
         loop {
             if let Some(verified) = verify.step(disk, 100)? {
@@ -89,7 +93,7 @@ mod tests {
     #[test]
     fn a_file_is_verified_up_to_a_transaction_while_others_are_appended() {
         let (disk, mut shelf, until) = file();
-        let proved = Verified { generation: Generation(1), tip: until };
+        let proved = VerifySummary { generation: Generation(1), tip: until };
         assert_eq!(run(&disk, until).unwrap(), proved);
         commit(&mut shelf, &[(0, b"later still", &[])]);
         let mut torn = get(&disk, "f");

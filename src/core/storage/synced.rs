@@ -67,7 +67,7 @@ enum Slots {
 }
 
 /// The newest record and its place.
-struct Newest {
+struct NewestRecord {
     slot: usize,
     count: u64,
     note: Note,
@@ -130,7 +130,7 @@ pub fn noted(disk: &dyn Disk, generation: Generation) -> Result<u64, DiskError> 
     Ok(note.map_or(0, |note| note.offset))
 }
 
-fn newest(disk: &dyn Disk) -> Result<Option<Newest>, DiskError> {
+fn newest(disk: &dyn Disk) -> Result<Option<NewestRecord>, DiskError> {
     if !disk.exists(SYNCED)? {
         return Ok(None);
     }
@@ -138,11 +138,11 @@ fn newest(disk: &dyn Disk) -> Result<Option<Newest>, DiskError> {
     let mut bytes = vec![0; file.len()?.min(2 * SLOT_LEN as u64) as usize];
     file.read_at(0, &mut bytes)?;
     if bytes.len() <= OLD_LEN {
-        return Ok(decode_old(&bytes).map(|note| Newest { slot: 0, count: 0, note }));
+        return Ok(decode_old(&bytes).map(|note| NewestRecord { slot: 0, count: 0, note }));
     }
     let slots = bytes.chunks(SLOT_LEN).enumerate();
     let whole = slots.filter_map(|(slot, bytes)| {
-        decode(bytes).map(|(count, note)| Newest { slot, count, note })
+        decode(bytes).map(|(count, note)| NewestRecord { slot, count, note })
     });
     Ok(whole.max_by_key(|newest| newest.count))
 }

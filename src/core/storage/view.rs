@@ -53,19 +53,19 @@ impl<V: View> DiskFile for ReadOnly<V> {
 }
 
 /// The first bytes of a file that may be longer.
-pub struct Beginning {
+pub struct FilePrefix {
     file: Arc<dyn DiskFile>,
     len: u64,
 }
 
-impl Beginning {
+impl FilePrefix {
     /// The file as if it ended at `len`, which must not be after its end.
     pub fn of(file: Arc<dyn DiskFile>, len: u64) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(Beginning { file, len }))
+        Arc::new(ReadOnly(FilePrefix { file, len }))
     }
 }
 
-impl View for Beginning {
+impl View for FilePrefix {
     fn name(&self) -> &str {
         self.file.name()
     }
@@ -124,6 +124,10 @@ impl Disk for WithFile<'_> {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::FilePrefix as Beginning;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -134,7 +138,7 @@ mod tests {
         let disk = MemDisk::new();
         let file = disk.create("f").unwrap();
         file.write_at(0, b"0123456789").unwrap();
-        let part = Beginning::of(file, 4);
+        let part = FilePrefix::of(file, 4);
         let mut read = [0; 4];
         part.read_at(0, &mut read).unwrap();
         assert_eq!((&read, part.len().unwrap()), (b"0123", 4));

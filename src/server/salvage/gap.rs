@@ -9,7 +9,7 @@ use packmaster_core::shelf::{MapShape, TxMeta, parse_chain_record};
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::Oid;
 
-use super::proof::{BASE_START, Proved, Prover};
+use super::proof::{BASE_START, ProvedTransaction, Prover};
 use super::record::{HEAD_BYTES, Head, is_readable, number};
 
 /// Bytes that are searched at a time.
@@ -27,7 +27,7 @@ pub struct Gap {
     pub chain_bytes: u64,
     pub claimed: Option<TxMeta>,
     /// The transaction after it; None at the end of the file.
-    pub next: Option<Proved>,
+    pub next: Option<ProvedTransaction>,
 }
 
 pub enum Item {
@@ -61,7 +61,7 @@ impl Gap {
     pub fn read(
         prover: &mut Prover<'_>,
         start: u64,
-        follows: &dyn Fn(&Proved) -> bool,
+        follows: &dyn Fn(&ProvedTransaction) -> bool,
     ) -> Result<Gap, DiskError> {
         let mut gap = Gap { range: start..prover.source.len(), ..Gap::default() };
         // Everything before `at` is accounted for. The search is ahead of it inside a record whose length is doubtful.

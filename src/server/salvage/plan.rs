@@ -16,7 +16,7 @@ use packmaster_core::types::Oid;
 use roaring::RoaringTreemap;
 
 use super::record::{classes_of_references, number};
-use super::report::{Affected, Fate, Loss, Report, Version};
+use super::report::{AffectedObject, Loss, ObjectOutcome, Report, Version};
 use super::source::Source;
 use super::survey::Survey;
 
@@ -166,20 +166,20 @@ impl Plan {
         })
     }
 
-    fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<Affected, DiskError> {
+    fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
         let sound = self.survey.sound.get(oid);
         let (fate, class) = match self.kept.get(oid) {
-            None => (Fate::Emptied, self.emptied.get(&oid).cloned().flatten()),
+            None => (ObjectOutcome::Emptied, self.emptied.get(&oid).cloned().flatten()),
             Some(offset) => {
                 let fate = match sound {
-                    None => Fate::Unverified,
-                    Some(_) if self.affected.contains(oid.0) => Fate::Older,
-                    Some(_) => Fate::MayBeOlder,
+                    None => ObjectOutcome::Unverified,
+                    Some(_) if self.affected.contains(oid.0) => ObjectOutcome::Older,
+                    Some(_) => ObjectOutcome::MayBeOlder,
                 };
                 (fate, class_of(&self.record(offset)?))
             }
         };
-        Ok(Affected {
+        Ok(AffectedObject {
             oid: oid.0,
             class: class.map(|class| printable(&class)),
             fate,

@@ -33,7 +33,7 @@ const SEARCHED_BYTES_MAX: u64 = 16 << 10;
 const PIECE: u64 = 1 << 20;
 
 /// A transaction whose bytes are proved.
-pub struct Proved {
+pub struct ProvedTransaction {
     pub at: u64,
     pub tx: ParsedTx,
     /// Some of its bytes are wrong in the file.
@@ -99,7 +99,7 @@ impl<'a> Prover<'a> {
         &mut self,
         at: u64,
         before: Option<Chain>,
-    ) -> Result<Option<Proved>, DiskError> {
+    ) -> Result<Option<ProvedTransaction>, DiskError> {
         let Some(chain_at) = at.checked_sub(Chain::LEN as u64) else { return Ok(None) };
         let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
         let Some(before) = before.or(stored) else { return Ok(None) };
@@ -114,7 +114,7 @@ impl<'a> Prover<'a> {
             let is_proved = self.restore_chain(&before, &mut bytes, at + len)?
                 || (Some(len) == announced && self.restore_bit(at, &before, &mut bytes));
             if let Some(tx) = shelf::parse(&bytes).ok().filter(|_| is_proved) {
-                return Ok(Some(Proved { at, tx, is_restored: bytes != stored }));
+                return Ok(Some(ProvedTransaction { at, tx, is_restored: bytes != stored }));
             }
         }
         Ok(None)

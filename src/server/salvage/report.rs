@@ -30,7 +30,7 @@ pub struct Report {
     /// Numbers of objects. `objects` may have only the first of them.
     pub affected: u64,
     pub may_be_affected: u64,
-    pub objects: Vec<Affected>,
+    pub objects: Vec<AffectedObject>,
     pub kept_objects: u64,
     /// The root does not reach this many of the kept objects.
     pub unreachable_objects: u64,
@@ -47,10 +47,10 @@ pub struct Damage {
 
 /// An object that may differ from what was committed last.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Affected {
+pub struct AffectedObject {
     pub oid: u64,
     pub class: Option<String>,
-    pub fate: Fate,
+    pub fate: ObjectOutcome,
     pub last_sound: Option<Version>,
     /// Some of the kept objects that refer to it.
     pub referrers: Vec<u64>,
@@ -61,7 +61,7 @@ pub struct Affected {
 /// What the new file has of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fate {
+pub enum ObjectOutcome {
     /// Its last sound version. A later record names it.
     Older,
     /// Its last sound version. The damage may hide a later one.
@@ -152,7 +152,7 @@ impl Report {
         table.load_preset(comfy_table::presets::NOTHING);
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
         let (doubted, affected): (Vec<_>, Vec<_>) =
-            self.objects.iter().partition(|object| object.fate == Fate::MayBeOlder);
+            self.objects.iter().partition(|object| object.fate == ObjectOutcome::MayBeOlder);
         let shown = affected.iter().take(AFFECTED_SHOWN).chain(doubted.iter().take(DOUBTED_SHOWN));
         let rows: Vec<[String; 5]> = shown.map(|object| object.row()).collect();
         let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
@@ -173,7 +173,7 @@ impl Report {
     }
 }
 
-impl Affected {
+impl AffectedObject {
     fn row(&self) -> [String; 5] {
         let referrers: Vec<String> = self.referrers.iter().map(u64::to_string).collect();
         let referrers = match (self.oid, referrers.is_empty()) {
@@ -189,12 +189,14 @@ impl Affected {
             None => String::new(),
         };
         let (newest, kept) = match self.fate {
-            Fate::Older => ("damaged", sound()),
-            Fate::MayBeOlder => ("may be hidden", sound()),
-            Fate::Unverified => {
+            ObjectOutcome::Older => ("damaged", sound()),
+            ObjectOutcome::MayBeOlder => ("may be hidden", sound()),
+            ObjectOutcome::Unverified => {
                 ("may be damaged", "it unverified: there is no sound version".to_owned())
             }
-            Fate::Emptied => ("damaged", "an empty object: there is no sound version".to_owned()),
+            ObjectOutcome::Emptied => {
+                ("damaged", "an empty object: there is no sound version".to_owned())
+            }
         };
         let class = self.class.as_deref().map_or_else(|| "?".to_owned(), printable);
         [self.oid.to_string(), class, referrers, newest.to_owned(), kept]

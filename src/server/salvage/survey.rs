@@ -10,7 +10,7 @@ use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
 use roaring::RoaringTreemap;
 
 use super::gap::{Gap, Item, Record};
-use super::proof::{Proved, Prover, SHORTEST};
+use super::proof::{ProvedTransaction, Prover, SHORTEST};
 use super::record::Head;
 use super::report::Damage;
 use super::source::Source;
@@ -133,7 +133,7 @@ impl Survey {
 
     /// Whether a proved transaction belongs at its place. A disk may have written it to the wrong one, or it may be the content of an
     /// object.
-    fn follows(&self, next: &Proved) -> bool {
+    fn follows(&self, next: &ProvedTransaction) -> bool {
         let meta = &next.tx.meta;
         self.stamps.last().is_none_or(|last| {
             let between = meta.seq.0.checked_sub(last.seq.0.saturating_add(1));
@@ -144,7 +144,7 @@ impl Survey {
     }
 
     /// Returns its end.
-    fn add_proved(&mut self, Proved { at, tx, is_restored }: &Proved) -> u64 {
+    fn add_proved(&mut self, ProvedTransaction { at, tx, is_restored }: &ProvedTransaction) -> u64 {
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
         self.add_stamp(&tx.meta, end, tx.chain);

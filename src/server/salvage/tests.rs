@@ -13,7 +13,7 @@ use packmaster_core::storage::task::{CURRENT, RECOVERING};
 use packmaster_core::storage::{Disk, synced, table_file};
 use packmaster_core::types::Generation;
 
-use super::report::Fate;
+use super::report::ObjectOutcome;
 use super::{Loss, Plan, Report, Source, record};
 
 const NAME: &str = "g00000001.durus";
@@ -107,7 +107,7 @@ impl History {
         let report = plan.report(usize::MAX).unwrap();
         plan.write(disk, "new", Generation(2)).unwrap();
         let new = objects(disk, "new");
-        let fates: BTreeMap<u64, Fate> =
+        let fates: BTreeMap<u64, ObjectOutcome> =
             report.objects.iter().map(|object| (object.oid, object.fate)).collect();
         assert_eq!(report.has_loss(), !fates.is_empty(), "{case}: {report:#?}");
         for (oid, record) in &new {
@@ -116,10 +116,10 @@ impl History {
                 None => {
                     assert!(Some(record) == versions.last(), "{case}: {oid} differs: {report:#?}")
                 }
-                Some(Fate::Older | Fate::MayBeOlder) => {
+                Some(ObjectOutcome::Older | ObjectOutcome::MayBeOlder) => {
                     assert!(versions.contains(record), "{case}: {oid} never was like that");
                 }
-                Some(Fate::Unverified | Fate::Emptied) => {
+                Some(ObjectOutcome::Unverified | ObjectOutcome::Emptied) => {
                     assert!(record::is_readable(record), "{case}")
                 }
             }
@@ -150,8 +150,8 @@ fn objects(disk: &MemDisk, name: &str) -> BTreeMap<u64, Vec<u8>> {
 }
 
 /// The objects that are certainly affected.
-fn affected(report: &Report) -> Vec<(u64, Fate)> {
-    let certain = report.objects.iter().filter(|object| object.fate != Fate::MayBeOlder);
+fn affected(report: &Report) -> Vec<(u64, ObjectOutcome)> {
+    let certain = report.objects.iter().filter(|object| object.fate != ObjectOutcome::MayBeOlder);
     certain.map(|object| (object.oid, object.fate)).collect()
 }
 
@@ -213,11 +213,17 @@ fn saved_checksums_name_exactly_the_object_whose_data_is_damaged() {
     let report = history.inverted(middle(b"newest"));
     assert_eq!((&*report.accept_loss, report.objects.len()), ("1", 1));
     let object = &report.objects[0];
-    assert_eq!((object.oid, object.fate, &object.referrers[..]), (1, Fate::Older, &[0][..]));
+    assert_eq!(
+        (object.oid, object.fate, &object.referrers[..]),
+        (1, ObjectOutcome::Older, &[0][..])
+    );
     assert_eq!(object.class.as_deref(), Some("app.Page"));
     for (text, oid) in [(&b"only"[..], 4), (b"three", 3)] {
         let report = history.inverted(middle(text));
-        assert_eq!((affected(&report), &*report.accept_loss), (vec![(oid, Fate::Emptied)], "1"));
+        assert_eq!(
+            (affected(&report), &*report.accept_loss),
+            (vec![(oid, ObjectOutcome::Emptied)], "1")
+        );
         assert_eq!(report.objects[0].class.as_deref(), Some("app.Page"), "as the root names it");
     }
 }
@@ -232,12 +238,18 @@ fn an_older_version_does_not_pass_for_one_whose_oid_is_damaged() {
         });
         assert_eq!(report.accept_loss, "unknown");
         assert!(
-            report.objects.iter().any(|object| (object.oid, object.fate) == (1, Fate::MayBeOlder))
+            report
+                .objects
+                .iter()
+                .any(|object| (object.oid, object.fate) == (1, ObjectOutcome::MayBeOlder))
         );
-        assert_eq!(affected(&history.inverted(record + 8..record + 16)), [(1, Fate::Older)]);
+        assert_eq!(
+            affected(&history.inverted(record + 8..record + 16)),
+            [(1, ObjectOutcome::Older)]
+        );
         assert_eq!(
             affected(&history.inverted(record..record + 8)),
-            [(1, Fate::Older)],
+            [(1, ObjectOutcome::Older)],
             "its length"
         );
     }
@@ -272,17 +284,20 @@ fn transactions_after_the_damage_are_kept() {
     let listed: Vec<u64> = report.objects.iter().map(|object| object.oid).collect();
     assert_eq!(listed, [4, 1, 3], "pages 0 and 2 are stored later");
     let last = history.inverted(history.after(b"last") - 4..history.after(b"last"));
-    assert_eq!(affected(&last), [(0, Fate::Older)]);
+    assert_eq!(affected(&last), [(0, ObjectOutcome::Older)]);
     assert_eq!((last.objects[0].last_sound.as_ref().unwrap().seq, last.seq), (Some(3), 5));
     let cut = history.salvage("cut short", |bytes| bytes.truncate(history.commits[4].end - 131));
-    assert_eq!(affected(&cut), [(0, Fate::Older)]);
+    assert_eq!(affected(&cut), [(0, ObjectOutcome::Older)]);
 }
 
 #[test]
 fn a_damaged_base_without_checksums_is_kept_as_unverified() {
     let history = site(100).without_table();
     let report = history.inverted(history.after(b"one")..history.after(b"one") + 9);
-    assert_eq!((affected(&report), &*report.accept_loss), (vec![(3, Fate::Unverified)], "1"));
+    assert_eq!(
+        (affected(&report), &*report.accept_loss),
+        (vec![(3, ObjectOutcome::Unverified)], "1")
+    );
 }
 
 #[test]
@@ -307,16 +322,19 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
     assert!(whole.is_plain && whole.damage.is_empty(), "{whole:#?}");
     let end = history.after(b"newest");
     let report = history.inverted(end..end + 2);
-    assert_eq!((affected(&report), &*report.accept_loss), (vec![(1, Fate::Older)], "1"));
+    assert_eq!((affected(&report), &*report.accept_loss), (vec![(1, ObjectOutcome::Older)], "1"));
     let tx = history.after(b"newest") - 6 - 23 - 28 - 8;
     for range in [tx..tx + 8, tx - 4..tx - 1, 8..16] {
         let report = history.inverted(range.clone());
         assert!(!report.has_loss() && !report.damage.is_empty(), "{range:?}: {report:#?}");
     }
     let half = history.salvage("half a base", |bytes| bytes.truncate(history.after(b"one") + 9));
-    assert_eq!((affected(&half), &*half.accept_loss), (vec![(2, Fate::Emptied)], "1-or-more"));
+    assert_eq!(
+        (affected(&half), &*half.accept_loss),
+        (vec![(2, ObjectOutcome::Emptied)], "1-or-more")
+    );
     let torn = history.salvage("torn", |bytes| bytes.truncate(history.after(b"last")));
-    assert_eq!(affected(&torn), [(0, Fate::Older), (2, Fate::Older)]);
+    assert_eq!(affected(&torn), [(0, ObjectOutcome::Older), (2, ObjectOutcome::Older)]);
 }
 
 #[test]
@@ -337,7 +355,7 @@ fn the_pieces_of_a_node_are_read_as_one_file() {
         put(&disk, RECOVERING, b"");
         disk.set_link(CURRENT, NAME).unwrap();
         let report = history.check(&disk, Source::of_node(&disk).unwrap(), &kept);
-        assert_eq!((affected(&report), report.seq), (vec![(1, Fate::Older)], 5));
+        assert_eq!((affected(&report), report.seq), (vec![(1, ObjectOutcome::Older)], 5));
     }
 }
 

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use packmaster_core::datadir::import::import_with;
 use packmaster_core::node::FIRST;
 use packmaster_core::pack::Job;
-use packmaster_core::shelf::{INDEX, Indexing, Shelf};
+use packmaster_core::shelf::{INDEX, IndexWriter, Shelf};
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskError, synced};
 use packmaster_core::types::{Generation, Tip};
@@ -21,7 +21,7 @@ pub fn operations() -> Vec<Operation> {
 }
 
 fn save(disk: &dyn Disk, until: Tip) -> anyhow::Result<()> {
-    Job::Index(Box::new(Indexing::new(FIRST.into(), until))).run(disk)?;
+    Job::Index(Box::new(IndexWriter::new(FIRST.into(), until))).run(disk)?;
     Ok(())
 }
 

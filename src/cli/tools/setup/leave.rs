@@ -15,7 +15,7 @@ use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_core::storage::view::Beginning;
+use packmaster_core::storage::view::FilePrefix;
 use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::posix::PosixDisk;
@@ -230,8 +230,11 @@ fn remove_others(node: &Running) -> Result<()> {
 fn write(source: &Path, file: &Path) -> Result<String> {
     let (objects, (directory, name)) = (past::open(source, &At::default())?, place(file)?);
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
-    let built =
-        export::write(&Beginning::of(open_read_only(source)?, objects.reached().end), &disk, name)?;
+    let built = export::write(
+        &FilePrefix::of(open_read_only(source)?, objects.reached().end),
+        &disk,
+        name,
+    )?;
     verify::examine(&PosixDisk::read_only(directory), name)?;
     Ok(format!("all commits up to {} ({})", past::describe(&objects), HumanBytes(built.base_len)))
 }

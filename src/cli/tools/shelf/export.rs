@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::pack::{Build, Built, Job, JobOutcome, Step};
-use packmaster_core::storage::view::{Beginning, WithFile};
+use packmaster_core::storage::view::{FilePrefix, WithFile};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
@@ -37,7 +37,7 @@ pub fn export(args: &Args) -> Result<()> {
     let objects = past::open(&args.file, &args.at)?;
     let file = open_read_only(&args.file)?;
     let disk = PosixDisk::new(dir).for_copies().writing_behind();
-    let built = write(&Beginning::of(file, objects.reached().end), &disk, name)
+    let built = write(&FilePrefix::of(file, objects.reached().end), &disk, name)
         .with_context(|| format!("export {}", args.file.display()))?;
     outln!(
         "{dest}: {}, a plain Durus file of {}; left out {} objects that nothing refers to",

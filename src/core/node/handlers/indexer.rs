@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
 use crate::node::state::{Context, Event, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobOutcome};
-use crate::shelf::{INDEX, Indexing, SavedIndex, Shelf, Written};
+use crate::shelf::{INDEX, IndexSummary, IndexWriter, SavedIndex, Shelf};
 use crate::types::{Chain, Tip};
 
 /// Indexes are written no faster than this on average, in bytes per millisecond: 4 MB/s.
@@ -37,7 +37,7 @@ pub(in crate::node) struct Indexer {
     /// The job replaces an index that cannot be read.
     is_replacing: bool,
     /// The result of the last job, until the open file can use it.
-    written: Option<Box<Written>>,
+    written: Option<Box<IndexSummary>>,
     /// No job begins before this time, in microseconds of the monotonic clock.
     due_us: u64,
     /// The same for a removal.
@@ -173,7 +173,7 @@ impl Indexer {
     }
 
     fn begin(&mut self, until: Tip, cx: &mut Context) {
-        let indexing = Box::new(Indexing::new(cx.file.shelf().name().to_owned(), until));
+        let indexing = Box::new(IndexWriter::new(cx.file.shelf().name().to_owned(), until));
         self.job = Some(jobs::start_job(JobPurpose::Index, Job::Index(indexing), cx));
     }
 

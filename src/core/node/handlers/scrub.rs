@@ -18,7 +18,7 @@ use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::state::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
 use crate::pack::{Job, JobError, JobOutcome, Rates};
-use crate::shelf::{INDEX, ShelfError, Verified, Verify};
+use crate::shelf::{INDEX, ShelfError, Verify, VerifySummary};
 use crate::types::{Generation, Now, Seq, Tip};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -122,7 +122,7 @@ impl Scrub {
         self.last = Some(cx.now);
         cx.heartbeat_soon();
         match result {
-            Ok(JobOutcome::Verified(Verified { generation, tip })) => {
+            Ok(JobOutcome::Verified(VerifySummary { generation, tip })) => {
                 self.failed = false;
                 if generation == cx.file.generation() {
                     self.found = None;

@@ -34,9 +34,9 @@ fn save(mem: &MemDisk, shelf: &Shelf, seq: u64) -> u64 {
     run(mem, shelf, seq).1
 }
 
-fn run(mem: &MemDisk, shelf: &Shelf, seq: u64) -> (Written, u64) {
+fn run(mem: &MemDisk, shelf: &Shelf, seq: u64) -> (IndexSummary, u64) {
     let until = shelf.tip_at(Seq(seq)).unwrap().unwrap();
-    let mut indexing = Indexing::new(NAME.into(), until);
+    let mut indexing = IndexWriter::new(NAME.into(), until);
     loop {
         if let Some(written) = indexing.step(mem, 1000).unwrap() {
             assert_eq!(

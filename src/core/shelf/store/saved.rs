@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Shelf;
 use crate::mutants::{self, Mutant};
 use crate::replay_log;
-use crate::shelf::{OidMap, Written, is_lost_page};
+use crate::shelf::{IndexSummary, OidMap, is_lost_page};
 use crate::storage::DiskError;
 use crate::types::Tip;
 
@@ -21,7 +21,7 @@ impl Shelf {
     }
 
     /// Whether nobody reads a state any more that is older than this index, whose places it lacks.
-    pub fn may_rely_on(&self, index: &Written) -> bool {
+    pub fn may_rely_on(&self, index: &IndexSummary) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
         self.indexed >= seq && (!is_needed || mutants::broken(Mutant::IndexAheadOfReaders))
@@ -29,7 +29,7 @@ impl Shelf {
 
     /// Reads the places that this index has from the disk from now on. Returns the memory that this frees. Nothing changes
     /// if the file was cut below the end of the index.
-    pub fn rely_on(&mut self, index: Written) -> Option<OidMap> {
+    pub fn rely_on(&mut self, index: IndexSummary) -> Option<OidMap> {
         let mut freed = None;
         let is_used = self.find(&index.saved.tip).unwrap_or(false)
             && replay_log::read(|| {

@@ -117,7 +117,7 @@ fn a_transaction_built_in_steps_is_the_same() {
     let whole = build(&prev, &meta, &records);
     assert!(verify(&prev, &whole.bytes).is_ok());
     for bytes_max in (1..600).chain([usize::MAX]) {
-        let mut building = Building::new(&prev, &records);
+        let mut building = TxBuilder::new(&prev, &records);
         let mut steps = 1;
         while !building.go_on(&records, bytes_max) {
             steps += 1;

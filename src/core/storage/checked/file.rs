@@ -50,7 +50,7 @@ enum Source {
 }
 
 /// Result of a checked read.
-enum Read {
+enum ReadOutcome {
     Good,
     /// The first piece with a wrong checksum.
     Bad(Piece),
@@ -71,8 +71,8 @@ impl CheckedFile {
         }
         let mut scratch = SCRATCH.take();
         let read = match self.try_read(source, offset, buf, &mut scratch) {
-            Ok(Read::Good) => Ok(()),
-            Ok(Read::Bad(_)) | Err(DiskError::Short { .. }) => {
+            Ok(ReadOutcome::Good) => Ok(()),
+            Ok(ReadOutcome::Bad(_)) | Err(DiskError::Short { .. }) => {
                 self.read_again(offset, buf, &mut scratch)
             }
             Err(error) => Err(error),
@@ -88,10 +88,10 @@ impl CheckedFile {
         offset: u64,
         buf: &mut [u8],
         scratch: &mut Scratch,
-    ) -> Result<Read, DiskError> {
+    ) -> Result<ReadOutcome, DiskError> {
         let end = offset + buf.len() as u64;
         let (Some(first), Some(last)) = (scratch.known.first(), scratch.known.last()) else {
-            return self.read_from(source, offset, buf).map(|()| Read::Good);
+            return self.read_from(source, offset, buf).map(|()| ReadOutcome::Good);
         };
         let span = first.from.min(offset)..last.to.max(end);
         let bytes = &mut scratch.bytes;
@@ -137,7 +137,7 @@ impl CheckedFile {
         offset: u64,
         buf: &mut [u8],
         scratch: &mut Scratch,
-    ) -> Result<Read, DiskError> {
+    ) -> Result<ReadOutcome, DiskError> {
         scratch.known.clear();
         let end = offset.saturating_add(buf.len() as u64);
         self.table.read().known(offset..end, &mut scratch.known);
@@ -155,11 +155,11 @@ impl CheckedFile {
         let read = self.try_read(Source::Disk, offset, buf, scratch);
         drop(changing);
         let bad = match read {
-            Ok(Read::Good) => {
+            Ok(ReadOutcome::Good) => {
                 self.counts.transient.fetch_add(1, Ordering::Relaxed);
                 return Ok(());
             }
-            Ok(Read::Bad(piece)) => piece.block_start(),
+            Ok(ReadOutcome::Bad(piece)) => piece.block_start(),
             Err(DiskError::Short { name, .. }) => match self.lost_from(scratch)? {
                 Some(block) => block,
                 None => return Err(DiskError::Short { name, offset, wanted: buf.len() as u64 }),
@@ -241,14 +241,14 @@ fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
 fn first_bad<'a>(
     known: &[Piece],
     parts: impl Fn(Range<u64>) -> (&'a [u8], &'a [u8], &'a [u8]),
-) -> Read {
+) -> ReadOutcome {
     let sum = |piece: &Piece| {
         let (head, middle, tail) = parts(piece.range());
         [head, middle, tail].into_iter().fold(0, crc::append)
     };
     match known.iter().find(|piece| piece.sum != Some(sum(piece))) {
-        Some(piece) => Read::Bad(*piece),
-        None => Read::Good,
+        Some(piece) => ReadOutcome::Bad(*piece),
+        None => ReadOutcome::Good,
     }
 }
 

@@ -21,14 +21,14 @@ pub(super) struct Table {
     pub synced: AtomicU64,
     /// Number of cuts and of writes over known bytes.
     pub changes: AtomicU64,
-    saving: Mutex<Saving>,
+    saving: Mutex<SavedPart>,
     /// Locked while the bytes of the file or its table are changed, or must not change.
     changing: Mutex<()>,
 }
 
 /// The saved part of a table.
 #[derive(Clone, Copy, Default)]
-struct Saving {
+struct SavedPart {
     /// None: the file is not verified yet.
     of: Option<Identity>,
     /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
@@ -50,10 +50,10 @@ impl Table {
     /// No table is saved under the new name.
     pub fn is_renamed(&self) {
         let mut saving = self.saving();
-        *saving = Saving { blocks: 0, changes: 0, ..*saving };
+        *saving = SavedPart { blocks: 0, changes: 0, ..*saving };
     }
 
-    fn saving(&self) -> MutexGuard<'_, Saving> {
+    fn saving(&self) -> MutexGuard<'_, SavedPart> {
         self.saving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +74,7 @@ impl Table {
 
     /// Saves the table if it has changed enough; with `all`, if it has changed at all. True if it was saved.
     pub fn save(&self, disk: &dyn Disk, name: &str, all: bool) -> Result<bool, DiskError> {
-        let Saving { of: Some(of), base_blocks, blocks: saved, changes: as_of } = *self.saving()
+        let SavedPart { of: Some(of), base_blocks, blocks: saved, changes: as_of } = *self.saving()
         else {
             return Ok(false);
         };

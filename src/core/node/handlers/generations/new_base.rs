@@ -17,7 +17,7 @@ use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, file_of_base};
 use crate::node::state::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
-use crate::pack::{Blocks, Build, Built, Job, JobError, JobOutcome, Past};
+use crate::pack::{Blocks, Build, Built, EarlierState, Job, JobError, JobOutcome};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
@@ -99,7 +99,7 @@ impl NewBase {
         let state = Chain::from_slice(&source.chain)
             .filter(|_| source.generation != 0)
             .map(|chain| (Seq(source.seq), chain));
-        let past = Past {
+        let past = EarlierState {
             state,
             cut: shelf.tip_at(cut).ok()??,
             time_us: shelf.meta_at(cut).ok()??.time_us,

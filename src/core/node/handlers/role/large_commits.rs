@@ -13,14 +13,14 @@ use crate::durus::CommitData;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::RequestOrigin;
 use crate::node::state::Context;
-use crate::shelf::Building;
+use crate::shelf::TxBuilder;
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
     pub(super) asker: RequestOrigin,
     commit: Arc<CommitData>,
-    building: Building,
+    building: TxBuilder,
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
@@ -31,7 +31,7 @@ pub(super) fn is_large(commit: &CommitData, cx: &Context) -> bool {
 impl Role {
     /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
     pub fn prepare(&mut self, asker: RequestOrigin, commit: Arc<CommitData>, cx: &mut Context) {
-        let building = Building::new(&cx.file.tip().chain, &commit.records);
+        let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");
         master.preparing = Some(LargeCommit { asker, commit, building });

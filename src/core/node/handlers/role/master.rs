@@ -27,7 +27,7 @@ use crate::replication::points::newest_match;
 use crate::replication::quorum::Quorum;
 use crate::replication::transfer::TransferCounter;
 use crate::replication::wire::{self, Position};
-use crate::shelf::{self, Building, TxMeta};
+use crate::shelf::{self, TxBuilder, TxMeta};
 use crate::types::{CommitId, Epoch, NodeId, Now, Oid, Seq, Tip};
 
 /// The positions in a slave's answer, after the check of their format.
@@ -217,7 +217,7 @@ impl Role {
         &mut self,
         meta: &TxMeta,
         records: &[(Oid, Bytes)],
-        made: Option<Building>,
+        made: Option<TxBuilder>,
         cx: &mut Context,
     ) {
         let tip = cx.file.tip();

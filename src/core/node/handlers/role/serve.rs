@@ -23,7 +23,7 @@ use crate::node::handlers::role::master::next_time_us;
 use crate::node::state::{Context, HandlerResult, consensus, peers};
 use crate::plausible::{SESSION_MAX, within};
 use crate::replication::requests::{Reply, Request};
-use crate::shelf::{self, Building, TxMeta};
+use crate::shelf::{self, TxBuilder, TxMeta};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
 
 /// Number of oids that are taken through Raft at a time.
@@ -144,7 +144,7 @@ impl Role {
         &mut self,
         asker: RequestOrigin,
         request: &CommitRequest<'_>,
-        made: Option<Building>,
+        made: Option<TxBuilder>,
         cx: &mut Context,
     ) {
         let seq = cx.file.tip().seq.next();
@@ -276,7 +276,7 @@ impl Role {
         &mut self,
         asker: RequestOrigin,
         commit: Arc<CommitData>,
-        made: Option<Building>,
+        made: Option<TxBuilder>,
         cx: &mut Context,
     ) -> HandlerResult {
         let session = asker.session(commit.session);

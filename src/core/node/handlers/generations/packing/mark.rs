@@ -12,7 +12,7 @@ use crate::node::handlers::generations::Generations;
 use crate::node::state::{
     Context, GenerationJob, JobDone, MastershipInfo, consensus, jobs, local_file,
 };
-use crate::pack::{Job, JobError, JobOutcome, Mark, Marked};
+use crate::pack::{Job, JobError, JobOutcome, Mark, MarkResult};
 use crate::replication::wire;
 use crate::types::Generation;
 use crate::{mutants, shelf};
@@ -95,7 +95,7 @@ impl Generations {
         }
     }
 
-    fn on_marked(&mut self, mut marked: Marked, extensions: u32, cx: &mut Context) {
+    fn on_marked(&mut self, mut marked: MarkResult, extensions: u32, cx: &mut Context) {
         let clean = || is_clean_after(&marked, cx) || mutants::broken(Mutant::MarkNotRechecked);
         match is_near(&marked, cx) && clean() {
             true => {
@@ -200,7 +200,7 @@ impl Generations {
 }
 
 /// Whether so little was appended after F that it can be read in one step.
-fn is_near(marked: &Marked, cx: &Context) -> bool {
+fn is_near(marked: &MarkResult, cx: &Context) -> bool {
     let (tip, f) = (cx.file.tip(), marked.f);
     let bytes = cx.file.shelf().end_of(f).map_or(u64::MAX, |end| tip.offset - end);
     // A single transaction may have any length. Otherwise a mark could never catch up with a series of long ones.
@@ -209,7 +209,7 @@ fn is_near(marked: &Marked, cx: &Context) -> bool {
 }
 
 /// Whether nothing that was appended after F, committed or not, stores a dead object or refers to one.
-fn is_clean_after(marked: &Marked, cx: &Context) -> bool {
+fn is_clean_after(marked: &MarkResult, cx: &Context) -> bool {
     let Ok(Some(mut at)) = cx.file.shelf().tip_at(marked.f) else { return false };
     let end = cx.file.tip().offset;
     while at.offset < end {
