@@ -43,14 +43,14 @@ impl NoGreeting {
     }
 }
 
-type Greeted = (String, Result<Stream, NoGreeting>);
+type GreetingResult = (String, Result<Stream, NoGreeting>);
 
 /// The nodes, in the order in which they answer the greeting.
 pub(super) struct Greetings<'a> {
     client: &'a Client,
     pub(super) waiting: VecDeque<String>,
     under_way: Vec<String>,
-    ends: (mpsc::Sender<Greeted>, mpsc::Receiver<Greeted>),
+    ends: (mpsc::Sender<GreetingResult>, mpsc::Receiver<GreetingResult>),
     deadline: Instant,
     /// The first node that has turned this client away, and why.
     pub(super) turned_away: Option<(String, String)>,

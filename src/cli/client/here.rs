@@ -16,7 +16,7 @@ use super::{Client, units};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node that runs, and answers this user.
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub client: Client,
     pub status: Status,
     pub home: Home,
@@ -30,17 +30,17 @@ pub(super) fn connect(address: &str) -> std::io::Result<UnixStream> {
     }
 }
 
-pub(crate) fn running() -> Vec<Running> {
+pub(crate) fn running() -> Vec<RunningNode> {
     let ask = |address: String| {
         let client = Client::new(vec![address], TIMEOUT);
         let status = client.status().ok()?;
         let home = Home::new(Path::new(status.own()?.data_dir.as_ref()?)).ok()?;
-        Some(Running { client, status, home })
+        Some(RunningNode { client, status, home })
     };
     findable::all().into_iter().filter_map(|node| ask(node.address)).collect()
 }
 
-pub(crate) fn running_in(home: &Home) -> Option<Running> {
+pub(crate) fn running_in(home: &Home) -> Option<RunningNode> {
     running().into_iter().find(|node| node.home.is_same(home))
 }
 

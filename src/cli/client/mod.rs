@@ -66,7 +66,7 @@ pub(super) enum NoStatus {
 }
 
 /// At which point a request to one node failed.
-enum Trouble {
+enum RequestFailure {
     /// The request was not sent, so another node can be asked.
     Before(String),
     /// The request was sent, but no answer came.
@@ -162,7 +162,9 @@ impl Client {
         })?;
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply =
-            reply.map_err(|(Trouble::Before(why) | Trouble::After(why))| NoStatus::Running(why))?;
+            reply.map_err(|(RequestFailure::Before(why) | RequestFailure::After(why))| {
+                NoStatus::Running(why)
+            })?;
         let status =
             accepted(reply).and_then(|reply| parse_status(&reply.json).map_err(not_understood));
         status.map_err(|failure| NoStatus::Running(failure.to_string()))
@@ -240,15 +242,15 @@ impl Client {
                     ignorant.get_or_insert(reply);
                 }
                 Ok(reply) => return Ok(reply),
-                Err(Trouble::After(why)) if changes => {
+                Err(RequestFailure::After(why)) if changes => {
                     return Err(unknown(&format!("{node}: {why}")));
                 }
-                Err(Trouble::After(why)) => {
+                Err(RequestFailure::After(why)) => {
                     lock(&self.slow).insert(node.clone());
                     silent = true;
                     troubles.push(format!("{node}: {why}"));
                 }
-                Err(Trouble::Before(why)) => troubles.push(format!("{node}: {why}")),
+                Err(RequestFailure::Before(why)) => troubles.push(format!("{node}: {why}")),
             }
         }
         if let Some(reply) = ignorant {
@@ -318,18 +320,18 @@ impl Client {
         verb: Verb,
         changes: bool,
         deadline: Instant,
-    ) -> Result<AdminReply, Trouble> {
+    ) -> Result<AdminReply, RequestFailure> {
         let request = AdminRequest { id: 1, asked_by: self.asked_by.clone(), verb: Some(verb) };
         let patience = if changes { left(deadline) } else { left(deadline).min(READING_MAX) };
         let limits = stream.set_read_timeout(patience);
-        limits.map_err(|error| Trouble::Before(error.to_string()))?;
+        limits.map_err(|error| RequestFailure::Before(error.to_string()))?;
         // From here on the node may have received the request.
-        send(&mut stream, &request).map_err(|error| Trouble::After(error.to_string()))?;
+        send(&mut stream, &request).map_err(|error| RequestFailure::After(error.to_string()))?;
         let reply: AdminReply =
-            receive(&mut stream).map_err(|error| Trouble::After(error.to_string()))?;
+            receive(&mut stream).map_err(|error| RequestFailure::After(error.to_string()))?;
         match reply.id == request.id {
             true => Ok(reply),
-            false => Err(Trouble::After(format!("answered request {} instead", reply.id))),
+            false => Err(RequestFailure::After(format!("answered request {} instead", reply.id))),
         }
     }
 }

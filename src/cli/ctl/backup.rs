@@ -39,13 +39,13 @@ use part::Part;
 use prost::Message;
 use retention::Retention;
 use serde_json::json;
-use transfer::{Copied, Plan, Transfer};
-use unnamed::Unnamed;
+use transfer::{Plan, Transfer, VerifiedCopy};
+use unnamed::UnnamedFile;
 
 use super::Answer;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::{check_local, check_new_file, names_directory};
-use crate::tools::shelf::past::{self, At};
+use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::serve;
 use crate::tools::{place, progress};
 
@@ -95,7 +95,7 @@ pub struct AtArgs {
 #[derive(Clone, Copy, Debug, clap::Args)]
 struct State {
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// If no node has a majority, take all that the fullest node holds; acknowledged commits may then be missing
     #[arg(long)]
     allow_stale: bool,
@@ -226,7 +226,7 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
-    let (file, copied) = Transfer::new(client, args.state).run(|_| Unnamed::create())?;
+    let (file, copied) = Transfer::new(client, args.state).run(|_| UnnamedFile::create())?;
     if let Some(warning) = stale_warning(&copied) {
         errln!("{warning}");
     }
@@ -235,8 +235,8 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
     Ok(Answer::silent())
 }
 
-fn answer(file: &str, copied: &Copied) -> Answer {
-    let Copied { plan, len, seq, time_us } = copied;
+fn answer(file: &str, copied: &VerifiedCopy) -> Answer {
+    let VerifiedCopy { plan, len, seq, time_us } = copied;
     let time = rfc3339(*time_us).map_or_else(
         || ", the beginning of the file; earlier transactions are not in it".to_owned(),
         |time| format!(" of {time}"),
@@ -255,13 +255,13 @@ fn answer(file: &str, copied: &Copied) -> Answer {
 }
 
 /// For how long the cluster may have committed what the node lacks. None if the copy is current, or nobody knows.
-fn stale_for(copied: &Copied) -> Option<Duration> {
+fn stale_for(copied: &VerifiedCopy) -> Option<Duration> {
     let since_us = copied.plan.newest.time_us;
     let is_known = !copied.plan.provenance.confirmed && since_us > 0;
     is_known.then(|| Duration::from_secs(wall_us().saturating_sub(since_us).div_ceil(1_000_000)))
 }
 
-fn stale_warning(copied: &Copied) -> Option<String> {
+fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
     let provenance = &copied.plan.provenance;
     let age = stale_for(copied).map_or_else(
         || "of any age".to_owned(),

@@ -34,7 +34,7 @@ pub struct Args {
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    when: super::schedule::When,
+    when: super::schedule::Schedule,
 }
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {

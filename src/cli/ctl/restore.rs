@@ -19,12 +19,12 @@ use packmaster_proto::admin::{Pack, PackVerb, Restore};
 use packmaster_server::errln;
 
 use self::interrupt::Interrupt;
-use self::plan::Planned;
+use self::plan::PreparedRestore;
 use super::{Answer, POLL, done};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{FolderPrefix, IdentityOption, RestorePoint};
 use crate::tools::from_archive::take_state;
-use crate::tools::shelf::past::At;
+use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ Examples:
 )]
 pub struct Args {
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// Take the state from this Durus file, or from this archive: a directory or s3://BUCKET/PREFIX
     #[arg(long, value_name = "FILE-OR-ARCHIVE")]
     from: Option<String>,
@@ -83,9 +83,9 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     args.at.check_clock(client)?;
     let mut planned = match (&args.from, args.at.moment()) {
         (Some(from), _) => plan_from(client, from, args, &interrupt)?,
-        (None, Some(Moment::Seq(seq))) => Planned::in_cluster(client, State::AtSeq(seq.0))?,
+        (None, Some(Moment::Seq(seq))) => PreparedRestore::in_cluster(client, State::AtSeq(seq.0))?,
         (None, Some(Moment::Time(time_us))) => {
-            Planned::in_cluster(client, State::AtWallUs(time_us))?
+            PreparedRestore::in_cluster(client, State::AtWallUs(time_us))?
         }
         (None, None) => unreachable!("the parser requires a state"),
     };
@@ -125,10 +125,17 @@ fn plan_from(
     from: &str,
     args: &Args,
     interrupt: &Interrupt,
-) -> Result<Planned, Failure> {
+) -> Result<PreparedRestore, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
-        return Planned::of_file(client, Path::new(from), args.at.moment(), from, None, interrupt);
+        return PreparedRestore::of_file(
+            client,
+            Path::new(from),
+            args.at.moment(),
+            from,
+            None,
+            interrupt,
+        );
     }
     let scratch =
         tempfile::tempdir().map_err(|error| refused(format!("cannot use TMPDIR: {error}")))?;
@@ -138,7 +145,7 @@ fn plan_from(
         RestorePoint { moment: args.at.moment(), up_to: args.up_to.clone(), with_older: false };
     let summary = take_state("ctl", place, restore_point, &args.identity, &file)
         .map_err(|error| refused(error_text(&error)))?;
-    Planned::of_file(client, &file, None, place, Some(&summary), interrupt)
+    PreparedRestore::of_file(client, &file, None, place, Some(&summary), interrupt)
 }
 
 fn confirm() -> Result<(), Failure> {

@@ -48,7 +48,7 @@ pub struct Args {
 }
 
 /// What an administrator is shown before anything is changed.
-struct Listing {
+struct Preview {
     text: String,
     json: serde_json::Value,
     /// What has to be typed.
@@ -68,7 +68,7 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let mut members = Members::find(client)?;
     members.examine()?;
     let chosen = members.choose()?.clone();
-    let mut listing = Listing::of(&chosen.name, chosen.report());
+    let mut listing = Preview::of(&chosen.name, chosen.report());
     listing.json["missing"] = json!(members.missing_names());
     if chosen.report().damage.is_empty() && !chosen.report().is_aside {
         return Ok(listing
@@ -138,7 +138,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
         }
     }
     let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
-    let mut listing = Listing::of(name, &finding.report);
+    let mut listing = Preview::of(name, &finding.report);
     if finding.report.damage.is_empty() {
         return Ok(listing.needless("Nothing has to be salvaged: start the node."));
     }
@@ -218,11 +218,11 @@ impl Members {
     }
 }
 
-impl Listing {
-    fn of(name: &str, report: &Report) -> Listing {
+impl Preview {
+    fn of(name: &str, report: &Report) -> Preview {
         let mut json = serde_json::to_value(report).expect("plain data");
         json["node"] = json!(name);
-        Listing {
+        Preview {
             text: report.text(&format!("The file of {name}")),
             json,
             figure: report.accept_loss.clone(),

@@ -12,7 +12,7 @@ use packmaster_core::types::{Oid, Seq};
 use packmaster_server::errln;
 use search::{Object, Undo};
 use serde_json::json;
-use session::{Loaded, Session};
+use session::{LoadOutcome, Session};
 
 use super::Answer;
 use crate::client::{Client, Failure, refused};
@@ -96,14 +96,14 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
 fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
         let why = match session.load(*oid)? {
-            Loaded::Record(record) if record == object.after => continue,
-            Loaded::Missing => "was removed by a pack",
-            Loaded::Record(_) | Loaded::Changed => "has just been changed",
+            LoadOutcome::Record(record) if record == object.after => continue,
+            LoadOutcome::Missing => "was removed by a pack",
+            LoadOutcome::Record(_) | LoadOutcome::Changed => "has just been changed",
         };
         undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
     }
     for (oid, record) in &undo.relied_on {
-        if !matches!(session.load(*oid)?, Loaded::Record(loaded) if loaded == *record) {
+        if !matches!(session.load(*oid)?, LoadOutcome::Record(loaded) if loaded == *record) {
             undo.obstacles.insert(
                 *oid,
                 format!("oid {oid}, a node of the same BTree, has just been changed: repeat this"),
@@ -111,7 +111,7 @@ fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
         }
     }
     for (oid, from) in &undo.referred {
-        if session.load(*oid)? == Loaded::Missing {
+        if session.load(*oid)? == LoadOutcome::Missing {
             undo.obstacles.insert(*oid, search::packed_away(*oid, *from));
         }
     }

@@ -22,7 +22,7 @@ const DRAW_EVERY: Duration = Duration::from_millis(200);
 /// Seconds of latency that are kept: more than a terminal has columns.
 const SAMPLES_MAX: usize = 600;
 
-enum News {
+enum WatchEvent {
     Status(Box<Status>, Instant),
     Decisions(Vec<Decision>),
     Failed(String),
@@ -40,7 +40,7 @@ enum Page {
 
 /// Everything that is on the screen.
 #[derive(Default)]
-struct Watched {
+struct ScreenState {
     status: Option<Status>,
     /// Time since that status arrived.
     age_ms: u64,
@@ -70,36 +70,38 @@ pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
 }
 
 /// SIGTERM must not leave the terminal unusable.
-fn on_terminate(tell: SyncSender<News>) -> io::Result<()> {
+fn on_terminate(tell: SyncSender<WatchEvent>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
-    thread::spawn(move || runtime.block_on(terminate.recv()).map(|()| tell.send(News::Terminated)));
+    thread::spawn(move || {
+        runtime.block_on(terminate.recv()).map(|()| tell.send(WatchEvent::Terminated))
+    });
     Ok(())
 }
 
 /// Returns when the screen is gone.
-fn ask(client: &Client, tell: &SyncSender<News>) -> Option<()> {
+fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {
         let (news, decisions) = match client.status() {
             Ok(status @ Status { decisions, .. }) => {
-                (News::Status(Box::new(status), Instant::now()), decisions)
+                (WatchEvent::Status(Box::new(status), Instant::now()), decisions)
             }
-            Err(failure) => (News::Failed(failure.to_string()), known),
+            Err(failure) => (WatchEvent::Failed(failure.to_string()), known),
         };
         tell.send(news).ok()?;
         if decisions != known
             && let Ok(history) = client.history(0)
         {
             known = history.decisions.last().map_or(0, |newest| newest.number);
-            tell.send(News::Decisions(history.decisions)).ok()?;
+            tell.send(WatchEvent::Decisions(history.decisions)).ok()?;
         }
         thread::sleep(ASK_EVERY);
     }
 }
 
-fn show(mut terminal: DefaultTerminal, news: &Receiver<News>) -> io::Result<()> {
-    let mut watched = Watched::default();
+fn show(mut terminal: DefaultTerminal, news: &Receiver<WatchEvent>) -> io::Result<()> {
+    let mut watched = ScreenState::default();
     let (mut answered, mut sampled) = (Instant::now(), Instant::now());
     loop {
         while sampled.elapsed() >= Duration::from_secs(1) {
@@ -109,13 +111,13 @@ fn show(mut terminal: DefaultTerminal, news: &Receiver<News>) -> io::Result<()> 
         }
         for news in news.try_iter() {
             match news {
-                News::Status(status, at) => {
+                WatchEvent::Status(status, at) => {
                     watched.on_status(*status);
                     answered = at;
                 }
-                News::Decisions(decisions) => watched.decisions = decisions,
-                News::Failed(why) => watched.failure = Some(why),
-                News::Terminated => return Ok(()),
+                WatchEvent::Decisions(decisions) => watched.decisions = decisions,
+                WatchEvent::Failed(why) => watched.failure = Some(why),
+                WatchEvent::Terminated => return Ok(()),
             }
         }
         watched.age_ms = answered.elapsed().as_millis() as u64;
@@ -129,7 +131,7 @@ fn show(mut terminal: DefaultTerminal, news: &Receiver<News>) -> io::Result<()> 
     }
 }
 
-impl Watched {
+impl ScreenState {
     fn on_status(&mut self, status: Status) {
         let slowest =
             status.nodes.iter().filter_map(recent_latency_ms).map(|ms| (ms * 1000.0) as u64).max();

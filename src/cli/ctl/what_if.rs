@@ -68,7 +68,7 @@ struct Forecast {
     summary: String,
     survives_failures: u32,
     decisions: Vec<String>,
-    clients: Vec<client::Seen>,
+    clients: Vec<client::ClientObservations>,
     at_risk: Vec<String>,
     assumed: Vec<String>,
 }
@@ -243,11 +243,13 @@ fn render(it: &Forecast, live: &Status) -> String {
         Some(name) => format!("{name} is elected"),
     };
     let clients = it.clients.iter().map(|seen| match seen {
-        client::Seen { node, disconnected: true, .. } => format!("at {node}: disconnected"),
-        client::Seen { node, still_waiting: true, .. } => {
+        client::ClientObservations { node, disconnected: true, .. } => {
+            format!("at {node}: disconnected")
+        }
+        client::ClientObservations { node, still_waiting: true, .. } => {
             format!("at {node}: still waiting at the end")
         }
-        client::Seen { node, longest_wait_ms, .. } => {
+        client::ClientObservations { node, longest_wait_ms, .. } => {
             format!("at {node}: the slowest commit takes {}", milliseconds(*longest_wait_ms))
         }
     });

@@ -133,7 +133,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
     plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
     plan.write_configurations()?;
     let mut nodes = Vec::new();
-    let mut play = Play {
+    let mut play = Supervisor {
         args,
         plan: &plan,
         stop: &stop,
@@ -175,7 +175,7 @@ fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
 }
 
 /// Watches the nodes after their start.
-struct Play<'a> {
+struct Supervisor<'a> {
     args: &'a Args,
     plan: &'a Plan,
     stop: &'a Stop,
@@ -188,7 +188,7 @@ struct Play<'a> {
     chaos: Option<Receiver<Event>>,
 }
 
-impl Play<'_> {
+impl Supervisor<'_> {
     /// Runs until asked to stop. Returns an error if the cluster never opened.
     fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
         let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();

@@ -25,7 +25,7 @@ use serde_json::json;
 
 use crate::tools::archive::{self, FolderPrefix, IdentityOption, Keys, Reader, RestorePoint};
 use crate::tools::destination::check_file;
-use crate::tools::shelf::past::At;
+use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text, place, print, progress};
 
 mod archiving;
@@ -109,7 +109,7 @@ pub struct Args {
     up_to: Option<FolderPrefix>,
     /// Only for a new replica.
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// Serve metrics for Prometheus at /metrics on this address, including how far the replica and its archive are behind
     #[arg(long, value_name = "ADDRESS", requires = "follow")]
     http: Option<String>,

@@ -14,7 +14,7 @@ use indicatif::ProgressBar;
 use packmaster_core::shelf::{End, Progress, Scan, ScanItem};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::errln;
-use past::At;
+use past::PointInTime;
 
 use crate::tools::{error_text, progress_bar};
 
@@ -145,7 +145,7 @@ pub fn run(args: Args) -> ExitCode {
 /// Scans a file up to a moment, with a progress bar.
 fn scan_at(
     file: &Arc<dyn DiskFile>,
-    at: &At,
+    at: &PointInTime,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<(Scan, End)> {

@@ -15,7 +15,7 @@ const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// What has become of the damage.
-pub(super) enum Waited {
+pub(super) enum RepairWait {
     /// The status shows none, or there is no status.
     NoDamage,
     Gone,
@@ -23,17 +23,17 @@ pub(super) enum Waited {
     Stays(&'static str),
 }
 
-pub(super) fn wait(client: &Client) -> Waited {
+pub(super) fn wait(client: &Client) -> RepairWait {
     let (begun, mut busy) = (Instant::now(), Instant::now());
     let mut last = None;
     loop {
         match client.status() {
             Ok(status) => {
                 let Some(content) = content(&status) else {
-                    return if last.is_some() { Waited::Gone } else { Waited::NoDamage };
+                    return if last.is_some() { RepairWait::Gone } else { RepairWait::NoDamage };
                 };
                 if matches!(content, Content::Needed | Content::Unknown) {
-                    return Waited::Stays(way_on(content));
+                    return RepairWait::Stays(way_on(content));
                 }
                 if last.replace(content).is_none() {
                     errln!(
@@ -44,11 +44,11 @@ pub(super) fn wait(client: &Client) -> Waited {
                     busy = Instant::now();
                 }
             }
-            Err(_) if last.is_none() => return Waited::NoDamage,
+            Err(_) if last.is_none() => return RepairWait::NoDamage,
             Err(_) => {}
         }
         if busy.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
-            return Waited::Stays(way_on(last.unwrap_or_default()));
+            return RepairWait::Stays(way_on(last.unwrap_or_default()));
         }
         thread::sleep(LOOK_EVERY);
     }

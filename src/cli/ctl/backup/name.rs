@@ -28,7 +28,7 @@ pub(super) enum Kind {
 
 /// A name that packmaster has given.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Named {
+pub(super) enum BackupName {
     /// For this cluster.
     Own(Kind),
     /// By version 0.2.0.
@@ -61,16 +61,16 @@ pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: Kind) -> 
 }
 
 /// None for the names of people and of other clusters.
-pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<Named> {
+pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupName> {
     let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
     let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
     PrimitiveDateTime::parse(stamp, STAMP).ok()?;
     if rest.is_empty() {
-        return Some(Named::WithoutOrigin);
+        return Some(BackupName::WithoutOrigin);
     }
     let suffix = rest.strip_prefix('-')?.strip_prefix(&tag(Some(origin?)))?;
     let kinds = [Kind::Current, Kind::Earlier, Kind::Stale];
-    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(Named::Own)
+    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupName::Own)
 }
 
 /// The day in a name that packmaster has given.
@@ -96,11 +96,14 @@ mod tests {
         let time = datetime!(2026-12-19 03:15 UTC);
         assert_eq!(name(time, own, Kind::Current), "backup-20261219T031500Z-1f1f1f1f1f1f.durus");
         for kind in [Kind::Current, Kind::Earlier, Kind::Stale] {
-            assert_eq!(recognise(&name(time, own, kind), own), Some(Named::Own(kind)));
+            assert_eq!(recognise(&name(time, own, kind), own), Some(BackupName::Own(kind)));
             assert_eq!(recognise(&name(time, other, kind), own), None);
             assert_eq!(recognise(&name(time, None, kind), None), None);
         }
-        assert_eq!(recognise("backup-20261219T031500Z.durus", own), Some(Named::WithoutOrigin));
+        assert_eq!(
+            recognise("backup-20261219T031500Z.durus", own),
+            Some(BackupName::WithoutOrigin)
+        );
         for of_a_person in [
             "backup-friday.durus",
             "backup-2019-tax-audit.durus",

@@ -12,7 +12,7 @@ use packmaster_proto::admin::BackupNoted;
 use packmaster_server::system::wall_us;
 
 use super::lineage::{Backup, Lineage};
-use super::name::{Kind, Named, day_of, recognise};
+use super::name::{BackupName, Kind, day_of, recognise};
 use super::part;
 use super::retention::Retention;
 use super::transfer::Plan;
@@ -20,7 +20,7 @@ use crate::client::{Failure, refused};
 
 /// Names of files in the directory.
 #[derive(Default)]
-pub(super) struct Rotated {
+pub(super) struct RotationResult {
     pub removed: Vec<String>,
     /// Named by version 0.2.0, perhaps for another cluster; or from before a rescue.
     pub unproved: Vec<String>,
@@ -99,13 +99,13 @@ pub(super) fn rotate(
     new: &Path,
     keep: Retention,
     lineage: &Lineage<'_>,
-) -> Result<Rotated, String> {
+) -> Result<RotationResult, String> {
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
-    let (mut rotated, mut own, mut doubtful) = (Rotated::default(), Vec::new(), Vec::new());
+    let (mut rotated, mut own, mut doubtful) = (RotationResult::default(), Vec::new(), Vec::new());
     for name in before.iter().filter(|name| **name != new.name) {
         let has_origin = match recognise(name, lineage.origin()) {
-            Some(Named::Own(Kind::Current)) => true,
-            Some(Named::WithoutOrigin) => false,
+            Some(BackupName::Own(Kind::Current)) => true,
+            Some(BackupName::WithoutOrigin) => false,
             _ => continue,
         };
         let path = dir.join(name);

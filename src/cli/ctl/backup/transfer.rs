@@ -18,7 +18,7 @@ use packmaster_server::disk::HashBehind;
 use packmaster_server::system::{disk_error, lock};
 
 use super::State;
-use super::damage::{self, Waited};
+use super::damage::{self, RepairWait};
 use crate::client::{Client, Failure, refused};
 use crate::tools::last::Last;
 use crate::tools::replicate::nodes::{NoNode, Nodes};
@@ -52,7 +52,7 @@ pub(super) struct Plan {
 }
 
 /// A complete and verified copy.
-pub(super) struct Copied {
+pub(super) struct VerifiedCopy {
     pub plan: Plan,
     /// In bytes.
     pub len: u64,
@@ -62,7 +62,7 @@ pub(super) struct Copied {
 }
 
 /// Why an attempt has failed.
-enum Setback {
+enum AttemptError {
     /// Another node may do better.
     OfNode(String),
     Final(Failure),
@@ -83,21 +83,21 @@ impl<'a> Transfer<'a> {
     pub fn run<W: Write>(
         &self,
         mut open: impl FnMut(&Plan) -> Result<W, Failure>,
-    ) -> Result<(W, Copied), Failure> {
+    ) -> Result<(W, VerifiedCopy), Failure> {
         self.with_any_node(|plan| {
-            let mut out = open(&plan).map_err(Setback::Final)?;
+            let mut out = open(&plan).map_err(AttemptError::Final)?;
             let copied = self.copy(plan, &mut out)?;
             Ok((out, copied))
         })
     }
 
     /// Copies into a stream, from which nothing can be taken back.
-    pub fn stream(&self, out: &mut dyn Write) -> Result<Copied, Failure> {
+    pub fn stream(&self, out: &mut dyn Write) -> Result<VerifiedCopy, Failure> {
         let mut out = Stream { out, is_begun: false };
         self.with_any_node(|plan| match self.copy(plan, &mut out) {
-            Err(Setback::OfNode(why)) if out.is_begun => {
+            Err(AttemptError::OfNode(why)) if out.is_begun => {
                 let next = damage::advice(self.client).map(|next| format!("\n{next}"));
-                Err(Setback::Final(refused(format!(
+                Err(AttemptError::Final(refused(format!(
                     "{why}\nWhat went to standard output is incomplete: discard it.{}",
                     next.unwrap_or_default()
                 ))))
@@ -108,7 +108,7 @@ impl<'a> Transfer<'a> {
 
     fn with_any_node<T>(
         &self,
-        mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
+        mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
     ) -> Result<T, Failure> {
         let mut causes = Vec::new();
         if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
@@ -120,9 +120,9 @@ impl<'a> Transfer<'a> {
             next = "`packmaster ctl generations` shows which files the nodes keep.";
         } else {
             match damage::wait(self.client) {
-                Waited::NoDamage => {}
-                Waited::Stays(way_on) => next = way_on,
-                Waited::Gone => {
+                RepairWait::NoDamage => {}
+                RepairWait::Stays(way_on) => next = way_on,
+                RepairWait::Gone => {
                     if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
                         return Ok(done);
                     }
@@ -135,7 +135,7 @@ impl<'a> Transfer<'a> {
     /// None if all nodes have failed, for the reasons that are added to `causes`.
     fn with_each_node<T>(
         &self,
-        mut attempt: impl FnMut(Plan) -> Result<T, Setback>,
+        mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
         causes: &mut Vec<String>,
     ) -> Result<Option<T>, Failure> {
         let mut attempts = 0;
@@ -148,8 +148,8 @@ impl<'a> Transfer<'a> {
             let node = provenance.node.clone();
             match self.plan(files, provenance).and_then(&mut attempt) {
                 Ok(done) => return Ok(Some(done)),
-                Err(Setback::Final(failure)) => return Err(failure),
-                Err(Setback::OfNode(why)) => {
+                Err(AttemptError::Final(failure)) => return Err(failure),
+                Err(AttemptError::OfNode(why)) => {
                     let cause = format!("{node}: {why}");
                     if !causes.contains(&cause) {
                         causes.push(cause);
@@ -180,13 +180,13 @@ impl<'a> Transfer<'a> {
         ))
     }
 
-    fn plan(&self, files: Vec<FileOffer>, provenance: Provenance) -> Result<Plan, Setback> {
+    fn plan(&self, files: Vec<FileOffer>, provenance: Provenance) -> Result<Plan, AttemptError> {
         let newest = Last::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
         let newest = newest.map_err(of_node)?;
         let newest = newest.ok_or_else(|| of_node("its file does not end with a transaction"))?;
         let chosen = match self.moment {
             Some(Moment::Seq(seq)) if seq > newest.seq => {
-                return Err(Setback::Final(refused(format!(
+                return Err(AttemptError::Final(refused(format!(
                     "there is no seq {seq}: the newest that {} has is seq {}",
                     provenance.node, newest.seq
                 ))));
@@ -196,13 +196,13 @@ impl<'a> Transfer<'a> {
         };
         if let Some(moment) = self.moment {
             check_times(&self.source(), chosen, moment)
-                .map_err(|why| Setback::Final(refused(why)))?;
+                .map_err(|why| AttemptError::Final(refused(why)))?;
         }
         Ok(Plan { chosen: chosen.clone(), provenance, moment: self.moment, files, newest })
     }
 
-    fn copy(&self, plan: Plan, out: &mut dyn Write) -> Result<Copied, Setback> {
-        let reading = Reading::of(&self.nodes, &plan.chosen).map_err(of_node)?;
+    fn copy(&self, plan: Plan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
+        let reading = BufferedSource::of(&self.nodes, &plan.chosen).map_err(of_node)?;
         let file = Arc::new(ReadOnly(reading));
         let mut scan = Scan::up_to(file.clone(), plan.chosen.len)
             .hashed_by(HashBehind::start())
@@ -226,7 +226,7 @@ impl<'a> Transfer<'a> {
             .check(&reached, has_stopped)
             .map_err(|why| of_node(format!("{} {why}", plan.chosen.name)))?;
         file.0.write_up_to(reached.end, out)?;
-        Ok(Copied { plan, len: reached.end, seq, time_us: reached.time_us })
+        Ok(VerifiedCopy { plan, len: reached.end, seq, time_us: reached.time_us })
     }
 }
 
@@ -245,8 +245,8 @@ impl Plan {
     }
 }
 
-fn of_node(why: impl ToString) -> Setback {
-    Setback::OfNode(why.to_string())
+fn of_node(why: impl ToString) -> AttemptError {
+    AttemptError::OfNode(why.to_string())
 }
 
 struct Stream<'a> {
@@ -268,27 +268,27 @@ impl Write for Stream<'_> {
 }
 
 /// A node's file that keeps what is read of it until it is written. So the very bytes are written that were verified.
-struct Reading {
+struct BufferedSource {
     nodes: Arc<Mutex<Nodes>>,
     file: FileOffer,
     /// The number by which the present node knows the file.
     id: AtomicU32,
     /// Another node has the same bytes if its file has this transaction at the same place.
     last: Option<Last>,
-    pending: Mutex<Pending>,
+    pending: Mutex<UnwrittenBytes>,
 }
 
 #[derive(Default)]
-struct Pending {
+struct UnwrittenBytes {
     /// The offset of `bytes` in the file. Everything before it is written.
     offset: u64,
     bytes: Vec<u8>,
 }
 
-impl Reading {
-    fn of(nodes: &Arc<Mutex<Nodes>>, file: &FileOffer) -> Result<Reading, SourceError> {
+impl BufferedSource {
+    fn of(nodes: &Arc<Mutex<Nodes>>, file: &FileOffer) -> Result<BufferedSource, SourceError> {
         let last = Last::offered(&mut *lock(nodes), file, file.len)?;
-        Ok(Reading {
+        Ok(BufferedSource {
             nodes: nodes.clone(),
             file: file.clone(),
             id: file.id.into(),
@@ -297,11 +297,11 @@ impl Reading {
         })
     }
 
-    fn write_up_to(&self, end: u64, out: &mut dyn Write) -> Result<(), Setback> {
+    fn write_up_to(&self, end: u64, out: &mut dyn Write) -> Result<(), AttemptError> {
         let mut pending = lock(&self.pending);
         let len = end.saturating_sub(pending.offset) as usize;
         let bytes = pending.bytes.get(..len).ok_or_else(|| of_node("its file is damaged"))?;
-        out.write_all(bytes).map_err(|error| Setback::Final(refused(error)))?;
+        out.write_all(bytes).map_err(|error| AttemptError::Final(refused(error)))?;
         pending.bytes.drain(..len);
         pending.offset += len as u64;
         Ok(())
@@ -334,7 +334,7 @@ impl Reading {
     }
 }
 
-impl View for Reading {
+impl View for BufferedSource {
     fn name(&self) -> &str {
         &self.file.name
     }

@@ -10,13 +10,13 @@ use packmaster_server::system::disk_error;
 
 use crate::client::{Failure, refused};
 
-pub(super) struct Unnamed(File);
+pub(super) struct UnnamedFile(File);
 
-impl Unnamed {
-    pub fn create() -> Result<Unnamed, Failure> {
-        let file = tempfile::tempfile().map_err(|error| refused(Unnamed::explain(error)))?;
+impl UnnamedFile {
+    pub fn create() -> Result<UnnamedFile, Failure> {
+        let file = tempfile::tempfile().map_err(|error| refused(UnnamedFile::explain(error)))?;
         let _ = file.set_permissions(Permissions::from_mode(0o600));
-        Ok(Unnamed(file))
+        Ok(UnnamedFile(file))
     }
 
     fn explain(error: io::Error) -> io::Error {
@@ -27,9 +27,9 @@ impl Unnamed {
     }
 }
 
-impl io::Write for Unnamed {
+impl io::Write for UnnamedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).map_err(Unnamed::explain)
+        self.0.write(bytes).map_err(UnnamedFile::explain)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -37,7 +37,7 @@ impl io::Write for Unnamed {
     }
 }
 
-impl View for Unnamed {
+impl View for UnnamedFile {
     fn name(&self) -> &str {
         "the temporary copy"
     }

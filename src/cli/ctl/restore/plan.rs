@@ -30,7 +30,7 @@ use crate::tools::{error_text, open_read_only, progress};
 
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
-pub(super) struct Planned {
+pub(super) struct PreparedRestore {
     plan: Plan,
     /// The state in words.
     what: String,
@@ -104,8 +104,8 @@ pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<Plan, Fai
     Err(refused(format!("no node can answer that:{}", String::from_iter(causes))))
 }
 
-impl Planned {
-    pub fn in_cluster(client: &Client, state: State) -> Result<Planned, Failure> {
+impl PreparedRestore {
+    pub fn in_cluster(client: &Client, state: State) -> Result<PreparedRestore, Failure> {
         let plan = ask_any(client, state).map_err(|failure| {
             if !failure.to_string().contains(TOO_OLD) {
                 return failure;
@@ -117,11 +117,18 @@ impl Planned {
             ))
         })?;
         let what = plan.state.as_ref().map(|state| words::point(state.last)).unwrap_or_default();
-        Ok(Planned::new(plan, what))
+        Ok(PreparedRestore::new(plan, what))
     }
 
-    fn new(plan: Plan, what: String) -> Planned {
-        Planned { plan, what, upload: None, owner: None, is_damaged: false, warnings: Vec::new() }
+    fn new(plan: Plan, what: String) -> PreparedRestore {
+        PreparedRestore {
+            plan,
+            what,
+            upload: None,
+            owner: None,
+            is_damaged: false,
+            warnings: Vec::new(),
+        }
     }
 
     /// `name` is what the user calls the file, and `archive` describes the archive that it was taken from.
@@ -132,7 +139,7 @@ impl Planned {
         name: &str,
         archive: Option<&Summary>,
         interrupt: &Interrupt,
-    ) -> Result<Planned, Failure> {
+    ) -> Result<PreparedRestore, Failure> {
         let read = || -> anyhow::Result<_> {
             let file = open_read_only(path)?;
             false_times::check(&file, file.len()?, moment)?;
@@ -160,7 +167,7 @@ impl Planned {
         let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
         let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
         if let Some(plan) = own.filter(|_| is_in_cluster) {
-            return Ok(Planned::new(plan, what));
+            return Ok(PreparedRestore::new(plan, what));
         }
         let (_, node) = voters(client, true)?.swap_remove(0);
         let id = fastrand::u64(1..);
@@ -181,7 +188,7 @@ impl Planned {
             plan.given_up =
                 ask(&node, State::CommitsSinceWallUs(since_us)).ok().and_then(|plan| plan.given_up);
         }
-        Ok(Planned { upload: Some(id), owner, ..Planned::new(plan, what) })
+        Ok(PreparedRestore { upload: Some(id), owner, ..PreparedRestore::new(plan, what) })
     }
 
     pub fn add_warnings(&mut self, status: &Status) {

@@ -10,7 +10,7 @@ use crate::client::{Failure, refused};
 pub(super) struct Session(BufReader<Stream>);
 
 #[derive(PartialEq)]
-pub(super) enum Loaded {
+pub(super) enum LoadOutcome {
     Record(Vec<u8>),
     Missing,
     /// Since the session has begun.
@@ -25,16 +25,16 @@ impl Session {
         Ok(session)
     }
 
-    pub fn load(&mut self, oid: Oid) -> io::Result<Loaded> {
+    pub fn load(&mut self, oid: Oid) -> io::Result<LoadOutcome> {
         self.send(&[b"L", &oid.0.to_be_bytes()[..]].concat())?;
         Ok(match &self.receive()? {
             b"O" => {
                 let mut record = vec![0; u32::from_be_bytes(self.receive()?) as usize];
                 self.0.read_exact(&mut record)?;
-                Loaded::Record(record)
+                LoadOutcome::Record(record)
             }
-            b"K" => Loaded::Missing,
-            _ => Loaded::Changed,
+            b"K" => LoadOutcome::Missing,
+            _ => LoadOutcome::Changed,
         })
     }
 

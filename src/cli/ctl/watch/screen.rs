@@ -14,7 +14,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, RenderDirection, Row, Sparkline, Table};
 
-use super::{Page, Watched};
+use super::{Page, ScreenState};
 use crate::ctl::history::{summary, time_of};
 
 /// An older status is no longer shown as the verdict.
@@ -36,7 +36,7 @@ age     how old the figures of the row are
 graph   a column for each second: the slowest node's mean latency
 next    commands to type in another terminal, the most urgent first";
 
-pub(super) fn draw(watched: &mut Watched, frame: &mut Frame<'_>) {
+pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
     let [verdict, facts, mut body, keys] =
         Layout::vertical([Length(1), Length(1), Fill(1), Length(1)]).areas(frame.area());
     let width = usize::from(body.width);
@@ -86,7 +86,7 @@ pub(super) fn draw(watched: &mut Watched, frame: &mut Frame<'_>) {
     );
 }
 
-fn headline(watched: &Watched, width: usize) -> Line<'static> {
+fn headline(watched: &ScreenState, width: usize) -> Line<'static> {
     let age = seconds(watched.age_ms);
     let (text, colour) = match &watched.status {
         None if watched.failure.is_none() => ("Asking the cluster ...".to_owned(), Color::Yellow),
@@ -107,7 +107,7 @@ fn headline(watched: &Watched, width: usize) -> Line<'static> {
 }
 
 /// Draws nodes, latency and decisions. Returns the space that is left for the details.
-fn overview(watched: &Watched, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
+fn overview(watched: &ScreenState, status: &Status, frame: &mut Frame<'_>, area: Rect) -> Rect {
     let rows = 1 + status.nodes.len() as u16;
     let left = area.height.saturating_sub(rows);
     let heights = [Length(rows), Fill(1), Length((left / 4).min(6)), Length(left / 3)];
@@ -145,7 +145,7 @@ fn nodes(status: &Status, age_ms: u64, width: usize) -> Table<'static> {
         .header(header)
 }
 
-fn latency(watched: &Watched, width: usize) -> Sparkline<'static> {
+fn latency(watched: &ScreenState, width: usize) -> Sparkline<'static> {
     let shown = || watched.latencies.iter().take(width).copied();
     let (span, most) = (shown().count(), shown().flatten().max());
     let title = match most {
@@ -160,7 +160,7 @@ fn latency(watched: &Watched, width: usize) -> Sparkline<'static> {
     Sparkline::default().data(bars).direction(RenderDirection::RightToLeft).block(section(&title))
 }
 
-fn details(watched: &Watched, width: usize) -> String {
+fn details(watched: &ScreenState, width: usize) -> String {
     let failure = watched.failure.iter().flat_map(|why| why.lines());
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(status) = &watched.status {
@@ -197,16 +197,20 @@ mod tests {
     use super::*;
 
     /// Seven nodes, none of which answers: the longest status.
-    fn troubled() -> Watched {
+    fn troubled() -> ScreenState {
         let mut view = ClusterView::default();
         let member =
             |id| Member { id, name: format!("n{id}"), role: "voter".into(), ..Default::default() };
         view.state.members = (1..=7).map(member).collect();
         let status = Some(packmaster_core::admin::status::status(&view));
-        Watched { status, latencies: [Some(900), None, Some(80_000)].into(), ..Watched::default() }
+        ScreenState {
+            status,
+            latencies: [Some(900), None, Some(80_000)].into(),
+            ..ScreenState::default()
+        }
     }
 
-    fn lines(watched: &mut Watched, (width, height): (u16, u16)) -> Vec<String> {
+    fn lines(watched: &mut ScreenState, (width, height): (u16, u16)) -> Vec<String> {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         terminal.draw(|frame| draw(watched, frame)).unwrap();
         let rows = terminal.backend().buffer().content.chunks(width.into());
@@ -238,7 +242,7 @@ mod tests {
 
     #[test]
     fn an_old_verdict_is_not_shown_as_the_present_one() {
-        let mut watched = Watched { age_ms: 5000, ..troubled() };
+        let mut watched = ScreenState { age_ms: 5000, ..troubled() };
         assert!(lines(&mut watched, (70, 20))[0].starts_with("NO ANSWER for 5 s."));
     }
 }

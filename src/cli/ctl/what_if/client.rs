@@ -9,7 +9,7 @@ const WAITING_US: u64 = 3_000_000;
 
 /// What the client of a node has noticed.
 #[derive(Serialize)]
-pub struct Seen {
+pub struct ClientObservations {
     pub node: String,
     pub longest_wait_ms: f64,
     pub still_waiting: bool,
@@ -54,9 +54,9 @@ impl Client {
         commit_data(&[record(oid, self.acknowledged + 1, &[])]).ok()
     }
 
-    pub fn seen(&self, node: &str, now_us: u64) -> Seen {
+    pub fn seen(&self, node: &str, now_us: u64) -> ClientObservations {
         let waited_us = if self.is_closed { 0 } else { now_us - self.began_us };
-        Seen {
+        ClientObservations {
             node: node.to_owned(),
             longest_wait_ms: self.longest_us.max(waited_us) as f64 / 1000.0,
             still_waiting: waited_us > WAITING_US,

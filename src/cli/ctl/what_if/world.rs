@@ -22,7 +22,7 @@ use packmaster_proto::control::{Member, PeerMessage};
 use packmaster_server::telemetry::parse_status;
 
 use super::SECOND_US;
-use super::client::{Client, Seen, record};
+use super::client::{Client, ClientObservations, record};
 use crate::tools::bench::client::commit_data;
 
 const CONN: ConnId = ConnId(1);
@@ -183,7 +183,7 @@ impl World {
         self.now_us
     }
 
-    pub fn seen_by_clients(&self) -> Vec<Seen> {
+    pub fn seen_by_clients(&self) -> Vec<ClientObservations> {
         self.nodes
             .iter()
             .filter(|it| !it.is_witness)

@@ -35,7 +35,7 @@ pub struct Outcome {
 /// The state of one client's protocol. `fed` continues with the bytes that have arrived.
 #[derive(Default)]
 struct Conversation {
-    awaits: Awaits,
+    awaits: ExpectedAnswer,
     done: Outcome,
     /// For a commit: the data that is sent after the invalidations have arrived.
     data: Vec<u8>,
@@ -46,7 +46,7 @@ struct Conversation {
 }
 
 #[derive(Default)]
-enum Awaits {
+enum ExpectedAnswer {
     #[default]
     Nothing,
     Objects(usize),
@@ -60,7 +60,7 @@ impl Conversation {
         self.done = Outcome::default();
         match request {
             Request::Load(oids) => {
-                self.awaits = Awaits::Objects(oids.len());
+                self.awaits = ExpectedAnswer::Objects(oids.len());
                 let mut ask = Vec::with_capacity(5 + 8 * oids.len());
                 match &oids[..] {
                     [_] => ask.push(b'L'),
@@ -73,7 +73,7 @@ impl Conversation {
                 Ok(ask)
             }
             Request::Commit(records) => {
-                self.awaits = Awaits::Invalid;
+                self.awaits = ExpectedAnswer::Invalid;
                 self.data = commit_data(&records)?;
                 let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
                 self.stores = Outcome { objects: records.len() as u64, bytes, conflict: false };
@@ -88,18 +88,18 @@ impl Conversation {
         let mut send = Vec::new();
         let outcome = loop {
             match self.awaits {
-                Awaits::Nothing if self.left() == 0 => break None,
-                Awaits::Nothing => {
+                ExpectedAnswer::Nothing if self.left() == 0 => break None,
+                ExpectedAnswer::Nothing => {
                     return Err(broken("the server sent an answer without a request".into()));
                 }
-                Awaits::Objects(0) => break Some(self.done),
-                Awaits::Objects(missing) => {
+                ExpectedAnswer::Objects(0) => break Some(self.done),
+                ExpectedAnswer::Objects(missing) => {
                     if !self.object()? {
                         break None;
                     }
-                    self.awaits = Awaits::Objects(missing - 1);
+                    self.awaits = ExpectedAnswer::Objects(missing - 1);
                 }
-                Awaits::Invalid => {
+                ExpectedAnswer::Invalid => {
                     let Some(count) = self.number(0) else { break None };
                     let whole = 4 + 8 * count as usize;
                     if self.left() < whole {
@@ -107,9 +107,9 @@ impl Conversation {
                     }
                     self.read += whole;
                     send = std::mem::take(&mut self.data);
-                    self.awaits = Awaits::Stored;
+                    self.awaits = ExpectedAnswer::Stored;
                 }
-                Awaits::Stored => {
+                ExpectedAnswer::Stored => {
                     let Some(answer) = self.buf.get(self.read).copied() else { break None };
                     self.read += 1;
                     break Some(match answer {
@@ -127,7 +127,7 @@ impl Conversation {
             self.read = 0;
         }
         if outcome.is_some() {
-            self.awaits = Awaits::Nothing;
+            self.awaits = ExpectedAnswer::Nothing;
         }
         Ok((send, outcome))
     }
@@ -169,7 +169,7 @@ impl Conversation {
     }
 }
 
-struct Driven {
+struct BenchClient {
     socket: Socket,
     conversation: Conversation,
     /// When its request was sent.
@@ -178,7 +178,7 @@ struct Driven {
     unsent: VecDeque<u8>,
 }
 
-impl Driven {
+impl BenchClient {
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
         while self.unsent.is_empty() && !rest.is_empty() {
@@ -216,7 +216,7 @@ pub fn drive(
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(nth), interest)?;
         let conversation = Conversation::default();
-        clients.push(Driven { socket, conversation, began: None, unsent: VecDeque::new() });
+        clients.push(BenchClient { socket, conversation, began: None, unsent: VecDeque::new() });
     }
     let mut busy = 0;
     for (nth, client) in clients.iter_mut().enumerate() {

@@ -16,7 +16,7 @@ pub type Tag = u64;
 /// The entries of each book, the oldest first.
 pub type Books = Vec<Vec<Tag>>;
 /// The number of a book, its length, and its last entry.
-type Seen = (usize, usize, Tag);
+type BookState = (usize, usize, Tag);
 
 /// A line of a client's record.
 #[derive(Debug, Deserialize)]
@@ -29,7 +29,7 @@ pub enum Line {
     Read {
         asked: Time,
         answered: Time,
-        seen: Vec<Seen>,
+        seen: Vec<BookState>,
     },
     /// A commit that appends to the books of the last read. If no answer follows, its outcome is unknown.
     Send {
@@ -61,14 +61,14 @@ struct Read {
     connection: usize,
     asked: Time,
     answered: Time,
-    seen: Vec<Seen>,
+    seen: Vec<BookState>,
 }
 
 #[derive(Debug)]
 struct Commit {
     tag: Tag,
     sent: Time,
-    after: Vec<Seen>,
+    after: Vec<BookState>,
     outcome: Outcome,
 }
 

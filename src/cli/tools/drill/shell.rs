@@ -28,7 +28,7 @@ pub struct Shell {
 }
 
 /// The result of a command.
-pub struct Ended {
+pub struct CommandOutput {
     pub succeeded: bool,
     pub stdout: String,
     pub stderr: String,
@@ -94,7 +94,7 @@ impl Shell {
     /// Runs a line that must succeed, lists it in the report, and returns its standard output.
     pub fn type_line(&mut self, line: &str) -> Result<String> {
         self.note(line.to_owned());
-        let Ended { succeeded, stdout, stderr } = self.try_line(line)?;
+        let CommandOutput { succeeded, stdout, stderr } = self.try_line(line)?;
         ensure!(succeeded, "`{line}` has failed: {}", (stdout + &stderr).trim());
         Ok(stdout)
     }
@@ -115,12 +115,12 @@ impl Shell {
     }
 
     /// Runs a line that only looks at something. The report does not list it.
-    pub fn try_line(&self, line: &str) -> Result<Ended> {
+    pub fn try_line(&self, line: &str) -> Result<CommandOutput> {
         self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
     }
 
     /// The process has its own group, so that Ctrl-C on the terminal only reaches the drill.
-    pub fn run(&self, command: &mut Command, what: &str) -> Result<Ended> {
+    pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
         let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
         command.current_dir(&self.home).envs(self.exported.iter().cloned()).process_group(0);
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
@@ -131,7 +131,7 @@ impl Shell {
         loop {
             if let Some(status) = group.0.try_wait()? {
                 let (stdout, stderr) = (text(stdout)?, text(stderr)?);
-                return Ok(Ended { succeeded: status.success(), stdout, stderr });
+                return Ok(CommandOutput { succeeded: status.success(), stdout, stderr });
             }
             wait.pause("")?;
         }

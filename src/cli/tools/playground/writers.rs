@@ -29,10 +29,10 @@ struct Shared {
     /// The oid of each writer's newest page.
     heads: Vec<u64>,
     ended: AtomicBool,
-    told: Mutex<Acknowledged>,
+    told: Mutex<Acknowledgements>,
 }
 
-struct Acknowledged {
+struct Acknowledgements {
     /// For each writer.
     numbers: Vec<Vec<u64>>,
     last: Instant,
@@ -52,7 +52,8 @@ impl Writers {
     pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
         let heads = create_lists(&mut Client::connect(&addresses[0])?, addresses.len())?;
         let numbers = vec![Vec::new(); heads.len()];
-        let told = Acknowledged { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
+        let told =
+            Acknowledgements { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
         let shared =
             Shared { addresses, heads, ended: AtomicBool::new(false), told: Mutex::new(told) };
         let writers = Writers(Arc::new(shared));

@@ -13,7 +13,7 @@ use packmaster_server::system::lock;
 
 use super::Failure;
 use super::lag::Lag;
-use super::waiting::{Call, Next, Waiting};
+use super::waiting::{ArchiveQueue, Call, NextUpload};
 use crate::tools::archive::{self, CurrentState, Keys, Update, WriteError, WriteOutcome, Writer};
 use crate::tools::command_with;
 
@@ -46,7 +46,7 @@ pub struct Archiver {
 /// The replica's side.
 #[derive(Clone)]
 pub struct Handover {
-    pub waiting: Waiting,
+    pub waiting: ArchiveQueue,
     /// The writer's last `Writer::archived`.
     archived: Arc<Mutex<Option<(u64, String)>>>,
 }
@@ -92,7 +92,8 @@ impl Archiver {
         let place = place.strip_prefix("archive:").unwrap_or(place);
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
-        let handover = Handover { waiting: Waiting::beside(replica)?, archived: Arc::default() };
+        let handover =
+            Handover { waiting: ArchiveQueue::beside(replica)?, archived: Arc::default() };
         Ok(Archiver {
             place: place.to_owned(),
             writer,
@@ -114,7 +115,7 @@ impl Archiver {
         loop {
             match self.handover.waiting.next() {
                 None => return Ok(None),
-                Some(Next::Retired(number, update)) => {
+                Some(NextUpload::Retired(number, update)) => {
                     match self.write(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
                             errln!(
@@ -126,7 +127,7 @@ impl Archiver {
                     }
                     self.handover.waiting.done(number);
                 }
-                Some(Next::Present(update)) => {
+                Some(NextUpload::Present(update)) => {
                     let copy = Some(update.held.copy);
                     let rebase = self.rebase && self.accepted != copy;
                     let held = update.held.clone();

@@ -54,10 +54,10 @@ struct Follower {
     /// The source has had less than the replica in the last round.
     is_ahead: bool,
     noted: Instant,
-    rereading: Rereading,
+    rereading: ScrubState,
 }
 
-enum Rereading {
+enum ScrubState {
     Resting { until: Instant },
     Reading { began: Instant, last_step: Instant },
 }
@@ -83,7 +83,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         pause: None,
         is_ahead: false,
         noted: Instant::now(),
-        rereading: Rereading::Resting { until: Instant::now() + REREAD_REST.1 },
+        rereading: ScrubState::Resting { until: Instant::now() + REREAD_REST.1 },
     };
     let (end, ended) = channel();
     std::thread::spawn(move || end.send((follower.follow(), follower.replica)).is_ok());
@@ -243,17 +243,17 @@ impl Follower {
     fn reread(&mut self, source: &SharedSource) -> Result<(), ReplicaError> {
         let now = Instant::now();
         self.rereading = match self.rereading {
-            Rereading::Resting { until } if now < until && !self.replica.is_doubtful() => {
+            ScrubState::Resting { until } if now < until && !self.replica.is_doubtful() => {
                 return Ok(());
             }
-            Rereading::Resting { .. } => Rereading::Reading { began: now, last_step: now },
-            Rereading::Reading { began, last_step } => {
+            ScrubState::Resting { .. } => ScrubState::Reading { began: now, last_step: now },
+            ScrubState::Reading { began, last_step } => {
                 let budget = (now - last_step).min(POLL_AT_LEAST).as_secs_f64() * REREAD_RATE;
                 if self.replica.reread(source, budget as u64 + 1)? {
                     let rest = (began.elapsed() * REREAD_REST.0).max(REREAD_REST.1);
-                    Rereading::Resting { until: now + rest }
+                    ScrubState::Resting { until: now + rest }
                 } else {
-                    Rereading::Reading { began, last_step: now }
+                    ScrubState::Reading { began, last_step: now }
                 }
             }
         };

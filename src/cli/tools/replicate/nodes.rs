@@ -61,11 +61,11 @@ struct Node {
     address: String,
     remote: Remote,
     /// For a node of version 0.2.0: connections to the other members.
-    others: old_version::Others,
+    others: old_version::MemberConnections,
 }
 
 /// A node's list of files.
-struct Listing {
+struct FileList {
     files: Vec<FileOffer>,
     provenance: Provenance,
 }
@@ -111,8 +111,8 @@ impl Nodes {
         self.given.len().max(self.learned.len())
     }
 
-    fn accept(&mut self, listing: Listing) -> Vec<FileOffer> {
-        let Listing { files, provenance } = listing;
+    fn accept(&mut self, listing: FileList) -> Vec<FileOffer> {
+        let FileList { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
             let peers = usable(&node.address, provenance.peers.iter());
             // A node that was reached by its public address still has the loopback addresses that another has named.
@@ -128,7 +128,7 @@ impl Nodes {
     }
 
     /// Asks one node after the other.
-    fn search(&mut self) -> Result<(Node, Listing), NoNode> {
+    fn search(&mut self) -> Result<(Node, FileList), NoNode> {
         let (mut no_node, mut tried, mut met) = (NoNode::default(), Vec::new(), BTreeSet::new());
         let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
         while let Some(address) = self.next_address(&tried) {
@@ -190,12 +190,12 @@ impl Nodes {
         }
     }
 
-    fn is_own(&self, listing: &Listing) -> bool {
+    fn is_own(&self, listing: &FileList) -> bool {
         self.origin.is_none() || listing.provenance.origin == self.origin
     }
 
     /// The node that holds most, with all its files. One whose file could not be read comes last.
-    fn fullest(&self, addresses: &[String]) -> Result<(Node, Listing), NoNode> {
+    fn fullest(&self, addresses: &[String]) -> Result<(Node, FileList), NoNode> {
         let mut no_node = NoNode { was_reached: true, ..NoNode::default() };
         let mut found = Vec::new();
         for address in addresses {
@@ -239,11 +239,11 @@ impl Node {
     }
 
     /// The list has at least one file. It is confirmed, unless `allow_stale` is given.
-    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<Listing> {
+    fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<FileList> {
         self.remote.allow_stale(allow_stale);
         let files = self.remote.files()?;
         let listing = match self.remote.provenance() {
-            Some(provenance) => Listing { files, provenance },
+            Some(provenance) => FileList { files, provenance },
             None if allow_stale => old_version::list_stale(self)?,
             None => old_version::list_confirmed(self, credentials)?,
         };

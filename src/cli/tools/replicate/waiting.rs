@@ -23,7 +23,7 @@ const RETIRED_MAX: usize = 16;
 
 /// See the module.
 #[derive(Clone)]
-pub struct Waiting(Arc<Shared>);
+pub struct ArchiveQueue(Arc<Shared>);
 
 struct Shared {
     replica: PathBuf,
@@ -34,7 +34,7 @@ struct Shared {
 #[derive(Default)]
 struct State {
     /// Oldest first.
-    retired: VecDeque<Retired>,
+    retired: VecDeque<RetiredFile>,
     /// The number of the last of them.
     count: u64,
     present: Option<Update>,
@@ -51,20 +51,20 @@ pub enum Call {
     Last,
 }
 
-struct Retired {
+struct RetiredFile {
     number: u64,
     held: ReplicaFile,
     link: Option<PathBuf>,
 }
 
 /// What the writer takes next.
-pub enum Next {
+pub enum NextUpload {
     /// With its number, for `done`.
     Retired(u64, Update),
     Present(Update),
 }
 
-impl Retired {
+impl RetiredFile {
     fn unlink(&mut self) {
         if let Some(link) = self.link.take() {
             // If it stays, the next run finds that the archive does not need it.
@@ -73,9 +73,9 @@ impl Retired {
     }
 }
 
-impl Waiting {
+impl ArchiveQueue {
     /// Finds the old files that an earlier run has left.
-    pub fn beside(replica: &Path) -> anyhow::Result<Waiting> {
+    pub fn beside(replica: &Path) -> anyhow::Result<ArchiveQueue> {
         let (dir, name) = place(replica)?;
         let prefix = format!("{name}.unarchived-");
         let mut left = Vec::new();
@@ -86,13 +86,13 @@ impl Waiting {
                 let file = PosixDisk::read_only(dir).open(&name)?;
                 let held =
                     ReplicaFile { end: file.len()?, file, origin: None, copy: 0, archived: None };
-                left.push(Retired { number, held, link: Some(dir.join(name)) });
+                left.push(RetiredFile { number, held, link: Some(dir.join(name)) });
             }
         }
         left.sort_by_key(|retired| retired.number);
         let count = left.last().map_or(0, |last| last.number);
         let state = Mutex::new(State { retired: left.into(), count, ..State::default() });
-        Ok(Waiting(Arc::new(Shared {
+        Ok(ArchiveQueue(Arc::new(Shared {
             replica: replica.to_owned(),
             state,
             changed: Condvar::new(),
@@ -120,7 +120,7 @@ impl Waiting {
         let link = with_suffix(&self.0.replica, &format!(".unarchived-{}", state.count));
         let link = fs::hard_link(&self.0.replica, &link).ok().map(|()| link);
         let number = state.count;
-        state.retired.push_back(Retired { number, held, link });
+        state.retired.push_back(RetiredFile { number, held, link });
         state.present = None;
     }
 
@@ -130,7 +130,7 @@ impl Waiting {
         // A later run could not tell that these are of another history than the replica.
         let replaced =
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
-        replaced.for_each(Retired::unlink);
+        replaced.for_each(RetiredFile::unlink);
         if state.present.replace(update).is_none() {
             state.call = state.call.max(Some(Call::Soon));
             self.0.changed.notify_all();
@@ -154,18 +154,18 @@ impl Waiting {
     }
 
     /// None if there is no replica yet.
-    pub fn next(&self) -> Option<Next> {
+    pub fn next(&self) -> Option<NextUpload> {
         let state = lock(&self.0.state);
         let present = state.present.clone();
-        let Some(Retired { number, held, .. }) = state.retired.front() else {
-            return present.map(Next::Present);
+        let Some(RetiredFile { number, held, .. }) = state.retired.front() else {
+            return present.map(NextUpload::Present);
         };
         let is_replaced = present.as_ref().is_some_and(|present| present.held.copy != held.copy);
         let cluster = present.and_then(|present| present.cluster).filter(|_| !is_replaced);
         let held = held.clone();
         let update =
             Update { held, cluster, rollback: None, current: None, rebase: false, is_replaced };
-        Some(Next::Retired(*number, update))
+        Some(NextUpload::Retired(*number, update))
     }
 
     /// The archive has this old file, or cannot use it.

@@ -25,11 +25,11 @@ use packmaster_server::system::with_suffix;
 use packmaster_server::{errln, outln};
 
 use super::{claim, exit, refuse_if_left, word};
-use crate::client::here::{self, Running};
+use crate::client::here::{self, RunningNode};
 use crate::client::process;
 use crate::client::units::{self, Unit};
 use crate::tools::destination::check_new_file;
-use crate::tools::shelf::past::{self, At};
+use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
 use crate::tools::{command_with, open_read_only, place};
 
@@ -128,7 +128,7 @@ fn leave(args: &Args) -> Result<()> {
 }
 
 /// A line for each other member and each proxy, with the command that removes its service.
-fn elsewhere(node: &Running) -> Vec<String> {
+fn elsewhere(node: &RunningNode) -> Vec<String> {
     let member = |other: &NodeStatus| {
         let directory =
             other.data_dir.as_deref().map(|directory| format!(" {}", quoted(directory)));
@@ -157,7 +157,7 @@ fn elsewhere(node: &Running) -> Vec<String> {
     others(node).into_iter().map(member).chain(proxies).chain(unnamed).collect()
 }
 
-fn others(node: &Running) -> Vec<&NodeStatus> {
+fn others(node: &RunningNode) -> Vec<&NodeStatus> {
     node.status.nodes.iter().filter(|other| other.name != node.status.answered_by).collect()
 }
 
@@ -173,7 +173,7 @@ fn try_writing(home: &Home, file: &Path) -> Result<()> {
         .with_context(|| format!("the cluster goes on, since {} cannot be written", file.display()))
 }
 
-fn check_others(node: &Running, is_confirmed: bool) -> Result<()> {
+fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
     let (me, status, others) = (&node.status.answered_by, &node.status, others(node));
     if others.is_empty() {
         return Ok(());
@@ -192,7 +192,7 @@ fn check_others(node: &Running, is_confirmed: bool) -> Result<()> {
     Ok(())
 }
 
-fn remove_others(node: &Running) -> Result<()> {
+fn remove_others(node: &RunningNode) -> Result<()> {
     let mut others = others(node);
     // A majority must remain at each step.
     others.sort_by_key(|other| (other.answering, !other.is(NodeRole::Witness)));
@@ -228,7 +228,7 @@ fn remove_others(node: &Running) -> Result<()> {
 
 /// Reading the source verifies its chain. Returns what the new file has, for people.
 fn write(source: &Path, file: &Path) -> Result<String> {
-    let (objects, (directory, name)) = (past::open(source, &At::default())?, place(file)?);
+    let (objects, (directory, name)) = (past::open(source, &PointInTime::default())?, place(file)?);
     let disk = PosixDisk::new(directory).for_copies().writing_behind();
     let built = export::write(
         &FilePrefix::of(open_read_only(source)?, objects.reached().end),

@@ -12,7 +12,7 @@ use crate::tools::archive::{self, FolderPrefix, IdentityOption, RestorePoint};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
 use crate::tools::last::Last;
-use crate::tools::shelf::past::At;
+use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_replacing, open_read_only};
 
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ pub(super) struct Restore {
     #[arg(long, value_name = "DIR-OR-URL", conflicts_with_all = ["readonly", "stop"])]
     restore: Option<String>,
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// Take the file in this folder of the archive, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]")]
     up_to: Option<FolderPrefix>,

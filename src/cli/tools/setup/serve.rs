@@ -275,7 +275,7 @@ fn stop(single: &Single) -> Result<()> {
         None => single.data.clone(),
     };
     let listens =
-        |node: &here::Running| {
+        |node: &here::RunningNode| {
             let address = node.status.own().map_or("", |own| &own.addresses.durus);
             single.address.first().map_or(
                 host_and_port(address).is_some_and(|(_, port)| port == single.port),
@@ -311,5 +311,9 @@ fn serve_read_only(single: &Single, file: &Path) -> Result<()> {
     let address = address::joined(&single.host, single.port);
     let listener = std::net::TcpListener::bind(&address)
         .with_context(|| format!("cannot listen on {address}"))?;
-    serve::run(&listener, past::open(file, &past::At::default())?, &file.display().to_string())
+    serve::run(
+        &listener,
+        past::open(file, &past::PointInTime::default())?,
+        &file.display().to_string(),
+    )
 }

@@ -12,7 +12,7 @@ use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
 use super::Output;
-use super::past::{self, At, class_of};
+use super::past::{self, PointInTime, class_of};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -24,7 +24,7 @@ pub struct Args {
     new: Option<PathBuf>,
     /// The moment in A.
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// List each object, not only the numbers
     #[arg(long)]
     objects: bool,
@@ -50,7 +50,7 @@ impl Change {
 
 pub fn diff(args: &Args) -> Result<()> {
     let mut old = past::open(&args.old, &args.at)?;
-    let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &At::default())?;
+    let mut new = past::open(args.new.as_ref().unwrap_or(&args.old), &PointInTime::default())?;
     if args.output == Output::Table {
         errln!("from {} to {}", past::describe(&old), past::describe(&new));
     }

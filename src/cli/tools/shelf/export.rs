@@ -14,7 +14,7 @@ use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::outln;
 
-use super::past::{self, At};
+use super::past::{self, PointInTime};
 use crate::tools::destination::check_new_file;
 use crate::tools::{open_read_only, place, style};
 
@@ -27,7 +27,7 @@ pub struct Args {
     /// The new file, which must not exist
     dest: PathBuf,
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
 }
 
 pub fn export(args: &Args) -> Result<()> {

@@ -13,7 +13,7 @@ use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
 use serde::Serialize;
 
-use super::past::{At, class_of, oid, time_us};
+use super::past::{PointInTime, class_of, oid, time_us};
 use super::{Output, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
@@ -130,7 +130,7 @@ pub fn log(args: &Args) -> Result<()> {
     let limit = args.limit.unwrap_or(usize::MAX);
     let file = open_read_only(&args.file)?;
     let mut rows = VecDeque::new();
-    let scanned = scan_at(&file, &At::default(), &progress_bar(), &mut |found| {
+    let scanned = scan_at(&file, &PointInTime::default(), &progress_bar(), &mut |found| {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
             ScanItem::Plain { offset, bytes, records } => {

@@ -20,7 +20,7 @@ use crate::tools::moments::{PastTime, past_time};
 use crate::tools::open_read_only;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct At {
+pub struct PointInTime {
     /// State after this transaction
     #[arg(long, value_name = "N", conflicts_with = "at_time")]
     at_seq: Option<u64>,
@@ -29,10 +29,10 @@ pub struct At {
     at_time: Option<PastTime>,
 }
 
-impl At {
+impl PointInTime {
     #[cfg(test)]
-    pub fn at_seq(seq: u64) -> At {
-        At { at_seq: Some(seq), at_time: None }
+    pub fn at_seq(seq: u64) -> PointInTime {
+        PointInTime { at_seq: Some(seq), at_time: None }
     }
 
     pub fn moment(&self) -> Option<Moment> {
@@ -93,7 +93,7 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
 }
 
 /// Reads a file with its objects as of that moment.
-pub fn open(file: &Path, at: &At) -> Result<Objects> {
+pub fn open(file: &Path, at: &PointInTime) -> Result<Objects> {
     let objects = objects(open_read_only(file)?, at.moment())?;
     at.check(file, objects.reached())?;
     Ok(objects)
@@ -113,7 +113,7 @@ pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result
 
 /// Why the file cannot be shown as of the requested moment.
 fn no_such_moment(file: &Path) -> Result<String> {
-    let now = open(file, &At::default())?;
+    let now = open(file, &PointInTime::default())?;
     let name = file.display();
     let Some((seal, _)) = now.reached().sealed else {
         return Ok(format!(

@@ -27,15 +27,15 @@ const RUN_BYTES: u64 = 4 << 20;
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The result for a whole file.
-pub struct Proved {
+pub struct FileProof {
     pub scan: Scan,
     pub end: End,
     /// The parts that do not match their hashes, in the order of the file.
-    pub bad: Vec<Bad>,
+    pub bad: Vec<Mismatch>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Bad {
+pub enum Mismatch {
     /// Something before this seal is damaged.
     Base {
         seal: Range<u64>,
@@ -45,24 +45,24 @@ pub enum Bad {
     },
 }
 
-impl Bad {
+impl Mismatch {
     fn offset(&self) -> u64 {
         match self {
-            Bad::Base { seal } => seal.start,
-            Bad::Transaction { offset } => *offset,
+            Mismatch::Base { seal } => seal.start,
+            Mismatch::Transaction { offset } => *offset,
         }
     }
 }
 
 /// Messages to the thread that hashes everything.
-enum Before {
+enum HashMessage {
     /// The next seal comes after this offset.
     Offset(u64),
     Seal(u64, Tip),
 }
 
 /// Successive transactions, and the chain before the first one.
-struct Run {
+struct TransactionRun {
     range: Range<u64>,
     before: Chain,
 }
@@ -72,7 +72,7 @@ pub fn prove(
     file: &Arc<dyn DiskFile>,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
-) -> Result<Proved> {
+) -> Result<FileProof> {
     let mut still = Scan::still(file.clone())?;
     let ends_in_chain = still.whole_hash().is_some();
     let mut scan = still.believing();
@@ -93,23 +93,25 @@ pub fn prove(
         Ok::<_, anyhow::Error>((end?, bad))
     })?;
     bar.finish_and_clear();
-    bad.sort_by_key(Bad::offset);
-    Ok(Proved { scan, end, bad })
+    bad.sort_by_key(Mismatch::offset);
+    Ok(FileProof { scan, end, bad })
 }
 
 /// Reads the file and distributes the work.
 fn read(
     scan: &mut Scan,
     ends_in_chain: bool,
-    seals: &Sender<Before>,
-    runs: &Sender<Run>,
+    seals: &Sender<HashMessage>,
+    runs: &Sender<TransactionRun>,
     visit: &mut dyn FnMut(ScanItem<'_>),
 ) -> Result<End> {
-    let mut run = Run { range: 0..0, before: Chain::ZERO };
+    let mut run = TransactionRun { range: 0..0, before: Chain::ZERO };
     // Sending fails if a thread has ended with an error, which is reported when it is joined.
-    let hand_out = |run: &mut Run, tip: &Tip| {
-        let whole =
-            std::mem::replace(run, Run { range: tip.offset..tip.offset, before: tip.chain });
+    let hand_out = |run: &mut TransactionRun, tip: &Tip| {
+        let whole = std::mem::replace(
+            run,
+            TransactionRun { range: tip.offset..tip.offset, before: tip.chain },
+        );
         if !whole.range.is_empty() {
             let _ = runs.send(whole);
         }
@@ -120,7 +122,7 @@ fn read(
             match &found {
                 ScanItem::Seal { offset, tip, .. } => {
                     hand_out(&mut run, tip);
-                    let _ = seals.send(Before::Seal(*offset, *tip));
+                    let _ = seals.send(HashMessage::Seal(*offset, *tip));
                     last = *tip;
                 }
                 ScanItem::Chained { tip, .. } => {
@@ -135,7 +137,7 @@ fn read(
             visit(found);
         });
         if scan.sealed().is_none() && ends_in_chain {
-            let _ = seals.send(Before::Offset(scan.position().0));
+            let _ = seals.send(HashMessage::Offset(scan.position().0));
         }
         match progress {
             Ok(Progress::More) => {}
@@ -151,14 +153,14 @@ fn read(
 
 fn prove_seals(
     file: &Arc<dyn DiskFile>,
-    seals: &Receiver<Before>,
+    seals: &Receiver<HashMessage>,
     bar: &ProgressBar,
-) -> Result<Vec<Bad>, DiskError> {
+) -> Result<Vec<Mismatch>, DiskError> {
     let (mut sha, mut at, mut bad) = (Sha1::new(), 0, Vec::new());
     let mut bytes = vec![0; HASH_BYTES as usize];
     for before in seals {
         let upto = match &before {
-            Before::Offset(offset) | Before::Seal(offset, _) => *offset,
+            HashMessage::Offset(offset) | HashMessage::Seal(offset, _) => *offset,
         };
         while at < upto {
             let piece = &mut bytes[..(upto - at).min(HASH_BYTES) as usize];
@@ -167,12 +169,12 @@ fn prove_seals(
             at += piece.len() as u64;
             bar.inc(piece.len() as u64);
         }
-        if let Before::Seal(offset, tip) = before {
+        if let HashMessage::Seal(offset, tip) = before {
             let mut seal = vec![0; (tip.offset - offset) as usize];
             file.read_at(offset, &mut seal)?;
             let hash = Chain(sha.clone().finalize().into());
             if check_chain(&hash, &seal, &tip.chain).is_err() {
-                bad.push(Bad::Base { seal: offset..tip.offset });
+                bad.push(Mismatch::Base { seal: offset..tip.offset });
             }
         }
     }
@@ -181,13 +183,13 @@ fn prove_seals(
 
 fn prove_runs(
     file: &Arc<dyn DiskFile>,
-    runs: &Mutex<Receiver<Run>>,
+    runs: &Mutex<Receiver<TransactionRun>>,
     bar: &ProgressBar,
-) -> Result<Vec<Bad>, DiskError> {
+) -> Result<Vec<Mismatch>, DiskError> {
     let mut bad = Vec::new();
     loop {
         let next = lock(runs).recv();
-        let Ok(Run { range, mut before }) = next else { return Ok(bad) };
+        let Ok(TransactionRun { range, mut before }) = next else { return Ok(bad) };
         let mut bytes = vec![0; (range.end - range.start) as usize];
         file.read_at(range.start, &mut bytes)?;
         let mut offset = range.start;
@@ -195,7 +197,7 @@ fn prove_runs(
             let chain = transaction.ok().and_then(|tx| Some((tx, Chain(*tx.last_chunk()?))));
             let Some((tx, chain)) = chain else { break };
             if check_chain(&before, tx, &chain).is_err() {
-                bad.push(Bad::Transaction { offset });
+                bad.push(Mismatch::Transaction { offset });
             }
             (before, offset) = (chain, offset + tx.len() as u64);
         }
@@ -236,7 +238,7 @@ mod tests {
         for nth in [1, 3] {
             bad[ends[nth] as usize + 100] ^= 4;
         }
-        let at = |nth: usize| Bad::Transaction { offset: ends[nth] };
+        let at = |nth: usize| Mismatch::Transaction { offset: ends[nth] };
         assert_eq!(prove(&bad), [at(1), at(3)]);
         // A damaged chain affects its own transaction and the next one.
         let mut bad = good.clone();
@@ -244,7 +246,7 @@ mod tests {
         assert_eq!(prove(&bad), [at(1), at(2)]);
         let mut bad = good.clone();
         bad[ends[0] as usize - 1] ^= 1;
-        assert!(matches!(prove(&bad)[..], [Bad::Base { .. }, Bad::Transaction { .. }]));
+        assert!(matches!(prove(&bad)[..], [Mismatch::Base { .. }, Mismatch::Transaction { .. }]));
     }
 
     /// Stock Durus has appended to the file, and it was adopted again. The second seal covers everything before it.

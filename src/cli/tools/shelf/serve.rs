@@ -22,7 +22,7 @@ use packmaster_core::types::Oid;
 use packmaster_server::system::lock;
 use packmaster_server::{errln, outln};
 
-use super::past::{self, At};
+use super::past::{self, PointInTime};
 
 /// Bytes read from a client at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -33,14 +33,14 @@ const SEND_BYTES: usize = 1 << 20;
 pub struct Args {
     file: PathBuf,
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// HOST:PORT for Durus clients
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2999")]
     listen: String,
 }
 
 /// What all clients share.
-struct Served {
+struct ServerState {
     objects: Mutex<Objects>,
     /// Oids for new objects of clients, which are never stored.
     next_oid: AtomicU64,
@@ -63,7 +63,7 @@ pub fn run(listener: &TcpListener, objects: Objects, whose: &str) -> Result<()> 
 fn accept(listener: &TcpListener, objects: Objects) -> Result<()> {
     let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
     let has_refused = AtomicBool::new(false);
-    let served = Arc::new(Served { objects: Mutex::new(objects), next_oid, has_refused });
+    let served = Arc::new(ServerState { objects: Mutex::new(objects), next_oid, has_refused });
     loop {
         let (stream, from) = listener.accept().context("accept a client")?;
         let served = served.clone();
@@ -78,7 +78,7 @@ fn accept(listener: &TcpListener, objects: Objects) -> Result<()> {
     }
 }
 
-fn answer(served: &Served, mut stream: TcpStream) -> io::Result<()> {
+fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let limits = Limits::default();
     let broken = |reason: packmaster_core::durus::CloseReason| io::Error::other(reason.to_string());
@@ -139,7 +139,7 @@ fn answer(served: &Served, mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-fn load(served: &Served, oid: Oid, told: &mut BytesMut) -> io::Result<()> {
+fn load(served: &ServerState, oid: Oid, told: &mut BytesMut) -> io::Result<()> {
     let mut objects = lock(&served.objects);
     match objects.record(oid).map_err(|error| io::Error::other(error.to_string()))? {
         Some(record) => {

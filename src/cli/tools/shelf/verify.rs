@@ -19,8 +19,8 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
 
-use super::past::{self, At, class_of};
-use super::proof::{Bad, Proved, prove};
+use super::past::{self, PointInTime, class_of};
+use super::proof::{FileProof, Mismatch, prove};
 use super::{progress_bar, scan_at};
 use crate::tools::{error_text, open_read_only, place};
 
@@ -96,13 +96,13 @@ pub fn examine(disk: &dyn Disk, name: &str) -> Result<Examined> {
 fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
     let mut counts = Counts::default();
     let (scan, end) = match prove(file, bar, &mut |found| counts.add(&found)) {
-        Ok(Proved { scan, end, bad }) if bad.is_empty() => (scan, end),
+        Ok(FileProof { scan, end, bad }) if bad.is_empty() => (scan, end),
         // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
         // step.
         _ => {
             counts = Counts::default();
             bar.reset();
-            scan_at(file, &At::default(), bar, &mut |found| counts.add(&found))?
+            scan_at(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
         }
     };
     let Counts { transactions, objects, base_hash } = counts;
@@ -176,7 +176,7 @@ pub fn verify(args: &Args) -> Result<u8> {
 
 /// Follows every reference, as the clients of a restored file would do sooner or later.
 fn check_restore(file: &Path, out: &mut dyn Write) -> Result<u8> {
-    let objects = past::open(file, &At::default())?;
+    let objects = past::open(file, &PointInTime::default())?;
     let mut dangling = Vec::new();
     let reached = objects.walk(&mut |from, to| dangling.push((from, to)))?;
     let all = objects.oids().count();
@@ -225,19 +225,19 @@ fn tell_damage(
     });
     let mut repairs_itself = false;
     match proved {
-        Ok(Proved { bad, .. }) if !bad.is_empty() => {
+        Ok(FileProof { bad, .. }) if !bad.is_empty() => {
             let mut lines = Vec::new();
             repairs_itself = true;
             for bad in &bad {
                 let (line, is_one_bit) = match bad {
-                    Bad::Transaction { offset } => tell_transaction(file, *offset)?,
-                    Bad::Base { seal } => (tell_base(path, file, seal)?, false),
+                    Mismatch::Transaction { offset } => tell_transaction(file, *offset)?,
+                    Mismatch::Base { seal } => (tell_base(path, file, seal)?, false),
                 };
                 repairs_itself &= is_one_bit;
                 lines.push(line);
             }
             tell_some(&lines, out)?;
-            let base = bad.iter().any(|bad| matches!(bad, Bad::Base { .. }));
+            let base = bad.iter().any(|bad| matches!(bad, Mismatch::Base { .. }));
             let good = transactions - (bad.len() - usize::from(base)) as u64;
             let base = if base { "" } else { "the packed part and " };
             if transactions > 0 {

@@ -11,7 +11,7 @@ use packmaster_server::pickle::Reader;
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
-use super::past::{At, class_of, oid};
+use super::past::{PointInTime, class_of, oid};
 use super::{Output, progress_bar, scan_at};
 use crate::tools::open_read_only;
 
@@ -22,7 +22,7 @@ pub struct Args {
     #[arg(value_parser = oid)]
     oid: u64,
     #[command(flatten)]
-    at: At,
+    at: PointInTime,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -192,7 +192,7 @@ mod tests {
         let args = |at_seq| Args {
             file: dir.path().join("site.durus"),
             oid: 0,
-            at: At::at_seq(at_seq),
+            at: PointInTime::at_seq(at_seq),
             output: Output::Table,
         };
         let found = versions(&args(3))?;

@@ -44,7 +44,7 @@ fn each_wrong_database_is_noticed() {
 
 #[test]
 fn each_wrong_read_is_noticed() {
-    let judge = |reads: &[(Time, &[Seen])]| {
+    let judge = |reads: &[(Time, &[BookState])]| {
         let mut reader = Record::default();
         for &(asked, seen) in reads {
             reader.add(Line::Read { asked, answered: asked + 1, seen: seen.to_vec() });

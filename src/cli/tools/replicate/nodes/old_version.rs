@@ -14,7 +14,7 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{Listing, Node, origin_of, usable};
+use super::{FileList, Node, origin_of, usable};
 use crate::tools::replicate::remote::Remote;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
@@ -22,12 +22,12 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Connections by the names of members. A follower asks many times a second.
-pub(super) type Others = BTreeMap<String, Remote>;
+pub(super) type MemberConnections = BTreeMap<String, Remote>;
 
 pub(super) fn list_confirmed(
     node: &mut Node,
     credentials: &Credentials,
-) -> Result<Listing, SourceError> {
+) -> Result<FileList, SourceError> {
     let mut status = node.remote.status()?;
     let acknowledged = acknowledged_seq(node, &status, credentials).map_err(|why| {
         node.remote.lost(&format!(
@@ -44,10 +44,10 @@ pub(super) fn list_confirmed(
         status = node.remote.status()?;
     }
     let provenance = Provenance { confirmed: true, ..provenance(node, &status) };
-    Ok(Listing { files: node.remote.files()?, provenance })
+    Ok(FileList { files: node.remote.files()?, provenance })
 }
 
-pub(super) fn list_stale(node: &mut Node) -> Result<Listing, SourceError> {
+pub(super) fn list_stale(node: &mut Node) -> Result<FileList, SourceError> {
     let status = node.remote.status()?;
     let files = node.remote.files()?;
     if let Some((own, newest)) = status.own().zip(files.first())
@@ -63,7 +63,7 @@ pub(super) fn list_stale(node: &mut Node) -> Result<Listing, SourceError> {
             quoted(&file)
         )));
     }
-    Ok(Listing { files, provenance: provenance(node, &status) })
+    Ok(FileList { files, provenance: provenance(node, &status) })
 }
 
 /// The newest transaction that any client may know to be stored.

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail};
 use packmaster_server::system::with_suffix;
 use rusqlite::{Connection, OpenFlags};
 
-use super::Loose;
+use super::ImportFile;
 
 /// How often the file is read before it counts as too busy, and the pause in between.
 const ATTEMPTS_MAX: u32 = 50;
@@ -38,7 +38,7 @@ struct Version {
 }
 
 /// Puts all objects of one moment into a file that `create` makes anew for each attempt.
-pub(super) fn read(path: &Path, create: impl Fn() -> Result<Loose>) -> Result<Loose> {
+pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Result<ImportFile> {
     // The journal lies beside the file itself, and not beside a link to it.
     let path = &path.canonicalize()?;
     let mut has_changed = false;
@@ -110,7 +110,7 @@ fn open(path: &Path, parameter: &str) -> Result<Connection> {
 /// Returns false if it has given up because `goes_on` said so.
 fn read_objects(
     database: &Connection,
-    to: &mut Loose,
+    to: &mut ImportFile,
     goes_on: impl Fn() -> Result<bool>,
 ) -> Result<bool> {
     let mut objects = database
