@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use packmaster_sim::history;
 use packmaster_sim::history::{
-    Files, History, Judged, LocalReads, Outcome, Recorded, Session, Step, Tag, Time, What,
+    ClientRecords, Files, History, HistoryStats, LocalReads, Outcome, Session, Step, Tag, Time,
+    What,
 };
 use packmaster_sim::rng::Rng;
 use serde_json::Value;
@@ -177,8 +178,8 @@ impl Fixture {
         (master, slaves.try_into().expect("three nodes"))
     }
 
-    pub fn recorded(&self) -> Recorded {
-        let mut recorded = Recorded::read(&self.records);
+    pub fn recorded(&self) -> ClientRecords {
+        let mut recorded = ClientRecords::read(&self.records);
         for session in &mut recorded.sessions {
             let server = session.name.rsplit(' ').next().unwrap_or_default();
             session.local_reads = self.local_reads.get(server).copied();
@@ -243,7 +244,7 @@ impl Fixture {
     }
 
     /// Checks that clients lost connections only to nodes to which the test did something.
-    fn losses_are_explained(&self, recorded: &Recorded) {
+    fn losses_are_explained(&self, recorded: &ClientRecords) {
         let noticed = NOTICED.as_nanos() as Time;
         for lost in &recorded.lost {
             let explained = self.harms.iter().any(|harm| {
@@ -302,7 +303,7 @@ fn files_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Checks that all running nodes have the same file, and compares the clients' sessions with it.
-fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
+fn judge(cluster: &Cluster, sessions: Vec<Session>) -> HistoryStats {
     let tip = cluster.check_files().tip().chain;
     let mut files = Files::default();
     // Nodes that are no members any more may have the only copy of an early generation.
@@ -311,7 +312,7 @@ fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
     }
     let (initial, order) = files.order(tip);
     let mut history = History { initial, order, sessions, mark: history::mark, abandoned: false };
-    let judged = history::judge(&history).unwrap_or_else(|violation| panic!("{violation}"));
+    let judged = history::check(&history).unwrap_or_else(|violation| panic!("{violation}"));
     // Tests the checker itself: without the transaction that was acknowledged last, the history must be refused.
     let last = last_acknowledged(&history.sessions);
     history.order.retain(|step| match step {
@@ -320,7 +321,7 @@ fn judge(cluster: &Cluster, sessions: Vec<Session>) -> Judged {
         }
         Step::Pack { .. } | Step::Restore { .. } => true,
     });
-    history::judge(&history).expect_err("a history that lacks an acknowledged transaction passed");
+    history::check(&history).expect_err("a history that lacks an acknowledged transaction passed");
     judged
 }
 

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::path::Path;
 
 use crate::format;
-pub use crate::format::{Kind, Whole as Checked};
+pub use crate::format::{Kind, ValidFile as Checked};
 
 /// Checks a data file.
 ///

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::book::{Book, Home, Outcome, Sent, Tag};
+use super::client_log::{ClientLog, Outcome, SentCommit, SessionInfo, Tag};
 use super::ledger::{MAGIC, tag_text};
 use super::parse::{Object, be32, be64, object};
 use super::rng::Rng;
@@ -176,11 +176,17 @@ impl Client {
         }
     }
 
-    pub fn connected(&mut self, node: usize, conn: u64, book: &mut Book) -> Vec<u8> {
+    pub fn connected(&mut self, node: usize, conn: u64, book: &mut ClientLog) -> Vec<u8> {
         let session = book.sessions.len();
         let name = format!("session {session} of c{} at n{}", self.id, node + 1);
         book.sessions.push(Session { name, ..Session::default() });
-        book.homes.push(Home { node, conn, tip: None, is_served: false, got_root_oid: false });
+        book.homes.push(SessionInfo {
+            node,
+            conn,
+            tip: None,
+            is_served: false,
+            got_root_oid: false,
+        });
         self.connection = Some(Connection { node, conn, session, received: Vec::new() });
         self.last_sent = 0;
         self.cache.clear();
@@ -198,7 +204,7 @@ impl Client {
     }
 
     /// Takes note that the connection is closed.
-    pub fn closed(&mut self, book: &mut Book) {
+    pub fn closed(&mut self, book: &mut ClientLog) {
         if self.wait == Wait::CommitEnd {
             book.sent.get_mut(&self.tag).expect("the transaction was sent").outcome =
                 Outcome::Unknown;
@@ -256,7 +262,7 @@ impl Client {
     }
 
     /// Takes bytes from the node. Returns true if they completed an answer.
-    pub fn received(&mut self, bytes: &[u8], book: &mut Book) -> Result<bool, String> {
+    pub fn received(&mut self, bytes: &[u8], book: &mut ClientLog) -> Result<bool, String> {
         let Some(connection) = &mut self.connection else { return Ok(false) };
         connection.received.extend_from_slice(bytes);
         let mut any = false;
@@ -294,7 +300,7 @@ impl Client {
         (data.len() >= len).then_some(len)
     }
 
-    fn answered(&mut self, answer: &[u8], book: &mut Book) -> Result<(), String> {
+    fn answered(&mut self, answer: &[u8], book: &mut ClientLog) -> Result<(), String> {
         let session = self.connection.as_ref().expect("the client is connected").session;
         let wait = std::mem::replace(&mut self.wait, Wait::Nothing);
         match wait {
@@ -365,7 +371,7 @@ impl Client {
         oid: u64,
         answer: &[u8],
         session: usize,
-        book: &mut Book,
+        book: &mut ClientLog,
     ) -> Result<(), String> {
         match answer[0] {
             b'O' => {
@@ -421,7 +427,7 @@ impl Client {
         self.writes.clear();
     }
 
-    fn commit_started(&mut self, answer: &[u8], session: usize, book: &mut Book) {
+    fn commit_started(&mut self, answer: &[u8], session: usize, book: &mut ClientLog) {
         let changed = self.told(answer);
         let invalid = changed.iter().copied().collect();
         book.note(session, self.asked, What::Begun { invalid });
@@ -437,7 +443,12 @@ impl Client {
         }
     }
 
-    fn commit_ended(&mut self, status: u8, session: usize, book: &mut Book) -> Result<(), String> {
+    fn commit_ended(
+        &mut self,
+        status: u8,
+        session: usize,
+        book: &mut ClientLog,
+    ) -> Result<(), String> {
         let sent = book.sent.get_mut(&self.tag).expect("the transaction was sent");
         match status {
             b'O' => {
@@ -463,7 +474,7 @@ impl Client {
         Ok(())
     }
 
-    fn commit_data(&mut self, book: &mut Book) -> Vec<u8> {
+    fn commit_data(&mut self, book: &mut ClientLog) -> Vec<u8> {
         let made = self.writes.iter().map(|(oid, _)| *oid).filter(|oid| self.pool.contains(oid));
         book.made.insert(self.tag, made.collect());
         let session = self.connection.as_ref().expect("the client is connected").session;
@@ -471,7 +482,8 @@ impl Client {
         let writes = self.writes.iter().map(|(oid, _)| *oid).collect();
         let (outcome, asked) = (Outcome::Open, book.clock());
         let (seq, answered, local, alone) = (0, 0, false, false);
-        let sent = Sent { session, reads, writes, outcome, asked, seq, answered, local, alone };
+        let sent =
+            SentCommit { session, reads, writes, outcome, asked, seq, answered, local, alone };
         book.sent.insert(self.tag, sent);
         let mut data = Vec::new();
         for (oid, object) in &self.writes {
@@ -503,7 +515,7 @@ impl Client {
     // ---- what to do ----
 
     /// Decides what to send next, if no question is open.
-    pub fn next(&mut self, rng: &mut Rng, book: &mut Book) -> Next {
+    pub fn next(&mut self, rng: &mut Rng, book: &mut ClientLog) -> Next {
         if self.wait != Wait::Nothing || self.connection.is_none() {
             return Next::Think;
         }

@@ -27,11 +27,11 @@ pub mod watched;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub use damage::{Gone, Image, Part};
+pub use damage::{Image, LostFile, Part};
 pub use memory::Memory;
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
-use trouble::Troubles;
-pub use trouble::{Error, Room};
+use trouble::DiskFaults;
+pub use trouble::{Error, FreeSpace};
 
 const SECTOR: usize = 512;
 
@@ -88,7 +88,7 @@ pub enum Loss {
     Any,
 }
 
-pub struct Platter {
+pub struct DiskState {
     life: u64,
     fuse: Option<u32>,
     broken: bool,
@@ -101,7 +101,7 @@ pub struct Platter {
     names_changed: bool,
     /// Like `cached` in [`Inode`], for names.
     names_cached: bool,
-    troubles: Troubles,
+    troubles: DiskFaults,
     /// The newest synced writes, of which one may turn out to be misdirected.
     synced: VecDeque<damage::Synced>,
     /// Number of reads that returned bits which had flipped under a running process.
@@ -112,12 +112,12 @@ pub struct Platter {
 
 /// The part of a disk that outlives processes.
 #[derive(Clone)]
-pub struct Medium(Arc<Mutex<Platter>>);
+pub struct Medium(Arc<Mutex<DiskState>>);
 
 impl Medium {
     /// An empty disk. `seed` determines what its errors leave behind.
     pub fn new(seed: u64) -> Medium {
-        Medium(Arc::new(Mutex::new(Platter {
+        Medium(Arc::new(Mutex::new(DiskState {
             life: 0,
             fuse: None,
             broken: false,
@@ -129,28 +129,28 @@ impl Medium {
             changed: BTreeSet::new(),
             names_changed: false,
             names_cached: false,
-            troubles: Troubles::new(seed),
+            troubles: DiskFaults::new(seed),
             synced: VecDeque::new(),
             rotten_reads: 0,
             led: BTreeMap::new(),
         })))
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Platter> {
+    pub fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Mounts the disk for a new process. Handles of the previous process become invalid.
     pub fn mount(&self) -> Arc<SimDisk> {
-        let mut platter = self.lock();
-        platter.unmount();
-        let life = platter.life;
-        drop(platter);
+        let mut disk_state = self.lock();
+        disk_state.unmount();
+        let life = disk_state.life;
+        drop(disk_state);
         Arc::new(SimDisk { medium: self.clone(), life })
     }
 }
 
-impl Platter {
+impl DiskState {
     /// Ends the process's use of the disk. What it has written stays.
     pub fn unmount(&mut self) {
         self.life += 1;
@@ -298,10 +298,10 @@ struct SimFile {
 }
 
 impl SimDisk {
-    fn lock(&self, verb: &'static str, name: &str) -> Result<MutexGuard<'_, Platter>, DiskError> {
-        let platter = self.medium.lock();
-        match platter.life == self.life {
-            true => Ok(platter),
+    fn lock(&self, verb: &'static str, name: &str) -> Result<MutexGuard<'_, DiskState>, DiskError> {
+        let disk_state = self.medium.lock();
+        match disk_state.life == self.life {
+            true => Ok(disk_state),
             false => Err(dead(verb, name)),
         }
     }
@@ -318,101 +318,103 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let platter = self.lock("open", name)?;
-        platter.alive("open", name)?;
-        let number = platter.number("open", name)?;
-        drop(platter);
+        let disk_state = self.lock("open", name)?;
+        disk_state.alive("open", name)?;
+        let number = disk_state.number("open", name)?;
+        drop(disk_state);
         Ok(self.file(number, name))
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let mut platter = self.lock("create", name)?;
-        platter.change("create", name)?;
-        let number = match platter.names.get(name) {
+        let mut disk_state = self.lock("create", name)?;
+        disk_state.change("create", name)?;
+        let number = match disk_state.names.get(name) {
             // An existing file is truncated, as with O_TRUNC.
             Some(Entry::File(number)) => {
                 let number = *number;
-                let inode = platter.inodes.get_mut(&number).expect("a named file exists");
+                let inode = disk_state.inodes.get_mut(&number).expect("a named file exists");
                 inode.pending.push(FileOp::Truncate { len: 0 });
                 inode.written.clear();
                 inode.rotten.clear();
                 number
             }
             _ => {
-                platter.inodes_made += 1;
-                let number = platter.inodes_made;
-                platter.inodes.insert(number, Inode { changed_from: u64::MAX, ..Inode::default() });
+                disk_state.inodes_made += 1;
+                let number = disk_state.inodes_made;
+                disk_state
+                    .inodes
+                    .insert(number, Inode { changed_from: u64::MAX, ..Inode::default() });
                 let entry = Entry::File(number);
-                platter.names.insert(name.to_owned(), entry.clone());
-                platter.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
+                disk_state.names.insert(name.to_owned(), entry.clone());
+                disk_state.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
                 number
             }
         };
-        drop(platter);
+        drop(disk_state);
         Ok(self.file(number, name))
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        let platter = self.lock("look for", name)?;
-        platter.alive("look for", name)?;
-        Ok(platter.names.contains_key(name))
+        let disk_state = self.lock("look for", name)?;
+        disk_state.alive("look for", name)?;
+        Ok(disk_state.names.contains_key(name))
     }
 
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut platter = self.lock("rename", from)?;
-        platter.change("rename", from)?;
+        let mut disk_state = self.lock("rename", from)?;
+        disk_state.change("rename", from)?;
         let missing = || DiskError::Missing { verb: "rename", name: from.to_owned() };
-        let entry = platter.names.remove(from).ok_or_else(missing)?;
-        platter.names.insert(to.to_owned(), entry.clone());
+        let entry = disk_state.names.remove(from).ok_or_else(missing)?;
+        disk_state.names.insert(to.to_owned(), entry.clone());
         let op = DirOp::Rename { from: from.to_owned(), to: to.to_owned(), entry };
-        platter.dir_ops.push(op);
+        disk_state.dir_ops.push(op);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        let mut platter = self.lock("remove", name)?;
-        platter.change("remove", name)?;
+        let mut disk_state = self.lock("remove", name)?;
+        disk_state.change("remove", name)?;
         let missing = || DiskError::Missing { verb: "remove", name: name.to_owned() };
-        platter.names.remove(name).ok_or_else(missing)?;
-        platter.dir_ops.push(DirOp::Remove { name: name.to_owned() });
+        disk_state.names.remove(name).ok_or_else(missing)?;
+        disk_state.dir_ops.push(DirOp::Remove { name: name.to_owned() });
         Ok(())
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        let platter = self.lock("list", ".")?;
-        platter.alive("list", ".")?;
-        Ok(platter.names.keys().cloned().collect())
+        let disk_state = self.lock("list", ".")?;
+        disk_state.alive("list", ".")?;
+        Ok(disk_state.names.keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> Result<(), DiskError> {
-        let mut platter = self.lock("sync", ".")?;
-        platter.change("sync", ".")?;
-        platter.names_changed = true;
-        if platter.strikes(Error::Sync) {
-            platter.fail_sync_dir();
+        let mut disk_state = self.lock("sync", ".")?;
+        disk_state.change("sync", ".")?;
+        disk_state.names_changed = true;
+        if disk_state.strikes(Error::Sync) {
+            disk_state.fail_sync_dir();
             return Err(trouble::failed("sync", "."));
         }
-        if !(platter.names_cached && platter.dir_ops.is_empty()) {
-            platter.durable_names = platter.names.clone();
-            platter.names_cached = false;
+        if !(disk_state.names_cached && disk_state.dir_ops.is_empty()) {
+            disk_state.durable_names = disk_state.names.clone();
+            disk_state.names_cached = false;
         }
-        platter.dir_ops.clear();
+        disk_state.dir_ops.clear();
         Ok(())
     }
 
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        let mut platter = self.lock("link", name)?;
-        platter.change("link", name)?;
+        let mut disk_state = self.lock("link", name)?;
+        disk_state.change("link", name)?;
         let entry = Entry::Link(target.to_owned());
-        platter.names.insert(name.to_owned(), entry.clone());
-        platter.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
+        disk_state.names.insert(name.to_owned(), entry.clone());
+        disk_state.dir_ops.push(DirOp::Set { name: name.to_owned(), entry });
         Ok(())
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        let platter = self.lock("read link", name)?;
-        platter.alive("read link", name)?;
-        Ok(match platter.names.get(name) {
+        let disk_state = self.lock("read link", name)?;
+        disk_state.alive("read link", name)?;
+        Ok(match disk_state.names.get(name) {
             Some(Entry::Link(target)) => Some(target.clone()),
             _ => None,
         })
@@ -428,24 +430,24 @@ impl SimFile {
         &self,
         verb: &'static str,
         changes: bool,
-    ) -> Result<MutexGuard<'_, Platter>, DiskError> {
-        let mut platter = self.medium.lock();
-        if platter.life != self.life {
+    ) -> Result<MutexGuard<'_, DiskState>, DiskError> {
+        let mut disk_state = self.medium.lock();
+        if disk_state.life != self.life {
             return Err(dead(verb, &self.name));
         }
         match changes {
-            true => platter.change(verb, &self.name)?,
-            false => platter.alive(verb, &self.name)?,
+            true => disk_state.change(verb, &self.name)?,
+            false => disk_state.alive(verb, &self.name)?,
         }
-        match platter.inodes.contains_key(&platter.led_to(self.number)) {
-            true => Ok(platter),
+        match disk_state.inodes.contains_key(&disk_state.led_to(self.number)) {
+            true => Ok(disk_state),
             false => Err(DiskError::Missing { verb, name: self.name.clone() }),
         }
     }
 
-    fn put(&self, platter: &mut Platter, op: FileOp) {
-        let number = platter.led_to(self.number);
-        let inode = platter.inodes.get_mut(&number).expect("`enter` has checked the file");
+    fn put(&self, disk_state: &mut DiskState, op: FileOp) {
+        let number = disk_state.led_to(self.number);
+        let inode = disk_state.inodes.get_mut(&number).expect("`enter` has checked the file");
         match &op {
             FileOp::Write { offset, data } => {
                 inode.rotten.retain(|at, _| !(*offset..offset + data.len()).contains(at));
@@ -463,48 +465,48 @@ impl DiskFile for SimFile {
     }
 
     fn is_named(&self, name: &str) -> Result<bool, DiskError> {
-        let platter = self.enter("look for", false)?;
-        let found = platter.number("look for", name);
-        Ok(found.is_ok_and(|number| number == platter.led_to(self.number)))
+        let disk_state = self.enter("look for", false)?;
+        let found = disk_state.number("look for", name);
+        Ok(found.is_ok_and(|number| number == disk_state.led_to(self.number)))
     }
 
     fn lead_to(&self, name: &str) -> Result<(), DiskError> {
-        let mut platter = self.enter("open", false)?;
-        let to = platter.number("open", name)?;
-        let from = platter.led_to(self.number);
-        platter.led.insert(from, to);
+        let mut disk_state = self.enter("open", false)?;
+        let to = disk_state.number("open", name)?;
+        let from = disk_state.led_to(self.number);
+        disk_state.led.insert(from, to);
         Ok(())
     }
 
     fn len(&self) -> Result<u64, DiskError> {
-        let platter = self.enter("measure", false)?;
-        let number = platter.led_to(self.number);
-        Ok(platter.inodes[&number].written.len() as u64)
+        let disk_state = self.enter("measure", false)?;
+        let number = disk_state.led_to(self.number);
+        Ok(disk_state.inodes[&number].written.len() as u64)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let wanted = buf.len() as u64;
-        let mut platter = self.enter("read", false)?;
-        let number = platter.led_to(self.number);
-        if platter.strikes(Error::Read) {
+        let mut disk_state = self.enter("read", false)?;
+        let number = disk_state.led_to(self.number);
+        if disk_state.strikes(Error::Read) {
             return Err(trouble::failed("read", &self.name));
         }
-        let len = platter.inodes[&number].written.len() as u64;
+        let len = disk_state.inodes[&number].written.len() as u64;
         let end = offset.checked_add(wanted).filter(|end| *end <= len);
         let short = || DiskError::Short { name: self.name.clone(), offset, wanted };
         end.ok_or_else(short)?;
-        let from = match platter.strikes(Error::AstrayRead) {
-            true => platter.astray(offset, len - wanted),
+        let from = match disk_state.strikes(Error::AstrayRead) {
+            true => disk_state.astray(offset, len - wanted),
             false => offset,
         } as usize;
-        let inode = &platter.inodes[&number];
+        let inode = &disk_state.inodes[&number];
         buf.copy_from_slice(&inode.written[from..from + buf.len()]);
         let mut is_rotten = false;
         for (at, bits) in inode.rotten.range(from..from + buf.len()) {
             buf[at - from] ^= bits;
             is_rotten = true;
         }
-        platter.rotten_reads += u64::from(is_rotten);
+        disk_state.rotten_reads += u64::from(is_rotten);
         Ok(())
     }
 
@@ -517,38 +519,41 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> Result<(), DiskError> {
-        let mut platter = self.enter("write", true)?;
-        let number = platter.led_to(self.number);
-        let len = platter.inodes[&number].written.len();
+        let mut disk_state = self.enter("write", true)?;
+        let number = disk_state.led_to(self.number);
+        let len = disk_state.inodes[&number].written.len();
         let grows = offset as usize + data.len() > len;
-        let (part, result) = if platter.strikes(Error::Write) {
-            (platter.part_of(data), Err(trouble::failed("write", &self.name)))
-        } else if grows && platter.is_full() {
-            (platter.part_of(data), Err(trouble::no_space("write", &self.name)))
+        let (part, result) = if disk_state.strikes(Error::Write) {
+            (disk_state.part_of(data), Err(trouble::failed("write", &self.name)))
+        } else if grows && disk_state.is_full() {
+            (disk_state.part_of(data), Err(trouble::no_space("write", &self.name)))
         } else {
             (data, Ok(()))
         };
         if !part.is_empty() || result.is_ok() {
-            self.put(&mut platter, FileOp::Write { offset: offset as usize, data: part.to_vec() });
+            self.put(
+                &mut disk_state,
+                FileOp::Write { offset: offset as usize, data: part.to_vec() },
+            );
         }
         result
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
-        let mut platter = self.enter("truncate", true)?;
-        self.put(&mut platter, FileOp::Truncate { len: len as usize });
+        let mut disk_state = self.enter("truncate", true)?;
+        self.put(&mut disk_state, FileOp::Truncate { len: len as usize });
         Ok(())
     }
 
     fn sync(&self) -> Result<(), DiskError> {
-        let mut platter = self.enter("sync", true)?;
-        let number = platter.led_to(self.number);
-        let fails = platter.strikes(Error::Sync);
-        let platter = &mut *platter;
-        let inode = platter.inodes.get_mut(&number).expect("`enter` has checked the file");
+        let mut disk_state = self.enter("sync", true)?;
+        let number = disk_state.led_to(self.number);
+        let fails = disk_state.strikes(Error::Sync);
+        let disk_state = &mut *disk_state;
+        let inode = disk_state.inodes.get_mut(&number).expect("`enter` has checked the file");
         let pending = std::mem::take(&mut inode.pending);
         let kept = match fails {
-            true => platter.troubles.kept(pending.len()),
+            true => disk_state.troubles.kept(pending.len()),
             false => vec![true; pending.len()],
         };
         for (op, _) in pending.into_iter().zip(kept).filter(|(_, kept)| *kept) {
@@ -557,9 +562,9 @@ impl DiskFile for SimFile {
                 FileOp::Truncate { len } => (*len).min(inode.durable.len()),
             };
             inode.changed_from = inode.changed_from.min(from as u64);
-            platter.changed.insert(number);
+            disk_state.changed.insert(number);
             if let FileOp::Write { offset, data } = &op {
-                damage::remember(&mut platter.synced, number, *offset, data, &inode.durable);
+                damage::remember(&mut disk_state.synced, number, *offset, data, &inode.durable);
             }
             apply(&mut inode.durable, &op);
         }

@@ -5,7 +5,7 @@
 //! node.
 
 use super::Options;
-use super::disk::{Error, Gone, Part};
+use super::disk::{Error, LostFile, Part};
 use super::rng::Rng;
 
 /// The index of each kind of fault in `WEIGHTS`, for `Options::favour`.
@@ -169,7 +169,7 @@ pub enum Fault {
     /// The power fails, and files are lost.
     Lose {
         node: usize,
-        what: Gone,
+        what: LostFile,
         down_us: u64,
     },
     /// The power fails on all nodes, and a bit flips in the files of most of them.
@@ -237,12 +237,14 @@ impl Fault {
             Fault::LiveRot { part: Part::Data, .. } => "disk: bits flip in a running node's file",
             Fault::LiveRot { .. } => "disk: bits flip in a running node's other file",
             Fault::AstrayWrite { .. } => "disk: misdirected write",
-            Fault::Lose { what: Gone::RaftLog, .. } => "disk: Raft log lost",
-            Fault::Lose { what: Gone::RaftLogCopy, .. } => "disk: one copy of the Raft log lost",
-            Fault::Lose { what: Gone::Promise, .. } => "disk: promise lost",
-            Fault::Lose { what: Gone::Identity, .. } => "disk: identity lost",
-            Fault::Lose { what: Gone::Link, .. } => "disk: link to the data lost",
-            Fault::Lose { what: Gone::Data, .. } => "disk: data file lost",
+            Fault::Lose { what: LostFile::RaftLog, .. } => "disk: Raft log lost",
+            Fault::Lose { what: LostFile::RaftLogCopy, .. } => {
+                "disk: one copy of the Raft log lost"
+            }
+            Fault::Lose { what: LostFile::Promise, .. } => "disk: promise lost",
+            Fault::Lose { what: LostFile::Identity, .. } => "disk: identity lost",
+            Fault::Lose { what: LostFile::Link, .. } => "disk: link to the data lost",
+            Fault::Lose { what: LostFile::Data, .. } => "disk: data file lost",
             Fault::RotMost { .. } => "disks: bit flips in most files",
             Fault::Forge { .. } => "forged number",
             Fault::Image { .. } => "disk: image made",
@@ -428,13 +430,13 @@ impl Schedule {
                     21 => Fault::Rollback { node },
                     27 => {
                         let all = [
-                            Gone::RaftLog,
-                            Gone::RaftLog,
-                            Gone::RaftLogCopy,
-                            Gone::Promise,
-                            Gone::Identity,
-                            Gone::Link,
-                            Gone::Data,
+                            LostFile::RaftLog,
+                            LostFile::RaftLog,
+                            LostFile::RaftLogCopy,
+                            LostFile::Promise,
+                            LostFile::Identity,
+                            LostFile::Link,
+                            LostFile::Data,
                         ];
                         Fault::Lose { node, what: all[rng.index(all.len())], down_us }
                     }

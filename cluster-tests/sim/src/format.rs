@@ -44,7 +44,7 @@ pub struct Link {
 
 /// The content of a valid file.
 #[derive(Clone, Default, Debug)]
-pub struct Whole {
+pub struct ValidFile {
     /// Offset of the offset map.
     pub map: u64,
     /// Whether the map has the right place of every object in the base, and has no other objects.
@@ -59,7 +59,7 @@ pub struct Whole {
     pub unchained: Option<usize>,
 }
 
-impl Whole {
+impl ValidFile {
     pub fn seal(&self) -> &Link {
         &self.links[0]
     }
@@ -81,7 +81,7 @@ impl Whole {
     }
 }
 
-type Checked<T> = Result<T, String>;
+type CheckResult<T> = Result<T, String>;
 
 /// Reads fields from a slice, each of which may be missing.
 struct Fields<'a> {
@@ -90,7 +90,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn take(&mut self, len: u64, what: &str) -> Checked<&'a [u8]> {
+    fn take(&mut self, len: u64, what: &str) -> CheckResult<&'a [u8]> {
         let len = usize::try_from(len).map_err(|_| format!("{what}: {len} bytes"))?;
         let rest = &self.bytes[self.at..];
         let taken = rest.get(..len).ok_or(format!("{what} at {}: {len} bytes", self.at))?;
@@ -98,11 +98,11 @@ impl<'a> Fields<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self, what: &str) -> Checked<[u8; N]> {
+    fn array<const N: usize>(&mut self, what: &str) -> CheckResult<[u8; N]> {
         Ok(self.take(N as u64, what)?.try_into().expect("N bytes"))
     }
 
-    fn number(&mut self, what: &str) -> Checked<u64> {
+    fn number(&mut self, what: &str) -> CheckResult<u64> {
         Ok(u64::from_be_bytes(self.array(what)?))
     }
 
@@ -111,18 +111,18 @@ impl<'a> Fields<'a> {
     }
 }
 
-fn must(holds: bool, why: &str) -> Checked<()> {
+fn must(holds: bool, why: &str) -> CheckResult<()> {
     if holds { Ok(()) } else { Err(why.to_string()) }
 }
 
 /// Reads a file that must be valid and chained up to its last byte. The error is the first problem found.
-pub fn whole(bytes: &[u8]) -> Checked<Whole> {
+pub fn whole(bytes: &[u8]) -> CheckResult<ValidFile> {
     let mut file = Fields { bytes, at: 0 };
     must(file.take(8, "prefix")? == b"SHELF-1\n", "wrong prefix")?;
     let len = file.number("length of the base")?;
     let base_at = file.at as u64;
     let base = file.take(len, "base")?;
-    let mut whole = Whole { map: file.at as u64, ..Whole::default() };
+    let mut whole = ValidFile { map: file.at as u64, ..ValidFile::default() };
     let mut offsets = BTreeMap::new();
     for (at, oid, record) in records(base)? {
         check_object(oid, record)?;
@@ -142,7 +142,11 @@ pub fn whole(bytes: &[u8]) -> Checked<Whole> {
     Ok(whole)
 }
 
-fn offset_map(file: &mut Fields<'_>, start: u64, offsets: &BTreeMap<u64, u64>) -> Checked<bool> {
+fn offset_map(
+    file: &mut Fields<'_>,
+    start: u64,
+    offsets: &BTreeMap<u64, u64>,
+) -> CheckResult<bool> {
     let (len, width, slots) = (file.number("map")?, file.number("width")?, file.number("slots")?);
     must((1..=8).contains(&width), "wrong width of the map")?;
     let bytes = width.checked_mul(slots).ok_or("the size of the map overflows")?;
@@ -161,7 +165,7 @@ fn offset_map(file: &mut Fields<'_>, start: u64, offsets: &BTreeMap<u64, u64>) -
 
 /// The records of a body: the offset of each length field, the oid, and the record as clients store it. They must fill
 /// the body exactly.
-fn records(body: &[u8]) -> Checked<Vec<(u64, u64, &[u8])>> {
+fn records(body: &[u8]) -> CheckResult<Vec<(u64, u64, &[u8])>> {
     let mut fields = Fields { bytes: body, at: 0 };
     let mut found = Vec::new();
     while !fields.is_over() {
@@ -175,7 +179,7 @@ fn records(body: &[u8]) -> Checked<Vec<(u64, u64, &[u8])>> {
 }
 
 /// Whether a file may contain this record under `oid`.
-pub fn check_object(oid: u64, record: &[u8]) -> Checked<()> {
+pub fn check_object(oid: u64, record: &[u8]) -> CheckResult<()> {
     let mut fields = Fields { bytes: record, at: 0 };
     must(oid != RESERVED, "the reserved oid")?;
     must(fields.number("inner oid")? == oid, "another inner oid")?;
@@ -187,7 +191,7 @@ pub fn check_object(oid: u64, record: &[u8]) -> Checked<()> {
     must(!reserved, "a reference to the reserved oid")
 }
 
-fn transaction(whole: &mut Whole, bytes: &[u8], start: usize, body: &[u8]) -> Checked<()> {
+fn transaction(whole: &mut ValidFile, bytes: &[u8], start: usize, body: &[u8]) -> CheckResult<()> {
     let mut objects = records(body)?;
     let chained = objects.pop_if(|(_, oid, _)| *oid == RESERVED);
     for (_, oid, record) in &objects {
@@ -229,7 +233,7 @@ fn transaction(whole: &mut Whole, bytes: &[u8], start: usize, body: &[u8]) -> Ch
     Ok(())
 }
 
-fn follows(whole: &Whole, link: &Link) -> Checked<()> {
+fn follows(whole: &ValidFile, link: &Link) -> CheckResult<()> {
     let last = whole.tip();
     if let Kind::Seal { generation, previous_chain, .. } = link.kind {
         let next = whole.generation().saturating_add(1) == generation;
@@ -242,7 +246,7 @@ fn follows(whole: &Whole, link: &Link) -> Checked<()> {
 }
 
 /// Fills in only what the record says.
-fn chain_record(record: &[u8]) -> Checked<Link> {
+fn chain_record(record: &[u8]) -> CheckResult<Link> {
     let mut fields = Fields { bytes: record, at: 0 };
     must(fields.number("inner oid")? == RESERVED, "another oid in a chain record")?;
     let len = u32::from_be_bytes(fields.array("length of data")?);

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::book::Book;
+use super::client_log::ClientLog;
 use super::ledger::{Ledger, tag_of, tag_text};
 use super::parse::{Hash, Kind, Tx, be64};
 use crate::history::{self, History, Mark, Session, Step, Tag, What};
 
 #[derive(Default, Debug)]
-pub struct Judged {
+pub struct RunStats {
     pub transactions: usize,
     pub generations: usize,
     pub unknown_found: u64,
@@ -22,7 +22,7 @@ pub struct Judged {
 ///
 /// # Panics
 /// If there is a violation.
-pub fn judge(ledger: &Ledger, book: &Book, tip: Hash) -> Judged {
+pub fn judge(ledger: &Ledger, book: &ClientLog, tip: Hash) -> RunStats {
     let sessions = sessions(book);
     let (transactions, seals) = ledger.history(tip);
     let ours: BTreeSet<(u64, Hash)> =
@@ -53,7 +53,7 @@ pub fn judge(ledger: &Ledger, book: &Book, tip: Hash) -> Judged {
     for other in others {
         judge_by(ledger, &sessions, &tips, Some(other), other);
     }
-    Judged {
+    RunStats {
         transactions: transactions.len(),
         generations: seals.len(),
         unknown_found: judged.unknown_found,
@@ -69,7 +69,7 @@ fn judge_by(
     tips: &[Option<Hash>],
     seen: Option<Hash>,
     tip: Hash,
-) -> history::Judged {
+) -> history::HistoryStats {
     let mut sessions = sessions.to_vec();
     for (session, saw) in sessions.iter_mut().zip(tips) {
         session.elsewhere |= *saw != seen;
@@ -103,7 +103,7 @@ fn judge_by(
     }
     let history =
         History { initial: BTreeMap::new(), order, sessions, mark, abandoned: seen.is_some() };
-    history::judge(&history).unwrap_or_else(|violation| panic!("{violation}"))
+    history::check(&history).unwrap_or_else(|violation| panic!("{violation}"))
 }
 
 /// The seq at which a new generation's own election begins: the first epoch start after the cut that was never written
@@ -123,7 +123,7 @@ fn switch(followers: &BTreeMap<Hash, Vec<&Tx>>, previous: Hash, after_cut: &[&Tx
 }
 
 /// The sessions of the book. Transactions that a client has sent and never heard acknowledged are added at the end.
-fn sessions(book: &Book) -> Vec<Session> {
+fn sessions(book: &ClientLog) -> Vec<Session> {
     let mut sessions = book.sessions.clone();
     let heard: BTreeSet<Tag> = sessions
         .iter()

@@ -65,7 +65,7 @@ use super::parse::{self, Hash, Kind, Object, Tx};
 
 /// What a node said about itself in its last heartbeat.
 #[derive(Clone, Default)]
-pub struct Says {
+pub struct ReportedState {
     /// The first word of its phase in a pack, or empty.
     pub phase: String,
     pub is_master: bool,
@@ -79,7 +79,7 @@ pub struct Says {
 
 /// What has happened to a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Fate {
+pub enum DiskCondition {
     #[default]
     Sound,
     /// Synced data was lost or changed. The node must notice that, and repair it or take no part.
@@ -94,7 +94,7 @@ pub enum Fate {
 
 #[derive(Default)]
 struct DiskView {
-    fate: Fate,
+    fate: DiskCondition,
     /// It has replaced another disk, and nothing has happened to it since.
     is_sound_replacement: bool,
     /// What it had before it was damaged, as pairs of seq and data hash, and the seq up to which it had everything.
@@ -124,7 +124,7 @@ struct DiskView {
     /// Epoch and seq of its newest acknowledgement that counts.
     acknowledged: (u64, u64),
     /// The node's last heartbeat.
-    says: Says,
+    says: ReportedState,
 }
 
 #[derive(Default)]
@@ -133,16 +133,16 @@ pub struct Ledger {
     voters: voters::Voters,
     /// The Raft voters are not the same throughout the run.
     members_change: bool,
-    started: Vec<started::Started>,
-    fresh: fresh::Fresh,
-    resent: resent::Resent,
+    started: Vec<started::ProcessFacts>,
+    fresh: fresh::Confirmations,
+    resent: resent::LargeCommits,
     /// The messages that no node has sent.
     forged: Vec<PeerMessage>,
     /// The base hashes of the files in which nodes have reported positions for elections, by epoch and node.
     reported: BTreeMap<(u64, u64), BTreeSet<Vec<u8>>>,
     /// The processes that have reported for elections, by epoch and node.
     boots: BTreeMap<(u64, u64), BTreeSet<u64>>,
-    raft: raft::Agreed,
+    raft: raft::RaftLogs,
     /// Every transaction that was ever durable on a disk, by its chain.
     pub txs: BTreeMap<Hash, Tx>,
     /// The objects of each base, by the chain of its seal.
@@ -153,7 +153,7 @@ pub struct Ledger {
     /// The chain of each epoch's start, where that first became durable.
     starts: BTreeMap<u64, Hash>,
     /// What the master of each epoch has sent of its file.
-    sent: BTreeMap<u64, in_step::Sent>,
+    sent: BTreeMap<u64, in_step::SentRange>,
     /// The data hash of each seq that a master has called committed. It is the same in all generations.
     committed: BTreeMap<u64, Hash>,
     committed_ids: BTreeMap<[u8; 16], u64>,
@@ -179,7 +179,7 @@ impl Ledger {
     /// `voters`: how many of the nodes are data voters at first.
     pub fn new(nodes: usize, voters: usize, members_change: bool) -> Ledger {
         let disks = (0..nodes).map(|_| DiskView::default()).collect();
-        let started = (0..nodes).map(|_| started::Started::default()).collect();
+        let started = (0..nodes).map(|_| started::ProcessFacts::default()).collect();
         let voters = voters::Voters::new((0..voters).collect());
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
@@ -220,18 +220,18 @@ impl Ledger {
 
     /// Reads what has changed on the disk of `node`. Nodes are numbered from 0.
     pub fn look(&mut self, node: usize, medium: &Medium) {
-        let mut platter = medium.lock();
-        self.disks[node].hurt = platter.hurt().is_some();
-        self.disks[node].spoilt = platter.has_spoilt();
-        self.disks[node].has_misread = platter.has_misread();
-        let (changed, names_changed) = platter.take_changes();
+        let mut disk_state = medium.lock();
+        self.disks[node].hurt = disk_state.hurt().is_some();
+        self.disks[node].spoilt = disk_state.has_spoilt();
+        self.disks[node].has_misread = disk_state.has_misread();
+        let (changed, names_changed) = disk_state.take_changes();
         if changed.is_empty() && !names_changed {
             return;
         }
         let view = &mut self.disks[node];
         if names_changed {
             let is_file = |name: &str| name.starts_with('g') && name.ends_with(".durus");
-            let names = platter.durable_names();
+            let names = disk_state.durable_names();
             view.named = names
                 .iter()
                 .filter(|(name, _)| is_file(name))
@@ -247,7 +247,7 @@ impl Ledger {
                 Some(Entry::Link(target)) => match names.get(target) {
                     Some(Entry::File(number)) => Some(*number),
                     // The file was lost, and the node has not noticed it yet.
-                    None if view.fate != Fate::Sound => None,
+                    None if view.fate != DiskCondition::Sound => None,
                     _ => panic!(
                         "Flip: the link of node {} points at {target}, which does not exist",
                         node + 1
@@ -259,22 +259,22 @@ impl Ledger {
                 view.left.extend(tip);
             }
             assert!(
-                view.current.is_some() || !had_current || view.fate != Fate::Sound,
+                view.current.is_some() || !had_current || view.fate != DiskCondition::Sound,
                 "violated OneRename: node {} no longer has a current file",
                 node + 1
             );
             let used: BTreeSet<u64> = view.named.values().copied().collect();
             view.files.retain(|number, _| used.contains(number));
         }
-        if let Some(inode) = platter.durable_file("promise") {
+        if let Some(inode) = disk_state.durable_file("promise") {
             let promise = match parse::promise(inode.durable()) {
                 // Both copies are damaged. The node must notice that, and promise at least as much again.
-                None if view.fate == Fate::Damaged => view.promise,
+                None if view.fate == DiskCondition::Damaged => view.promise,
                 promise => promise.unwrap_or(0),
             };
             assert!(
                 // Without the promise of a forged epoch, only the fenced ones are in Raft.
-                promise >= view.promise || (view.deceived && view.fate != Fate::Sound),
+                promise >= view.promise || (view.deceived && view.fate != DiskCondition::Sound),
                 "violated PromiseMonotone: node {} promised {} and then {promise}",
                 node + 1,
                 view.promise
@@ -291,7 +291,7 @@ impl Ledger {
                 continue;
             }
             let file = view.files.entry(number).or_default();
-            let Some(inode) = platter.inode(number) else { continue };
+            let Some(inode) = disk_state.inode(number) else { continue };
             let before = file.txs.clone();
             let known = &self.txs;
             let is_known =
@@ -301,8 +301,9 @@ impl Ledger {
             if before.iter().any(|tx| is_cut(file, tx)) {
                 view.left.extend(before.last().map(|tx| tx.2));
             }
-            let is_lost = |tx: &&(u64, usize, Hash)| is_cut(file, tx) && !is_kept(&platter, &tx.2);
-            if view.fate == Fate::Sound
+            let is_lost =
+                |tx: &&(u64, usize, Hash)| is_cut(file, tx) && !is_kept(&disk_state, &tx.2);
+            if view.fate == DiskCondition::Sound
                 && let Some((seq, ..)) = before.iter().find(is_lost)
             {
                 panic!(
@@ -365,7 +366,7 @@ impl Ledger {
                 self.txs.entry(tx.chain).or_insert(tx);
             }
         }
-        drop(platter);
+        drop(disk_state);
         for start in starts {
             self.is_complete(start);
             self.starts.entry(self.txs[&start].epoch).or_insert(start);
@@ -404,7 +405,7 @@ impl Ledger {
     fn keeps_committed(&mut self, node: usize) {
         let Some((top, _)) = self.committed_top else { return };
         let view = &self.disks[node];
-        if view.fate != Fate::Sound {
+        if view.fate != DiskCondition::Sound {
             return;
         }
         if let Some(data) = self.committed.get(&view.held) {
@@ -428,7 +429,7 @@ impl Ledger {
         self.forged.push(forged.clone());
     }
 
-    pub fn says(&self, node: usize) -> &Says {
+    pub fn says(&self, node: usize) -> &ReportedState {
         &self.disks[node].says
     }
 
@@ -439,7 +440,7 @@ impl Ledger {
 
     /// Forgets what a process said, since it has ended.
     pub fn has_died(&mut self, node: usize) {
-        self.disks[node].says = Says::default();
+        self.disks[node].says = ReportedState::default();
     }
 
     /// Whether a client has committed anything yet.
@@ -449,7 +450,7 @@ impl Ledger {
 
     /// To be called before the disk is damaged in a way that no crash does. What it has now stays valid as
     /// acknowledged.
-    pub fn disk_damaged(&mut self, node: usize, fate: Fate) {
+    pub fn disk_damaged(&mut self, node: usize, fate: DiskCondition) {
         let view = &mut self.disks[node];
         let tip = view.current.and_then(|number| view.files.get(&number)).and_then(File::tip);
         view.left.extend(tip);
@@ -465,11 +466,11 @@ impl Ledger {
                 view.had.insert((*seq, self.txs[chain].data_hash));
             }
         }
-        if view.fate == Fate::Sound || fate != Fate::Damaged {
+        if view.fate == DiskCondition::Sound || fate != DiskCondition::Damaged {
             view.fate = fate;
         }
-        view.is_sound_replacement = fate == Fate::Replaced;
-        if fate != Fate::Damaged {
+        view.is_sound_replacement = fate == DiskCondition::Replaced;
+        if fate != DiskCondition::Damaged {
             view.promise = 0;
         }
     }
@@ -558,7 +559,7 @@ impl Ledger {
         let datas: Vec<Hash> =
             self.tags[tag].iter().filter(|(at, _)| *at == seq).map(|(_, data)| *data).collect();
         let has = |node: &usize| {
-            self.disks[*node].fate != Fate::Sound
+            self.disks[*node].fate != DiskCondition::Sound
                 || datas.iter().any(|data| self.has(*node, seq, data))
         };
         let mut sets = datas.iter().flat_map(|data| self.voters_since(seq, *data));
@@ -642,7 +643,7 @@ impl Ledger {
     /// The base hashes of the files on a disk that has lost nothing.
     pub fn seals_on(&self, node: usize) -> Option<BTreeMap<Hash, u64>> {
         let view = &self.disks[node];
-        (view.fate == Fate::Sound).then(|| {
+        (view.fate == DiskCondition::Sound).then(|| {
             view.files.values().filter_map(|file| Some((file.seal?, file.generation))).collect()
         })
     }

@@ -6,10 +6,10 @@
 //! an unordered collection. `ledger`, `judge` and `oids` are the checkers. They read disks and messages with a parser
 //! of their own (`parse`) and never look into a core. The header of `ledger` lists where each property is checked.
 
-pub mod askers;
-mod book;
+pub mod admin_requests;
 pub mod chaincheck;
 pub mod client;
+mod client_log;
 pub mod crash;
 pub mod disk;
 pub mod faults;

@@ -3,25 +3,25 @@
 
 use std::collections::BTreeMap;
 
-use super::book::Book;
+use super::client_log::ClientLog;
 use super::ledger::{Ledger, tag_of, tag_text};
 use super::parse::{Hash, Tx};
 use crate::history::What;
 
 /// The seq at which each existing object was created.
-type Born = BTreeMap<u64, u64>;
+type CreationSeqs = BTreeMap<u64, u64>;
 
 /// Walks through the history that ends in `tip`. A pack frees the oids of the objects that it removes.
 ///
 /// # Panics
 /// If one of the rules is broken.
-pub fn judge(ledger: &Ledger, book: &Book, tip: Hash) {
+pub fn judge(ledger: &Ledger, book: &ClientLog, tip: Hash) {
     let (transactions, seals) = ledger.history(tip);
     let cuts: BTreeMap<u64, &Tx> =
         seals.iter().map(|seal| (ledger.txs[seal].seq, &ledger.txs[seal])).collect();
-    let mut earlier: BTreeMap<u64, Born> =
-        cuts.values().filter_map(|seal| Some((seal.restores()?, Born::new()))).collect();
-    let (mut there, mut restore) = (Born::new(), None::<&Tx>);
+    let mut earlier: BTreeMap<u64, CreationSeqs> =
+        cuts.values().filter_map(|seal| Some((seal.restores()?, CreationSeqs::new()))).collect();
+    let (mut there, mut restore) = (CreationSeqs::new(), None::<&Tx>);
     for tx in transactions {
         if let Some(seal) = restore.take_if(|seal| tx.epoch > seal.epoch) {
             let mut restored = earlier[&seal.restores().unwrap_or_default()].clone();
@@ -54,7 +54,7 @@ pub fn judge(ledger: &Ledger, book: &Book, tip: Hash) {
 }
 
 /// `life`: the seqs from the creation of the object to the restore that has given its oid to another one.
-fn check_holders_are_gone(book: &Book, oid: u64, life: std::ops::Range<u64>) {
+fn check_holders_are_gone(book: &ClientLog, oid: u64, life: std::ops::Range<u64>) {
     let seq_of = |tag| book.sent.get(tag).filter(|sent| !sent.alone).map_or(0, |sent| sent.seq);
     for session in &book.sessions {
         let commits = || {

@@ -51,10 +51,10 @@ use packmaster_proto::control::PeerMessage;
 
 use self::events::Event;
 use self::host::{Clocks, Host, Link, Process};
-use super::askers::Askers;
-use super::book::{Book, Tag};
+use super::admin_requests::AdminRequests;
 use super::client::Client;
-use super::disk::{Loss, Medium, Room};
+use super::client_log::{ClientLog, Tag};
+use super::disk::{FreeSpace, Loss, Medium};
 use super::faults::Schedule;
 use super::ledger::Ledger;
 use super::physics::SCALE;
@@ -68,7 +68,7 @@ const EVENTS_MAX: u64 = 3_000_000;
 
 /// How many of the messages that lead to a decision are late, and by how much.
 #[derive(Clone, Copy, Default)]
-struct Late {
+struct LateMessages {
     permille: u64,
     twice_permille: u64,
     us_max: u64,
@@ -90,20 +90,20 @@ pub struct World {
     /// The connections whose commit was forged with a session that could exist. The master believes that (`plausible.rs`).
     false_sessions: Vec<u64>,
     conns_made: u64,
-    askers: Askers,
+    askers: AdminRequests,
     /// The requests of administrators that are not answered yet, by number.
-    open_requests: BTreeMap<u64, requests::Open>,
+    open_requests: BTreeMap<u64, requests::OpenRequest>,
     copies: copies::Copies,
     maintainer: maintenance::Maintainer,
     restorer: restores::Restorer,
     promises: recovery::Promises,
     ledger: Ledger,
-    book: Book,
+    book: ClientLog,
     schedule: Schedule,
     loss_permille: u64,
     twice_permille: u64,
     lag_us: u64,
-    late: Late,
+    late: LateMessages,
     /// The rate of each lane in bytes per second. `None`: unlimited.
     narrow: Option<u64>,
     /// The run is in its long period of narrow lines: see `siege`.
@@ -244,7 +244,7 @@ impl World {
             has_rolled_back: false,
             false_sessions: Vec::new(),
             conns_made: 0,
-            askers: Askers::default(),
+            askers: AdminRequests::default(),
             open_requests: BTreeMap::new(),
             copies: copies::Copies::default(),
             maintainer: Default::default(),
@@ -253,12 +253,12 @@ impl World {
             ledger: Ledger::new(nodes, options.data_nodes(), options.spares > 0 || options.rescue),
             status_asked: None,
             members: None,
-            book: Book::default(),
+            book: ClientLog::default(),
             schedule,
             loss_permille: 0,
             twice_permille: 0,
             lag_us: 0,
-            late: Late::default(),
+            late: LateMessages::default(),
             narrow: None,
             besieged: false,
             loss,
@@ -524,7 +524,7 @@ impl World {
             Event::Uncut { way } => self.uncut(way),
             Event::NoLoss => self.loss_permille = 0,
             Event::NoLag => self.lag_us = 0,
-            Event::NoLate => self.late = Late::default(),
+            Event::NoLate => self.late = LateMessages::default(),
             Event::Ask { .. } if self.mending => {}
             Event::Ask { by, verb } | Event::Repair { by, verb } => _ = self.ask(by, verb),
             Event::Maintain => self.maintain(),
@@ -534,8 +534,8 @@ impl World {
             Event::Wide => self.widen(),
             Event::FastDisk { node } => self.hosts[node].slow = 1,
             Event::NoRoom { .. } if self.mending || self.now < self.calm_until => {}
-            Event::NoRoom { node } => self.hosts[node].medium.lock().set_room(Room::None),
-            Event::RoomAgain { node } => self.hosts[node].medium.lock().set_room(Room::Enough),
+            Event::NoRoom { node } => self.hosts[node].medium.lock().set_room(FreeSpace::None),
+            Event::RoomAgain { node } => self.hosts[node].medium.lock().set_room(FreeSpace::Enough),
             Event::Unlimit { by } => {
                 // After every election a large commit is sent again, and here packs can be more frequent than such a
                 // commit allows.

@@ -12,8 +12,8 @@ use packmaster_sim::crash::cluster::{OTHER_FATES, SCRIPTS, Tried};
 use packmaster_sim::crash::content::{History, LARGE, put_current, start_node};
 use packmaster_sim::crash::{cluster, operations};
 use packmaster_sim::disk::Medium;
-use packmaster_sim::disk::crash::Fate;
-use packmaster_sim::disk::watched::{Lies, Watched};
+use packmaster_sim::disk::crash::CrashOutcome;
+use packmaster_sim::disk::watched::{SkippedSyncs, WatchedDisk};
 use packmaster_sim::world::script;
 
 /// A start rewrites the data file from the offset that is noted as synced. Without a note it rewrites all of it, and
@@ -21,8 +21,8 @@ use packmaster_sim::world::script;
 #[test]
 fn a_start_rewrites_data_that_is_not_noted_as_synced() {
     let history = History::of(4, LARGE);
-    let watched = Watched::new(Medium::new(0).mount());
-    watched.begin(Lies::About(Vec::new()));
+    let watched = WatchedDisk::new(Medium::new(0).mount());
+    watched.begin(SkippedSyncs::About(Vec::new()));
     let disk: Arc<dyn Disk> = watched.clone();
     put_current(&disk, &history.bytes).expect("write a data file");
     let mut starts = 0;
@@ -115,7 +115,7 @@ fn skipped_syncs_are_noticed() {
     assertions::skipped_syncs_are_noticed(&operations(), NOT_MISSED);
 }
 
-fn clusters(fates: &[Fate], tried: Tried) {
+fn clusters(fates: &[CrashOutcome], tried: Tried) {
     let tallies = cluster::enumerate(fates, tried, threads());
     println!("{:<55} {:>18} {:>6} {:>6} {:>8}", "script", "changes by node", "runs", "moot", "s");
     let mut resumed = 0;
@@ -152,7 +152,7 @@ fn skipped_syncs_in_a_cluster_are_noticed() {
     }
 }
 
-const USUAL_FATES: [Fate; 2] = [Fate::Kill, Fate::LoseAll];
+const USUAL_FATES: [CrashOutcome; 2] = [CrashOutcome::Kill, CrashOutcome::LoseAll];
 
 /// Each node crashes before each change of its disk, by a kill or by a power failure.
 #[test]

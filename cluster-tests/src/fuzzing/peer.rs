@@ -21,7 +21,7 @@ use packmaster::proto::replication as pb;
 use packmaster::proto::replication::client_request::Ask;
 use packmaster::shelf::{self, Kind as TxKind, SealInfo, TxMeta};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
-use packmaster_sim::format::{self, Whole};
+use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::Hash;
 use prost::Message;
 
@@ -236,7 +236,7 @@ impl Node {
 
     // ---- plausible messages ----
 
-    fn whole(&self) -> Whole {
+    fn whole(&self) -> ValidFile {
         format::whole(&self.machine.file()).expect("the file was checked after its last change")
     }
 

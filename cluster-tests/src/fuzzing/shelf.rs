@@ -14,7 +14,7 @@ use packmaster::shelf::{
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{Next, examine};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
-use packmaster_sim::format::{self, Whole};
+use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::sha;
 
 use super::machine::{disk_with, read};
@@ -43,7 +43,7 @@ pub fn check(bytes: &[u8]) {
     check_adopt(bytes, &judged);
 }
 
-fn check_open(bytes: &[u8], judged: &Result<Whole, String>) {
+fn check_open(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     match (Shelf::open(&disk, NAME), judged) {
         (Ok(Opened { shelf, torn: None }), Ok(whole)) => check_contents(&disk, &shelf, whole),
@@ -57,7 +57,7 @@ fn check_open(bytes: &[u8], judged: &Result<Whole, String>) {
     assert_eq!(read(&disk, NAME), bytes, "opening must not write");
 }
 
-fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &Whole) {
+fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &ValidFile) {
     let tip = whole.links.last().expect("a valid file has a seal");
     let found = shelf.tip();
     assert_eq!((found.epoch.0, found.seq.0), (tip.epoch, tip.seq));
@@ -104,7 +104,7 @@ fn check_contents(disk: &MemDisk, shelf: &Shelf, whole: &Whole) {
     assert_eq!((shelf.tip().offset, shelf.tip().chain.0), (seal.end as u64, seal.chain));
 }
 
-fn check_verify(bytes: &[u8], judged: &Result<Whole, String>) {
+fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     let opened = Shelf::open(&disk, NAME);
     let said = examine(&disk, NAME);
@@ -154,7 +154,7 @@ fn check_tear(bytes: &[u8], torn: &Torn) {
     assert!(torn.len > 0);
 }
 
-fn check_adopt(bytes: &[u8], judged: &Result<Whole, String>) {
+fn check_adopt(bytes: &[u8], judged: &Result<ValidFile, String>) {
     let disk = disk_with(NAME, bytes);
     let adopted = adopt(&disk, NAME);
     let after = read(&disk, NAME);

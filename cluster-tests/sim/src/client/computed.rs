@@ -7,7 +7,7 @@
 
 use super::plans::{Need, SOURCE};
 use super::{Client, value_of};
-use crate::book::Tag;
+use crate::client_log::Tag;
 use crate::parse::Object;
 
 /// How the data of a stateless object ends: the end of the pickle of its class, and the pickle of `None`.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use crate::disk::crash::Fate;
+use crate::disk::crash::CrashOutcome;
 use crate::world::script::{COMPACT_EVERY, CrashAt, Script, Scripted, Step, Who, run};
 
 /// Timing decides whether a script reaches what it is written for. A suitable seed is searched below this number.
@@ -19,14 +19,14 @@ const SEEDS_MAX: u64 = 60;
 const DOWN_US: [u64; 2] = [5_000, 600_000];
 
 /// All fates but the two that the normal test uses: a kill, and the loss of everything that was not synced.
-pub const OTHER_FATES: [Fate; 7] = [
-    Fate::Cached,
-    Fate::FilesOnly,
-    Fate::NamesOnly,
-    Fate::TornMiddle,
-    Fate::TornHead,
-    Fate::Hollow,
-    Fate::HollowTail,
+pub const OTHER_FATES: [CrashOutcome; 7] = [
+    CrashOutcome::Cached,
+    CrashOutcome::FilesOnly,
+    CrashOutcome::NamesOnly,
+    CrashOutcome::TornMiddle,
+    CrashOutcome::TornHead,
+    CrashOutcome::Hollow,
+    CrashOutcome::HollowTail,
 ];
 
 pub const SCRIPTS: &[Script] = {
@@ -151,7 +151,11 @@ pub enum Tried {
 }
 
 /// Enumerates every change of every script, on `threads` threads.
-pub fn enumerate(fates: &[Fate], tried: Tried, threads: usize) -> Vec<Result<Tally, String>> {
+pub fn enumerate(
+    fates: &[CrashOutcome],
+    tried: Tried,
+    threads: usize,
+) -> Vec<Result<Tally, String>> {
     let first: Vec<Result<(u64, Scripted), String>> = SCRIPTS.iter().map(without_crash).collect();
     let mut points = Vec::new();
     for (script, first) in first.iter().enumerate() {

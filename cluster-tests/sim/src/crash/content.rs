@@ -226,28 +226,28 @@ pub fn start_node(disk: &Arc<dyn Disk>, nth: u64) -> anyhow::Result<()> {
 }
 
 /// What a node has after its start, read by a parser that shares no code with it.
-pub struct Found {
+pub struct RecoveredState {
     pub bytes: Vec<u8>,
     pub checked: Checked,
     /// The node has noted that it may have lost something.
     pub recovering: bool,
 }
 
-impl Found {
+impl RecoveredState {
     pub fn seq(&self) -> u64 {
         self.checked.tip().seq
     }
 }
 
-pub fn started(disk: &Arc<dyn Disk>, nth: u64) -> anyhow::Result<Found> {
+pub fn started(disk: &Arc<dyn Disk>, nth: u64) -> anyhow::Result<RecoveredState> {
     start_node(disk, nth)?;
     let bytes = read(&**disk, CURRENT)?;
     let checked = chaincheck::check(&bytes).map_err(anyhow::Error::msg)?;
-    Ok(Found { bytes, checked, recovering: disk.exists(RECOVERING)? })
+    Ok(RecoveredState { bytes, checked, recovering: disk.exists(RECOVERING)? })
 }
 
 /// Checks that the file is a prefix of `history` and reaches at least `seq`.
-pub fn expect_prefix(found: &Found, history: &History, seq: u64) -> anyhow::Result<()> {
+pub fn expect_prefix(found: &RecoveredState, history: &History, seq: u64) -> anyhow::Result<()> {
     let have = found.seq();
     ensure!(have >= seq, "seq {seq} was acknowledged, but the last one is {have}");
     ensure!(Seq(have) <= history.tip().seq, "seq {have} was never written");

@@ -12,7 +12,7 @@ use packmaster_core::storage::{Disk, DiskFile, loss, promise};
 use packmaster_core::types::{Epoch, NodeId};
 
 use super::content::{
-    Found, History, LARGE, expect_prefix, plain_file, put, put_current, read, start_born,
+    History, LARGE, RecoveredState, expect_prefix, plain_file, put, put_current, read, start_born,
     start_node, started,
 };
 use super::{Crash, Operation};
@@ -310,7 +310,7 @@ fn kept(disk: &Arc<dyn Disk>, content: &[u8]) -> anyhow::Result<bool> {
 const DURABLE: u64 = 3;
 
 /// A crash that keeps data in the order in which it was written cannot leave anything that looks like damage.
-fn expect_sound(found: &Found, crash: &Crash) -> anyhow::Result<()> {
+fn expect_sound(found: &RecoveredState, crash: &Crash) -> anyhow::Result<()> {
     ensure!(!found.recovering || !crash.ordered, "an unfinished append was treated as damage");
     Ok(())
 }

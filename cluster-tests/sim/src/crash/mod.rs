@@ -5,7 +5,7 @@
 //! first run counts the changes: writes, truncations, syncs, creations, renames, removals, links, and syncs of the
 //! directory. Then the operation runs once for each change, with a crash just before it, and once with a crash after
 //! the last change. Each of these *points* is combined with every *fate* of the data that was not synced
-//! (`disk::crash::Fate`). After each crash the production code starts on what is left, and the operation's check
+//! (`disk::crash::CrashOutcome`). After each crash the production code starts on what is left, and the operation's check
 //! verifies the result. Two more properties are checked for every operation:
 //!
 //! * What recovery reports is durable. The power fails directly after it, and the next start must not report less.
@@ -38,8 +38,8 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::checked::CheckedDisk;
 
 use crate::disk::Medium;
-use crate::disk::crash::Fate;
-use crate::disk::watched::{Lies, Watched};
+use crate::disk::crash::CrashOutcome;
+use crate::disk::watched::{SkippedSyncs, WatchedDisk};
 
 /// No operation makes this many changes.
 const CHANGES_MAX: u32 = 100_000;
@@ -199,7 +199,7 @@ fn after(
     let (said, changes) = recover(operation, &recovered, crash, None)?;
     let said = said.ok_or("recovery ended without a result")?;
     // The next start must report at least as much.
-    recovered.lock().crash(Fate::LoseAll);
+    recovered.lock().crash(CrashOutcome::LoseAll);
     let (again, _) = recover(operation, &recovered, Crash { acked: said, start: 2, ..crash }, None)
         .map_err(|why| format!("power failure after the recovery: {why}"))?;
     if again.is_none_or(|again| again < said) {
@@ -235,10 +235,10 @@ fn recover(
     let disk: Arc<dyn Disk> = Arc::new(CheckedDisk::new(medium.mount()));
     medium.lock().set_fuse(Some(fuse.unwrap_or(CHANGES_MAX)));
     let checked = no_panic(|| (operation.check)(&disk, &crash));
-    let platter = medium.lock();
-    let made = CHANGES_MAX - platter.fuse_left().unwrap_or_default().min(CHANGES_MAX);
+    let disk_state = medium.lock();
+    let made = CHANGES_MAX - disk_state.fuse_left().unwrap_or_default().min(CHANGES_MAX);
     match checked {
-        _ if platter.is_broken() && fuse.is_some() => Ok((None, made)),
+        _ if disk_state.is_broken() && fuse.is_some() => Ok((None, made)),
         Ok(Ok(said)) => Ok((Some(said), made)),
         Ok(Err(why)) => Err(format!("{why:#}")),
         Err(panic) => Err(panic),
@@ -255,12 +255,12 @@ struct Run {
 /// Runs the operation up to the crash. The caller decides the fate of what was not synced.
 fn crashed(operation: &Operation, point: u32, lies: &[usize]) -> Result<Run, String> {
     let medium = Medium::new(0);
-    let watched = Watched::new(medium.mount());
+    let watched = WatchedDisk::new(medium.mount());
     let disk: Arc<dyn Disk> = Arc::new(CheckedDisk::new(watched.clone()));
     (operation.before)(&disk).map_err(|error| format!("cannot prepare the disk: {error:#}"))?;
     medium.lock().settle();
     medium.lock().set_fuse(Some(point));
-    watched.begin(Lies::About(lies.to_vec()));
+    watched.begin(SkippedSyncs::About(lies.to_vec()));
     let mut acked = 0;
     let result = no_panic(|| (operation.act)(&disk, &mut acked))?;
     if !medium.lock().is_broken() {

@@ -34,9 +34,9 @@ pub fn operations() -> Vec<Operation> {
 }
 
 /// A source with one file in memory.
-struct Given(Vec<u8>);
+struct MemorySource(Vec<u8>);
 
-impl Source for Given {
+impl Source for MemorySource {
     fn files(&mut self) -> Result<Vec<FileOffer>, SourceError> {
         let (name, identity) =
             ("source".to_owned(), Chain(Sha1::digest(&self.0).into()).to_string());
@@ -66,7 +66,7 @@ impl Source for Given {
 fn replicate(disk: &Arc<dyn Disk>, source: &[u8], rebase: bool) -> anyhow::Result<()> {
     let options = Options { rebase, ..Options::default() };
     let mut replica = Replica::new(disk.clone(), COPY, options, Box::new(|_, _| {}));
-    let source: SharedSource = Arc::new(Mutex::new(Given(source.to_vec())));
+    let source: SharedSource = Arc::new(Mutex::new(MemorySource(source.to_vec())));
     replica.round(&source)?;
     replica.keep_note()?;
     Ok(())

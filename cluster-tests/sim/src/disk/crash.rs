@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use super::{FileOp, Medium, Platter, SECTOR, Troubles, apply};
+use super::{DiskFaults, DiskState, FileOp, Medium, SECTOR, apply};
 
 /// With up to this many unsynced changes, every subset of them is a fate of its own. With more, each change alone is
 /// kept or lost.
@@ -13,7 +13,7 @@ const CHANGES_MAX: usize = 31;
 
 /// What happens to unsynced changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum CrashOutcome {
     /// The process ends, but the machine runs on. Everything that was written stays, synced or not.
     Kill,
     /// The same, but the machine fails to write the unsynced data. It stays in the page cache, which treats it as
@@ -38,39 +38,39 @@ pub enum Fate {
     Subset(u32),
 }
 
-impl Fate {
+impl CrashOutcome {
     /// Whether each file keeps its earlier writes if it keeps later ones. Otherwise there may be holes, which look like
     /// damage.
     pub fn is_ordered(self) -> bool {
-        !matches!(self, Fate::TornHead | Fate::Subset(_))
+        !matches!(self, CrashOutcome::TornHead | CrashOutcome::Subset(_))
     }
 }
 
 impl Medium {
     /// A copy of the medium without armed errors.
     pub fn fork(&self) -> Medium {
-        let platter = self.lock();
-        Medium(Arc::new(Mutex::new(Platter {
-            life: platter.life,
-            fuse: platter.fuse,
-            broken: platter.broken,
-            names: platter.names.clone(),
-            durable_names: platter.durable_names.clone(),
-            dir_ops: platter.dir_ops.clone(),
-            inodes: platter.inodes.clone(),
-            inodes_made: platter.inodes_made,
-            changed: platter.changed.clone(),
-            names_changed: platter.names_changed,
-            names_cached: platter.names_cached,
-            troubles: Troubles::new(0),
+        let disk_state = self.lock();
+        Medium(Arc::new(Mutex::new(DiskState {
+            life: disk_state.life,
+            fuse: disk_state.fuse,
+            broken: disk_state.broken,
+            names: disk_state.names.clone(),
+            durable_names: disk_state.durable_names.clone(),
+            dir_ops: disk_state.dir_ops.clone(),
+            inodes: disk_state.inodes.clone(),
+            inodes_made: disk_state.inodes_made,
+            changed: disk_state.changed.clone(),
+            names_changed: disk_state.names_changed,
+            names_cached: disk_state.names_cached,
+            troubles: DiskFaults::new(0),
             synced: VecDeque::new(),
             rotten_reads: 0,
-            led: platter.led.clone(),
+            led: disk_state.led.clone(),
         })))
     }
 }
 
-impl Platter {
+impl DiskState {
     /// The number of changes before the fuse stops the disk.
     pub fn fuse_left(&self) -> Option<u32> {
         self.fuse
@@ -104,44 +104,51 @@ impl Platter {
     }
 
     /// All fates whose outcomes can differ, given the present unsynced changes. The first one is a kill.
-    pub fn fates(&self) -> Vec<Fate> {
+    pub fn fates(&self) -> Vec<CrashOutcome> {
         let writes: usize = self.inodes.values().map(|inode| inode.pending.len()).sum();
         let changes = writes + self.dir_ops.len();
-        let mut fates = vec![Fate::Kill];
+        let mut fates = vec![CrashOutcome::Kill];
         if changes > 0 {
-            fates.extend([Fate::Cached, Fate::LoseAll]);
+            fates.extend([CrashOutcome::Cached, CrashOutcome::LoseAll]);
         }
         if writes > 0 && !self.dir_ops.is_empty() {
-            fates.extend([Fate::FilesOnly, Fate::NamesOnly]);
+            fates.extend([CrashOutcome::FilesOnly, CrashOutcome::NamesOnly]);
         }
         if writes > 0 {
-            fates.extend([Fate::TornMiddle, Fate::TornHead, Fate::Hollow, Fate::HollowTail]);
+            fates.extend([
+                CrashOutcome::TornMiddle,
+                CrashOutcome::TornHead,
+                CrashOutcome::Hollow,
+                CrashOutcome::HollowTail,
+            ]);
         }
         assert!(changes <= CHANGES_MAX, "{changes} unsynced changes are too many to choose from");
         let all = (1u32 << changes) - 1;
         if changes <= SUBSETS_OF_MAX {
-            fates.extend((1..all.max(1)).map(Fate::Subset));
+            fates.extend((1..all.max(1)).map(CrashOutcome::Subset));
         } else {
             let each = (0..changes).map(|change| 1 << change);
-            fates.extend(each.flat_map(|one| [Fate::Subset(one), Fate::Subset(all ^ one)]));
+            fates.extend(
+                each.flat_map(|one| [CrashOutcome::Subset(one), CrashOutcome::Subset(all ^ one)]),
+            );
         }
         fates
     }
 
     /// Ends the process, and applies the fate to the unsynced changes.
-    pub fn crash(&mut self, fate: Fate) {
+    pub fn crash(&mut self, fate: CrashOutcome) {
         self.unmount();
-        if fate == Fate::Kill {
+        if fate == CrashOutcome::Kill {
             return;
         }
-        if fate == Fate::Cached {
+        if fate == CrashOutcome::Cached {
             return self.write_back_fails();
         }
         let mut bit = 0;
-        let mut chosen = |fate: Fate, otherwise: bool| {
+        let mut chosen = |fate: CrashOutcome, otherwise: bool| {
             bit += 1;
             match fate {
-                Fate::Subset(bits) => bits & (1 << (bit - 1)) != 0,
+                CrashOutcome::Subset(bits) => bits & (1 << (bit - 1)) != 0,
                 _ => otherwise,
             }
         };
@@ -149,7 +156,7 @@ impl Platter {
             let pending = std::mem::take(&mut inode.pending);
             let last = pending.len().saturating_sub(1);
             for (index, op) in pending.iter().enumerate() {
-                if !chosen(fate, !matches!(fate, Fate::LoseAll | Fate::NamesOnly)) {
+                if !chosen(fate, !matches!(fate, CrashOutcome::LoseAll | CrashOutcome::NamesOnly)) {
                     continue;
                 }
                 match torn(op, fate).filter(|_| index == last) {
@@ -163,7 +170,9 @@ impl Platter {
             self.changed.insert(*number);
         }
         let names = 0..self.dir_ops.len();
-        let kept = names.map(|_| chosen(fate, !matches!(fate, Fate::LoseAll | Fate::FilesOnly)));
+        let kept = names.map(|_| {
+            chosen(fate, !matches!(fate, CrashOutcome::LoseAll | CrashOutcome::FilesOnly))
+        });
         let kept = kept.collect();
         self.keep_names(kept);
         self.names = self.durable_names.clone();
@@ -183,7 +192,7 @@ impl Platter {
 }
 
 /// What is left of a file's last write. `None` if this fate does not tear it.
-fn torn(op: &FileOp, fate: Fate) -> Option<Vec<FileOp>> {
+fn torn(op: &FileOp, fate: CrashOutcome) -> Option<Vec<FileOp>> {
     let FileOp::Write { offset, data } = op else { return None };
     let (offset, end) = (*offset, *offset + data.len());
     let middle = data.len() / 2;
@@ -193,12 +202,14 @@ fn torn(op: &FileOp, fate: Fate) -> Option<Vec<FileOp>> {
     // An empty write at the end gives the file the length that it would have had.
     let length = FileOp::Write { offset: end, data: Vec::new() };
     match fate {
-        Fate::TornMiddle => Some(vec![FileOp::Write { offset, data: data[..middle].to_vec() }]),
-        Fate::TornHead => {
+        CrashOutcome::TornMiddle => {
+            Some(vec![FileOp::Write { offset, data: data[..middle].to_vec() }])
+        }
+        CrashOutcome::TornHead => {
             Some(vec![FileOp::Write { offset: offset + first, data: data[first..].to_vec() }])
         }
-        Fate::Hollow => Some(vec![length]),
-        Fate::HollowTail => {
+        CrashOutcome::Hollow => Some(vec![length]),
+        CrashOutcome::HollowTail => {
             let kept = data[..sector.unwrap_or(0)].to_vec();
             Some(vec![FileOp::Write { offset, data: kept }, length])
         }

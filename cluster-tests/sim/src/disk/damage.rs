@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use packmaster_core::shelf::INDEX;
 
-use super::{Entry, Inode, Platter, SECTOR};
+use super::{DiskState, Entry, Inode, SECTOR};
 use crate::parse;
 use crate::rng::Rng;
 
@@ -31,7 +31,7 @@ pub enum Part {
 
 /// Files that can be lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Gone {
+pub enum LostFile {
     /// Both copies of the Raft log.
     RaftLog,
     RaftLogCopy,
@@ -43,10 +43,10 @@ pub enum Gone {
     Data,
 }
 
-impl Gone {
+impl LostFile {
     /// Whether no peer can restore what is lost, so that the node stays out.
     pub fn is_final(self) -> bool {
-        matches!(self, Gone::Identity)
+        matches!(self, LostFile::Identity)
     }
 }
 
@@ -92,7 +92,7 @@ pub(super) fn remember(
     }
 }
 
-impl Platter {
+impl DiskState {
     fn files_of(&self, part: Part) -> Vec<(String, u64)> {
         let current = match self.durable_names.get("current.durus") {
             Some(Entry::Link(target)) => target.as_str(),
@@ -278,18 +278,18 @@ impl Platter {
     }
 
     /// Removes files without a trace. Returns false if they did not exist.
-    pub fn vanish(&mut self, what: Gone) -> bool {
+    pub fn vanish(&mut self, what: LostFile) -> bool {
         let current = match self.durable_names.get("current.durus") {
             Some(Entry::Link(target)) => target.clone(),
             _ => return false,
         };
         let names: Vec<&str> = match what {
-            Gone::RaftLog => vec!["raft-a.log", "raft-b.log"],
-            Gone::RaftLogCopy => vec!["raft-b.log"],
-            Gone::Promise => vec!["promise"],
-            Gone::Identity => vec!["identity.toml", "identity-copy.toml"],
-            Gone::Link => vec!["current.durus"],
-            Gone::Data => vec![&current],
+            LostFile::RaftLog => vec!["raft-a.log", "raft-b.log"],
+            LostFile::RaftLogCopy => vec!["raft-b.log"],
+            LostFile::Promise => vec!["promise"],
+            LostFile::Identity => vec!["identity.toml", "identity-copy.toml"],
+            LostFile::Link => vec!["current.durus"],
+            LostFile::Data => vec![&current],
         };
         let there = names.iter().all(|name| self.durable_names.contains_key(*name));
         if there {

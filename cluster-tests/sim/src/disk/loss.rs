@@ -1,9 +1,9 @@
 //! What a power failure leaves of unsynced data.
 
-use super::{FileOp, Loss, Platter, SECTOR, apply};
+use super::{DiskState, FileOp, Loss, SECTOR, apply};
 use crate::rng::Rng;
 
-impl Platter {
+impl DiskState {
     /// The power fails. Unsynced changes may be lost. Returns a description for the trace.
     pub fn power_fails(&mut self, rng: &mut Rng, loss: Loss) -> String {
         let mut lost = 0;

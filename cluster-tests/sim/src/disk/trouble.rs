@@ -9,7 +9,7 @@ use std::io;
 
 use packmaster_core::storage::DiskError;
 
-use super::{Platter, SECTOR, apply_name};
+use super::{DiskState, SECTOR, apply_name};
 use crate::rng::Rng;
 
 const FREE_BYTES: u64 = 1 << 40;
@@ -33,17 +33,17 @@ pub enum Error {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub enum FreeSpace {
     Enough,
     /// The disk reports little free space, but still accepts data.
     Little,
     None,
 }
 
-pub(super) struct Troubles {
+pub(super) struct DiskFaults {
     /// Each error affects an operation after this number of others of its kind.
     armed: Vec<(Error, u32)>,
-    room: Room,
+    room: FreeSpace,
     /// Whether a read has ever failed or gone astray.
     has_misread: bool,
     /// Whether space has ever been short.
@@ -60,11 +60,11 @@ pub(super) struct Troubles {
     dice: Rng,
 }
 
-impl Troubles {
-    pub(super) fn new(seed: u64) -> Troubles {
-        Troubles {
+impl DiskFaults {
+    pub(super) fn new(seed: u64) -> DiskFaults {
+        DiskFaults {
             armed: Vec::new(),
-            room: Room::Enough,
+            room: FreeSpace::Enough,
             was_short: false,
             has_misread: false,
             spoils: 0,
@@ -91,7 +91,7 @@ impl Troubles {
     }
 }
 
-impl Platter {
+impl DiskState {
     /// Makes failed syncs leave no holes.
     pub fn fail_in_order(&mut self) {
         self.troubles.in_order = true;
@@ -124,9 +124,9 @@ impl Platter {
         Some(spoilt)
     }
 
-    pub fn set_room(&mut self, room: Room) {
+    pub fn set_room(&mut self, room: FreeSpace) {
         self.troubles.room = room;
-        self.troubles.was_short |= room != Room::Enough;
+        self.troubles.was_short |= room != FreeSpace::Enough;
     }
 
     pub fn has_misread(&self) -> bool {
@@ -138,7 +138,7 @@ impl Platter {
     }
 
     pub(super) fn is_full(&mut self) -> bool {
-        let full = self.troubles.room == Room::None;
+        let full = self.troubles.room == FreeSpace::None;
         if full {
             self.troubles.hurt = Some("no space");
         }
@@ -149,7 +149,7 @@ impl Platter {
     pub fn disarm(&mut self) {
         self.troubles.armed.clear();
         self.troubles.spoils = 0;
-        self.troubles.room = Room::Enough;
+        self.troubles.room = FreeSpace::Enough;
     }
 
     /// The error that has affected the present process, if any.
@@ -171,8 +171,8 @@ impl Platter {
 
     pub(super) fn free_bytes(&self) -> u64 {
         match self.troubles.room {
-            Room::Enough => FREE_BYTES,
-            Room::Little | Room::None => FREE_BYTES_FULL,
+            FreeSpace::Enough => FREE_BYTES,
+            FreeSpace::Little | FreeSpace::None => FREE_BYTES_FULL,
         }
     }
 

@@ -7,7 +7,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile};
 
 const DIRECTORY: &str = "sync the directory";
 
-pub struct Watched {
+pub struct WatchedDisk {
     inner: Arc<dyn Disk>,
     notes: Arc<Notes>,
 }
@@ -16,11 +16,11 @@ pub struct Watched {
 struct Notes {
     changes: Mutex<Vec<String>>,
     /// Empty before `begin`: until then the disk does not lie.
-    lies: OnceLock<Lies>,
+    lies: OnceLock<SkippedSyncs>,
 }
 
 /// Which syncs are skipped but reported as done.
-pub enum Lies {
+pub enum SkippedSyncs {
     /// Changes with these numbers.
     About(Vec<usize>),
     /// Every sync of a file, but none of the directory.
@@ -32,13 +32,13 @@ struct WatchedFile {
     notes: Arc<Notes>,
 }
 
-impl Watched {
-    pub fn new(inner: Arc<dyn Disk>) -> Arc<Watched> {
-        Arc::new(Watched { inner, notes: Arc::default() })
+impl WatchedDisk {
+    pub fn new(inner: Arc<dyn Disk>) -> Arc<WatchedDisk> {
+        Arc::new(WatchedDisk { inner, notes: Arc::default() })
     }
 
     /// Starts to count changes, and to lie about some of them. May be called only once.
-    pub fn begin(&self, lies: Lies) {
+    pub fn begin(&self, lies: SkippedSyncs) {
         self.notes.lock().clear();
         assert!(self.notes.lies.set(lies).is_ok(), "`begin` was called twice");
     }
@@ -58,15 +58,15 @@ impl Notes {
         let mut changes = self.lock();
         let is_lie = match self.lies.get() {
             None => false,
-            Some(Lies::About(lies)) => lies.contains(&changes.len()),
-            Some(Lies::Syncs) => what.starts_with("sync ") && what != DIRECTORY,
+            Some(SkippedSyncs::About(lies)) => lies.contains(&changes.len()),
+            Some(SkippedSyncs::Syncs) => what.starts_with("sync ") && what != DIRECTORY,
         };
         changes.push(what);
         !is_lie
     }
 }
 
-impl DiskLayer for Watched {
+impl DiskLayer for WatchedDisk {
     fn disk(&self) -> &dyn Disk {
         &*self.inner
     }

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use files::Files;
-pub use record::{Lost, Recorded, mark, tag_text};
+pub use record::{ClientRecords, LostConnection, mark, tag_text};
 
 use crate::parse::Object;
 
@@ -218,7 +218,7 @@ fn broken<T>(rule: Rule, what: String) -> Result<T, Violation> {
 
 /// Figures about a valid history.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Judged {
+pub struct HistoryStats {
     pub transactions: u64,
     pub packs: u64,
     pub acknowledged: u64,
@@ -238,16 +238,16 @@ pub struct Judged {
 }
 
 /// Checks a history against all rules.
-pub fn judge(history: &History<'_>) -> Result<Judged, Violation> {
-    let mut judged = Judged::default();
-    let sent = order::Sent::collect(&history.sessions)?;
+pub fn check(history: &History<'_>) -> Result<HistoryStats, Violation> {
+    let mut judged = HistoryStats::default();
+    let sent = order::SentCommits::collect(&history.sessions)?;
     let past = order::walk(history, &sent, &mut judged)?;
     if !history.abandoned {
         order::outcomes(&sent, &past, &mut judged)?;
     }
-    let acknowledged = sessions::Acknowledged::new(&history.sessions, &past);
+    let acknowledged = sessions::Acknowledgements::new(&history.sessions, &past);
     for session in history.sessions.iter().filter(|session| !session.elsewhere) {
-        sessions::judge(session, &sent, &past, &acknowledged, &mut judged)?;
+        sessions::check(session, &sent, &past, &acknowledged, &mut judged)?;
     }
     Ok(judged)
 }

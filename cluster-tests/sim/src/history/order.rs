@@ -4,24 +4,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Commit, History, Judged, Mark, NEVER, Oid, Outcome, Rule, Session, Step, Tag, Time, Violation,
-    What, broken, tag_text,
+    Commit, History, HistoryStats, Mark, NEVER, Oid, Outcome, Rule, Session, Step, Tag, Time,
+    Violation, What, broken, tag_text,
 };
 use crate::parse::Object;
 
 /// Every transaction that a client has sent or given up, by its tag.
-pub(super) struct Sent<'a> {
-    pub by_tag: BTreeMap<Tag, SentOne<'a>>,
+pub(super) struct SentCommits<'a> {
+    pub by_tag: BTreeMap<Tag, SentCommit<'a>>,
 }
 
-pub(super) struct SentOne<'a> {
+pub(super) struct SentCommit<'a> {
     pub commit: &'a Commit,
     pub asked: Time,
     pub answered: Time,
 }
 
-impl<'a> Sent<'a> {
-    pub fn collect(sessions: &'a [Session]) -> Result<Sent<'a>, Violation> {
+impl<'a> SentCommits<'a> {
+    pub fn collect(sessions: &'a [Session]) -> Result<SentCommits<'a>, Violation> {
         let mut by_tag = BTreeMap::new();
         for event in sessions.iter().flat_map(|session| &session.events) {
             let What::Commit(commit) = &event.what else { continue };
@@ -29,7 +29,7 @@ impl<'a> Sent<'a> {
                 Outcome::Unknown | Outcome::Alone => NEVER,
                 _ => event.answered,
             };
-            let one = SentOne { commit, asked: event.asked, answered };
+            let one = SentCommit { commit, asked: event.asked, answered };
             if by_tag.insert(commit.tag, one).is_some() {
                 return broken(
                     Rule::ExactlyOnce,
@@ -37,7 +37,7 @@ impl<'a> Sent<'a> {
                 );
             }
         }
-        Ok(Sent { by_tag })
+        Ok(SentCommits { by_tag })
     }
 }
 
@@ -52,14 +52,14 @@ pub(super) enum State {
 
 /// The order, by transaction and by object.
 #[derive(Default)]
-pub(super) struct Past {
+pub(super) struct CommitOrder {
     pub seqs: BTreeMap<Tag, u64>,
     objects: BTreeMap<Oid, Vec<(u64, State)>>,
     /// For each object that packs removed: the cut of the pack, and the first seq that only the new generation has.
     taken: BTreeMap<Oid, Vec<(u64, u64)>>,
 }
 
-impl Past {
+impl CommitOrder {
     /// The seq at which the object was stored with this tag.
     pub fn stored(&self, oid: Oid, tag: Option<Tag>) -> Option<u64> {
         let versions = self.objects.get(&oid)?;
@@ -113,13 +113,13 @@ impl Past {
 /// Goes through the order once, and checks each step against the state before it.
 pub(super) fn walk(
     history: &History<'_>,
-    sent: &Sent<'_>,
-    judged: &mut Judged,
-) -> Result<Past, Violation> {
+    sent: &SentCommits<'_>,
+    judged: &mut HistoryStats,
+) -> Result<CommitOrder, Violation> {
     let mut walk = Walk {
         history,
         sent,
-        past: Past::default(),
+        past: CommitOrder::default(),
         now: history.initial.iter().map(|(oid, object)| (*oid, object)).collect(),
         last_seq: 0,
         last_sent: None,
@@ -160,8 +160,8 @@ pub(super) fn walk(
 
 struct Walk<'a> {
     history: &'a History<'a>,
-    sent: &'a Sent<'a>,
-    past: Past,
+    sent: &'a SentCommits<'a>,
+    past: CommitOrder,
     now: BTreeMap<Oid, &'a Object>,
     last_seq: u64,
     /// The transaction so far that was sent last, and when.
@@ -364,7 +364,11 @@ impl<'a> Walk<'a> {
 }
 
 /// Checks that each transaction is stored or not, as its client was told.
-pub(super) fn outcomes(sent: &Sent<'_>, past: &Past, judged: &mut Judged) -> Result<(), Violation> {
+pub(super) fn outcomes(
+    sent: &SentCommits<'_>,
+    past: &CommitOrder,
+    judged: &mut HistoryStats,
+) -> Result<(), Violation> {
     for (tag, one) in &sent.by_tag {
         match (one.commit.outcome, past.seqs.get(tag)) {
             (Outcome::Acknowledged | Outcome::Alone, Some(_)) => judged.acknowledged += 1,

@@ -45,13 +45,13 @@ enum Line {
     Invalid { t: (Time, Time), oid: Oid },
     Missing { t: (Time, Time), oid: Oid },
     Send { t: Time, tag: String, reads: Vec<(Oid, String)>, writes: Vec<Oid> },
-    Answer { t: Time, outcome: Said },
+    Answer { t: Time, outcome: RecordedOutcome },
     Lost { t: Time, node: String, why: String },
 }
 
 #[derive(Deserialize, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
-enum Said {
+enum RecordedOutcome {
     Acknowledged,
     Conflict,
     GivenUp,
@@ -59,7 +59,7 @@ enum Said {
 
 /// A connection that ended before the client closed it.
 #[derive(Clone, Debug)]
-pub struct Lost {
+pub struct LostConnection {
     pub client: String,
     pub node: String,
     pub at: Time,
@@ -68,15 +68,15 @@ pub struct Lost {
 
 /// Everything that the clients recorded.
 #[derive(Default)]
-pub struct Recorded {
+pub struct ClientRecords {
     pub sessions: Vec<Session>,
-    pub lost: Vec<Lost>,
+    pub lost: Vec<LostConnection>,
 }
 
-impl Recorded {
+impl ClientRecords {
     /// Reads all records in `dir`. An unfinished last line is ignored.
-    pub fn read(dir: &Path) -> Recorded {
-        let mut recorded = Recorded::default();
+    pub fn read(dir: &Path) -> ClientRecords {
+        let mut recorded = ClientRecords::default();
         let list = fs::read_dir(dir).expect("list the records");
         let mut paths: Vec<_> = list.map(|entry| entry.expect("list the records").path()).collect();
         paths.sort();
@@ -104,7 +104,7 @@ impl Recorded {
                 return;
             }
             Line::Lost { t, node, why } => {
-                self.lost.push(Lost { client: client.into(), node, at: t, why });
+                self.lost.push(LostConnection { client: client.into(), node, at: t, why });
                 return;
             }
             Line::Answer { t, outcome } => return self.answer(client, t, outcome),
@@ -126,16 +126,16 @@ impl Recorded {
     }
 
     /// Notes the answer to the transaction that was sent last.
-    fn answer(&mut self, client: &str, at: Time, said: Said) {
+    fn answer(&mut self, client: &str, at: Time, said: RecordedOutcome) {
         let event = self.sessions.last_mut().and_then(|session| session.events.last_mut());
         let Some(Event { answered, what: What::Commit(commit), .. }) = event else {
             panic!("{client} recorded an answer without a transaction");
         };
         *answered = at;
         commit.outcome = match said {
-            Said::Acknowledged => Outcome::Acknowledged,
-            Said::Conflict => Outcome::Conflict,
-            Said::GivenUp => Outcome::GivenUp,
+            RecordedOutcome::Acknowledged => Outcome::Acknowledged,
+            RecordedOutcome::Conflict => Outcome::Conflict,
+            RecordedOutcome::GivenUp => Outcome::GivenUp,
         };
     }
 
@@ -182,7 +182,7 @@ mod tests {
 {{"k":"sync","t":[9,"#
         );
         fs::write(dir.path().join("c1.json"), text).unwrap();
-        let recorded = Recorded::read(dir.path());
+        let recorded = ClientRecords::read(dir.path());
         assert_eq!(recorded.sessions.len(), 2);
         assert_eq!(recorded.lost.len(), 1);
         assert_eq!(recorded.acknowledged(), [6]);

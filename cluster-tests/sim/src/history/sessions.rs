@@ -9,14 +9,14 @@
 
 use std::collections::BTreeMap;
 
-use super::order::{Past, Sent};
+use super::order::{CommitOrder, SentCommits};
 use super::{
-    Commit, Event, Judged, LocalReads, Oid, Outcome, Rule, Session, Tag, Time, Violation, What,
-    broken, tag_text,
+    Commit, Event, HistoryStats, LocalReads, Oid, Outcome, Rule, Session, Tag, Time, Violation,
+    What, broken, tag_text,
 };
 
 /// The newest seq that clients had been acknowledged, at each time.
-pub(super) struct Acknowledged {
+pub(super) struct Acknowledgements {
     anywhere: Timeline,
     /// For each proxy with local reads.
     by_proxy: BTreeMap<usize, Timeline>,
@@ -26,7 +26,7 @@ pub(super) struct Acknowledged {
 struct Timeline(Vec<(Time, u64)>);
 
 impl Timeline {
-    fn new<'a>(sessions: impl Iterator<Item = &'a Session>, past: &Past) -> Timeline {
+    fn new<'a>(sessions: impl Iterator<Item = &'a Session>, past: &CommitOrder) -> Timeline {
         let acknowledged = |event: &Event| match &event.what {
             What::Commit(commit) if commit.outcome == Outcome::Acknowledged => {
                 Some((event.answered, *past.seqs.get(&commit.tag)?))
@@ -50,15 +50,15 @@ impl Timeline {
     }
 }
 
-impl Acknowledged {
-    pub fn new(sessions: &[Session], past: &Past) -> Acknowledged {
+impl Acknowledgements {
+    pub fn new(sessions: &[Session], past: &CommitOrder) -> Acknowledgements {
         let proxy_of = |session: &Session| session.local_reads.map(|reads| reads.proxy);
         let mut by_proxy = BTreeMap::new();
         for proxy in sessions.iter().filter_map(proxy_of) {
             let own = sessions.iter().filter(|session| proxy_of(session) == Some(proxy));
             by_proxy.entry(proxy).or_insert_with(|| Timeline::new(own, past));
         }
-        Acknowledged { anywhere: Timeline::new(sessions.iter(), past), by_proxy }
+        Acknowledgements { anywhere: Timeline::new(sessions.iter(), past), by_proxy }
     }
 
     /// The seq that a sync must see if it was sent at this time.
@@ -74,7 +74,7 @@ impl Acknowledged {
 
 struct View<'a> {
     session: &'a Session,
-    past: &'a Past,
+    past: &'a CommitOrder,
     /// The objects that the client may have in its cache, and the seq of each.
     held: BTreeMap<Oid, u64>,
     /// The seq that it must see at least.
@@ -85,12 +85,12 @@ struct View<'a> {
     below: (u64, Oid),
 }
 
-pub(super) fn judge(
+pub(super) fn check(
     session: &Session,
-    sent: &Sent<'_>,
-    past: &Past,
-    acknowledged: &Acknowledged,
-    judged: &mut Judged,
+    sent: &SentCommits<'_>,
+    past: &CommitOrder,
+    acknowledged: &Acknowledgements,
+    judged: &mut HistoryStats,
 ) -> Result<(), Violation> {
     let mut view = View {
         session,
@@ -157,7 +157,7 @@ pub(super) fn judge(
 }
 
 /// Whether nothing that a refused transaction had read was changed by a transaction that was sent before the answer.
-fn is_needless(commit: &Commit, event: &Event, sent: &Sent<'_>, past: &Past) -> bool {
+fn is_needless(commit: &Commit, event: &Event, sent: &SentCommits<'_>, past: &CommitOrder) -> bool {
     commit.reads.iter().all(|(oid, tag)| {
         let next = past.stored(*oid, Some(*tag)).and_then(|seq| past.next_writer(*oid, seq));
         next.is_none_or(|tag| sent.by_tag.get(&tag).is_none_or(|one| one.asked > event.answered))
@@ -225,7 +225,7 @@ impl View<'_> {
         oid: Oid,
         tag: Option<Tag>,
         event: &Event,
-        sent: &Sent<'_>,
+        sent: &SentCommits<'_>,
     ) -> Result<(), Violation> {
         let name = &self.session.name;
         let text = tag.map_or("no client".into(), |tag| tag_text(&tag));

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Commit, Event, History, Judged, LocalReads, Mark, NEVER, Oid, Outcome, Rule, Session, Step,
-    Tag, What, judge,
+    Commit, Event, History, HistoryStats, LocalReads, Mark, NEVER, Oid, Outcome, Rule, Session,
+    Step, Tag, What, check,
 };
 use crate::parse::Object;
 
@@ -87,7 +87,7 @@ fn sample() -> Sample {
 }
 
 impl Sample {
-    fn judge(&self) -> Result<Judged, Rule> {
+    fn judge(&self) -> Result<HistoryStats, Rule> {
         let mut order = Vec::new();
         for (place, (seq, objects)) in self.transactions.iter().enumerate() {
             for (generation, (_, base)) in
@@ -106,7 +106,7 @@ impl Sample {
         };
         let sessions = self.sessions.iter().enumerate().map(session).collect();
         let judged =
-            judge(&History { initial: initial(), order, sessions, mark, abandoned: false });
+            check(&History { initial: initial(), order, sessions, mark, abandoned: false });
         judged.map_err(|violation| {
             println!("{violation}");
             violation.rule
@@ -131,8 +131,13 @@ fn broken_by(change: impl FnOnce(&mut Sample)) -> Rule {
 
 #[test]
 fn valid_history_passes() {
-    let wanted =
-        Judged { transactions: 3, acknowledged: 2, loads: 4, syncs: 1, ..Judged::default() };
+    let wanted = HistoryStats {
+        transactions: 3,
+        acknowledged: 2,
+        loads: 4,
+        syncs: 1,
+        ..HistoryStats::default()
+    };
     assert_eq!(sample().judge(), Ok(wanted));
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::disk::{Entry, Platter};
+use crate::disk::{DiskState, Entry};
 use crate::parse;
 use crate::parse::{Hash, Kind, Object, Tx};
 
@@ -49,9 +49,9 @@ pub(super) fn is_cut(file: &File, (seq, end, chain): &(u64, usize, Hash)) -> boo
 }
 
 /// Whether an orphan has the transaction that ends with this chain.
-pub(super) fn is_kept(platter: &Platter, chain: &Hash) -> bool {
-    platter.durable_names().iter().any(|(name, entry)| match entry {
-        Entry::File(number) if name.starts_with("orphans/") => platter
+pub(super) fn is_kept(disk_state: &DiskState, chain: &Hash) -> bool {
+    disk_state.durable_names().iter().any(|(name, entry)| match entry {
+        Entry::File(number) if name.starts_with("orphans/") => disk_state
             .inode(*number)
             .is_some_and(|inode| inode.durable().windows(chain.len()).any(|bytes| bytes == chain)),
         _ => false,

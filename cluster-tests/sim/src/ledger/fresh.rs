@@ -8,12 +8,12 @@ use packmaster_proto::control::peer_message::Kind as Message;
 use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 
-use super::{Fate, Ledger};
+use super::{DiskCondition, Ledger};
 use crate::parse::Tx;
 
 /// Every message gets a number, which serves as the time here.
 #[derive(Default)]
-pub(super) struct Fresh {
+pub(super) struct Confirmations {
     now: u64,
     /// When each sync first reached the master of an epoch, by epoch, the asker's boot, and the request's number.
     asked: BTreeMap<(u64, u64, u64), u64>,
@@ -140,7 +140,7 @@ impl Ledger {
         let committed =
             self.committed.get(&newest).is_none_or(|it| *it == self.txs[&chain].data_hash);
         assert!(
-            committed || view.hurt || view.fate != Fate::Sound,
+            committed || view.hurt || view.fate != DiskCondition::Sound,
             "violated FreshRead: node {} answers a sync, but the transaction at seq {newest} of its file is not the committed one",
             node + 1
         );

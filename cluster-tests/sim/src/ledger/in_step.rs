@@ -11,7 +11,7 @@ use crate::parse::Hash;
 
 /// The part of its file that the master of an epoch has sent to any node.
 #[derive(Default)]
-pub(super) struct Sent {
+pub(super) struct SentRange {
     base: Hash,
     chains: BTreeMap<u64, Hash>,
     /// The master has sent something that cannot be read here, so the end of its history is unknown.
@@ -78,7 +78,7 @@ impl Ledger {
     }
 
     /// The chain at `seq` in the history that was sent. `None` if that leads to transactions which were never durable.
-    fn chain_of(&self, sent: &Sent, seq: u64) -> Option<Hash> {
+    fn chain_of(&self, sent: &SentRange, seq: u64) -> Option<Hash> {
         let (mut at, mut chain) =
             sent.chains.range(seq..).next().map(|(at, chain)| (*at, *chain))?;
         while at > seq {

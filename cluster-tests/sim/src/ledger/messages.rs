@@ -8,7 +8,7 @@ use packmaster_proto::replication as pb;
 use packmaster_proto::replication::client_reply::Answer;
 
 use super::file::File;
-use super::{DiskView, Fate, Ledger, Says};
+use super::{DiskCondition, DiskView, Ledger, ReportedState};
 use crate::parse::{Hash, Kind};
 
 impl Ledger {
@@ -22,7 +22,7 @@ impl Ledger {
     ) {
         self.is_proved(from, lived_us, message);
         self.is_fresh(from, message);
-        if self.disks[from].fate == Fate::Forgotten {
+        if self.disks[from].fate == DiskCondition::Forgotten {
             assert!(
                 !counts(message),
                 "violated AmnesiacSilent: the disk of node {} has lost what it promised, but the node says {message:?}",
@@ -88,7 +88,7 @@ impl Ledger {
         let last = view.files.values().find(is_it).and_then(|file| file.txs.last());
         let (whole, last) = (last.is_none_or(|tx| tx.0 <= tip.seq), last.map_or(0, |tx| tx.0));
         assert!(
-            whole || view.hurt || view.fate != Fate::Sound,
+            whole || view.hurt || view.fate != DiskCondition::Sound,
             "violated WholePosition: node {} reports seq {} to the election of epoch {}, but its file ends at seq {last}",
             from + 1,
             tip.seq,
@@ -103,7 +103,7 @@ impl Ledger {
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
         let Some(it) = &beat.quarantined else { return };
-        let is_sound = view.fate == Fate::Sound || view.is_sound_replacement;
+        let is_sound = view.fate == DiskCondition::Sound || view.is_sound_replacement;
         assert!(
             it.cause() != QuarantineCause::Forgotten || view.hurt || !is_sound,
             "violated SoundNotAccused: the disk of node {} is sound, but the node says: {}",
@@ -114,7 +114,7 @@ impl Ledger {
             it.cause() != QuarantineCause::Forgotten
                 || !view.says.recovers
                 || view.given_up
-                || view.fate != Fate::Damaged,
+                || view.fate != DiskCondition::Damaged,
             "violated SoundNotAccused: node {} is repairing its file and its disk was not reset, but the node says: {}",
             from + 1,
             it.why
@@ -126,7 +126,9 @@ impl Ledger {
         let view = &self.disks[from];
         let Some(it) = &beat.quarantined else { return };
         assert!(
-            it.cause() != QuarantineCause::Contradicted || view.hurt || view.fate != Fate::Sound,
+            it.cause() != QuarantineCause::Contradicted
+                || view.hurt
+                || view.fate != DiskCondition::Sound,
             "violated CommittedNeverTruncated: the disk of node {} is sound, but the node says: {}",
             from + 1,
             it.why
@@ -139,7 +141,7 @@ impl Ledger {
         self.is_not_accused(from, beat);
         self.is_not_asked_to_cut(from, beat);
         let phase = beat.pack.as_ref().and_then(|pack| pack.phase.split(':').next());
-        self.disks[from].says = Says {
+        self.disks[from].says = ReportedState {
             phase: phase.unwrap_or_default().to_owned(),
             is_master: beat.open,
             leads: beat.raft_leader == from as u64 + 1,
@@ -399,7 +401,7 @@ impl Ledger {
         let is_it = |file: &&File| file.seal.is_some_and(|seal| seal[..] == *reply.base_hash);
         let rest = view.files.values().find(is_it).map_or(0, |file| file.len - file.parsed_to);
         assert!(
-            rest == 0 || view.hurt || view.fate != Fate::Sound,
+            rest == 0 || view.hurt || view.fate != DiskCondition::Sound,
             "violated WholeTransactions: node {} acknowledges, but its file ends with {rest} bytes that are no transaction",
             from + 1
         );
@@ -413,7 +415,7 @@ impl Ledger {
         }
         let is_there = |view: &&DiskView| {
             let mut tips = view.files.values().filter_map(File::tip);
-            view.fate != Fate::Sound
+            view.fate != DiskCondition::Sound
                 || tips.any(|tip| self.txs.get(&tip).is_some_and(|tx| tx.epoch >= reply.epoch))
         };
         assert!(
@@ -434,7 +436,7 @@ impl Ledger {
         };
         // With another offset, the node fetches what its file lacks of the generation that it has already moved to.
         let view = &self.disks[from];
-        let sound = view.fate == Fate::Sound && !view.spoilt;
+        let sound = view.fate == DiskCondition::Sound && !view.spoilt;
         let current = view.current.filter(|_| fetch.offset == 0 && sound);
         let Some(file) = current.and_then(|number| view.files.get(&number)) else { return };
         // A restore also needs the earlier state, and is not built again after a failed read.

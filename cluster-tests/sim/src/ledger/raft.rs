@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use packmaster_proto::control::RaftRecord;
 
-use super::{Fate, Ledger};
+use super::{DiskCondition, Ledger};
 use crate::parse::{Hash, sha};
 
 /// The state of one node's log that results from its durable records.
@@ -18,7 +18,7 @@ struct Log {
 }
 
 #[derive(Default)]
-pub(super) struct Agreed {
+pub(super) struct RaftLogs {
     logs: BTreeMap<usize, Log>,
     /// What was committed at each index: term, hash, and the node on whose disk it was first seen.
     committed: BTreeMap<u64, (u64, Hash, usize)>,
@@ -45,7 +45,7 @@ impl Ledger {
 
     /// The disk was replaced, and the node was not let in yet.
     pub fn has_new_disk(&self, node: usize) -> bool {
-        self.disks[node].fate == Fate::Replaced && self.has_forgotten_votes(node)
+        self.disks[node].fate == DiskCondition::Replaced && self.has_forgotten_votes(node)
     }
 
     pub fn has_forgotten_votes(&self, node: usize) -> bool {

@@ -10,10 +10,10 @@ use packmaster_proto::replication::client_request::Ask;
 use super::Ledger;
 
 /// The large commits that were sent, by the boot of their node and the number of the request.
-pub(super) type Resent = BTreeMap<(u64, u64), Sent>;
+pub(super) type LargeCommits = BTreeMap<(u64, u64), LargeCommit>;
 
 /// What has happened since a commit was last sent in full.
-pub(super) struct Sent {
+pub(super) struct LargeCommit {
     epoch: u64,
     /// `Commit.copy` of the questions that were sent since then. Their answers repeat that number.
     question: Option<u32>,
@@ -62,7 +62,7 @@ impl Ledger {
             .resent
             .get(&key)
             .map_or(0, |it| it.permits.saturating_sub(u32::from(!it.is_missing)));
-        let sent = Sent { epoch: request.epoch, question: None, is_missing: false, permits };
+        let sent = LargeCommit { epoch: request.epoch, question: None, is_missing: false, permits };
         let Some(before) = self.resent.insert(key, sent) else { return };
         // A master asks itself without a message.
         let was_master = self.masters.range(before.epoch..).any(|(_, it)| it.1 == request.boot);

@@ -7,11 +7,11 @@ use packmaster_proto::control::peer_message::Kind as Message;
 use packmaster_proto::control::{Beat, PeerMessage};
 
 use super::messages::counts;
-use super::{Fate, Ledger};
+use super::{DiskCondition, Ledger};
 
 /// What is known about a process from outside.
 #[derive(Default)]
-pub(super) struct Started {
+pub(super) struct ProcessFacts {
     /// Its disk had a promise, so it may have forgotten a newer one.
     may_have_forgotten: bool,
     /// How much of Raft's log each peer had applied at its first heartbeat.
@@ -27,7 +27,7 @@ pub(super) struct Started {
 impl Ledger {
     pub fn has_started(&mut self, node: usize) {
         let may_have_forgotten = self.disks[node].promise > 0 && self.disks.len() > 1;
-        self.started[node] = Started { may_have_forgotten, ..Started::default() };
+        self.started[node] = ProcessFacts { may_have_forgotten, ..ProcessFacts::default() };
     }
 
     /// To be called when a message arrives at a process.
@@ -116,7 +116,7 @@ impl Ledger {
     ) {
         for view in &beat.views {
             let whom = view.node as usize - 1;
-            let wiped = self.disks[whom].fate == Fate::Replaced;
+            let wiped = self.disks[whom].fate == DiskCondition::Replaced;
             if !wiped || view.disk_uuid[..] != [whom as u8 + 1; 16] {
                 continue;
             }

@@ -95,7 +95,7 @@ impl Ledger {
 
     /// This disk belongs to the cluster before a rescue, so its node will put its promise and its Raft log aside.
     pub fn is_given_up(&mut self, node: usize) {
-        self.disk_damaged(node, super::Fate::Damaged);
+        self.disk_damaged(node, super::DiskCondition::Damaged);
         self.disks[node].given_up = true;
     }
 

@@ -13,9 +13,9 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, PeerMessage, PeerView};
 
 use super::{Host, World};
-use crate::disk::Gone;
+use crate::disk::LostFile;
 use crate::faults::Fault;
-use crate::ledger::Fate;
+use crate::ledger::DiskCondition;
 
 /// Time within which a step must be complete, in microseconds. A node that has lost its data counts again within a minute.
 const STEP_WITHIN_US: u64 = 120_000_000;
@@ -174,7 +174,7 @@ impl World {
 
     /// Leaves the mark with which 0.2.0 has quarantined a stopped node for good.
     fn mark_as_older_version(&mut self, node: usize) {
-        self.ledger.disk_damaged(node, Fate::Damaged);
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let medium = self.hosts[node].medium.clone();
         let disk = medium.mount();
         disk.create(AMNESIAC).and_then(|_| disk.sync_dir()).expect("a sound disk");
@@ -193,7 +193,7 @@ impl World {
         let mut disks = old.disks.clone();
         disks[node] = [0xee; 16];
         let (lost_history, believed) = (OldState { disks, ..*old }, self.trace.said(BELIEVED));
-        self.ledger.disk_damaged(node, Fate::Damaged);
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let mut has_returned = false;
         for _ in 0..10 {
             if self.trace.said(BELIEVED) > believed {
@@ -290,7 +290,7 @@ impl World {
 
     fn lose_raft_log(&mut self, node: usize) {
         self.begin_calm();
-        let lose = Fault::Lose { node, what: Gone::RaftLog, down_us: 300_000 };
+        let lose = Fault::Lose { node, what: LostFile::RaftLog, down_us: 300_000 };
         if self.inject(&lose) {
             self.count("rejoin behind a member");
             self.wait_until("the node to rejoin", |world| world.is_whole(node));
@@ -307,8 +307,8 @@ impl World {
 
     /// Whether the node runs, and its disk has everything again that it has lost.
     fn is_whole(&self, node: usize) -> bool {
-        let (platter, says) = (self.hosts[node].medium.lock(), self.ledger.says(node));
-        let has = |name: &str| platter.durable_names().contains_key(name);
+        let (disk_state, says) = (self.hosts[node].medium.lock(), self.ledger.says(node));
+        let has = |name: &str| disk_state.durable_names().contains_key(name);
         let is_marked = [RECOVERING, REJOINING, AMNESIAC].into_iter().any(has);
         says.counts && has("promise") && !is_marked && !self.ledger.has_forgotten_votes(node)
     }

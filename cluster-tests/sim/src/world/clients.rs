@@ -4,10 +4,10 @@ use bytes::Bytes;
 use packmaster_core::node::Input;
 use packmaster_core::types::ConnId;
 
-use super::events::Said;
+use super::events::ClientInput;
 use super::{Event, World};
-use crate::book::Tag;
 use crate::client::Next;
+use crate::client_log::Tag;
 use crate::ledger::tag_text;
 
 /// A commit that took longer than this has waited for a node, in microseconds.
@@ -113,12 +113,12 @@ impl World {
             parts.push((self.rng.delay(10, 3000), rest));
         }
         for (takes_us, part) in parts {
-            self.send_to_node(client, after + takes_us, Said::Bytes(part));
+            self.send_to_node(client, after + takes_us, ClientInput::Bytes(part));
         }
     }
 
     /// Sends over the client's connection, which keeps its order.
-    fn send_to_node(&mut self, client: usize, after_us: u64, said: Said) {
+    fn send_to_node(&mut self, client: usize, after_us: u64, said: ClientInput) {
         let now = self.now;
         let Some(connection) = &self.clients[client].connection else { return };
         let (node, conn) = (connection.node, connection.conn);
@@ -136,7 +136,7 @@ impl World {
         self.trace.line(format_args!("c{} hangs up {conn}", self.clients[client].id));
         // The node cannot know from the end of a client's data whether the client still reads. It finds out when it
         // sends something.
-        let said = if self.rng.chance(500) { Said::Finished } else { Said::Gone };
+        let said = if self.rng.chance(500) { ClientInput::Finished } else { ClientInput::Gone };
         self.send_to_node(client, 4000, said);
         self.disconnected(client);
     }
@@ -147,7 +147,7 @@ impl World {
         self.turn(client, after);
     }
 
-    pub(super) fn arrive_at_node(&mut self, node: usize, life: u64, conn: u64, said: Said) {
+    pub(super) fn arrive_at_node(&mut self, node: usize, life: u64, conn: u64, said: ClientInput) {
         if self.hosts[node].life != life || self.hosts[node].process.is_none() {
             return;
         }
@@ -158,14 +158,14 @@ impl World {
             said if self.process(node).unread.contains_key(&conn) => {
                 self.process(node).unread.entry(conn).or_default().push(said);
             }
-            Said::Bytes(bytes) => {
+            ClientInput::Bytes(bytes) => {
                 self.put(node, Input::ClientData { conn: ConnId(conn), bytes: bytes.into() });
             }
-            Said::Finished => {
+            ClientInput::Finished => {
                 self.count("client that has ended its side");
                 self.put(node, Input::ClientFinished { conn: ConnId(conn) });
             }
-            Said::Gone => {
+            ClientInput::Gone => {
                 self.process(node).conns.remove(&conn);
                 self.put(node, Input::ClientClosed { conn: ConnId(conn) });
             }
@@ -192,7 +192,7 @@ impl World {
         if !current && is_node {
             // The client is gone, so the connection is reset.
             let (life, after) = (self.hosts[node].life, self.rng.delay(60, 2000));
-            self.at(after, Event::ToNode { node, life, conn: conn.0, said: Said::Gone });
+            self.at(after, Event::ToNode { node, life, conn: conn.0, said: ClientInput::Gone });
         }
         if current
             && let Some(tag) = self.clients[client].awaits_commit()

@@ -253,8 +253,8 @@ impl World {
     }
 
     fn current_bytes(&self, node: usize) -> Vec<u8> {
-        let platter = self.hosts[node].medium.lock();
-        platter.durable_file("current.durus").expect("a data node has a file").durable().to_vec()
+        let disk_state = self.hosts[node].medium.lock();
+        disk_state.durable_file("current.durus").expect("a data node has a file").durable().to_vec()
     }
 
     fn current_generation(&self, node: usize) -> u64 {

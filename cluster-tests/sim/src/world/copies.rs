@@ -38,7 +38,7 @@ pub(super) struct Copies {
     requests: u64,
     copiers: [Copier; 2],
     /// The copies that are not judged yet.
-    made: Vec<Made>,
+    made: Vec<FinishedCopy>,
     /// Open requests for stale lists, with the bytes that each node held.
     stale: BTreeMap<u64, u64>,
 }
@@ -72,7 +72,7 @@ struct Attempt {
 }
 
 /// A complete copy.
-struct Made {
+struct FinishedCopy {
     node: usize,
     asked: Time,
     /// The last transaction that was offered.
@@ -200,7 +200,7 @@ impl World {
             last.seq
         );
         let (offered_seq, last_place) = (offered.seq, (last.seq, last.data_hash));
-        self.copies.made.push(Made { node, asked, offered_seq, last: last_place });
+        self.copies.made.push(FinishedCopy { node, asked, offered_seq, last: last_place });
         let replica = Replica { identity: file.identity, len: *len, chain: last.chain };
         let state = &mut self.copies.copiers[copier];
         (state.source, state.replica) = (Some(node), (copier == FOLLOWER).then_some(replica));
@@ -221,7 +221,8 @@ impl World {
                 Some((tag, sent.answered, places.find(|place| history.contains(place))?.0))
             })
             .collect();
-        for Made { node, asked, offered_seq, last } in std::mem::take(&mut self.copies.made) {
+        for FinishedCopy { node, asked, offered_seq, last } in std::mem::take(&mut self.copies.made)
+        {
             let lacking = kept.iter().find(|(_, at, seq)| *at < asked && *seq > offered_seq);
             if let Some((tag, _, seq)) = lacking {
                 panic!(

@@ -10,7 +10,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::PeerMessage;
 
 /// What a client's connection brings to its node.
-pub(super) enum Said {
+pub(super) enum ClientInput {
     Bytes(Vec<u8>),
     /// The client has ended its direction of the connection. It may still read.
     Finished,
@@ -28,7 +28,7 @@ pub(super) enum Event {
         life: u64,
         actions: Vec<Action>,
     },
-    Deliver(Box<Flight>),
+    Deliver(Box<MessageInFlight>),
     DiskRun {
         node: usize,
         life: u64,
@@ -100,7 +100,7 @@ pub(super) enum Event {
         node: usize,
         life: u64,
         conn: u64,
-        said: Said,
+        said: ClientInput,
     },
     Drained {
         node: usize,
@@ -168,7 +168,7 @@ pub(super) enum Event {
     },
 }
 
-pub(super) struct Flight {
+pub(super) struct MessageInFlight {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) to_life: u64,

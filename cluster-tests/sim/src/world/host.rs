@@ -11,7 +11,7 @@ use packmaster_core::storage::task::{DiskTask, Performer};
 use packmaster_core::types::Now;
 use packmaster_proto::control::RaftRecord;
 
-use super::events::{Event, Flight, Said};
+use super::events::{ClientInput, Event, MessageInFlight};
 use crate::disk::{Image, Medium};
 
 const WALL_US: u64 = 1_780_000_000_000_000;
@@ -41,7 +41,7 @@ pub(super) struct Process {
     /// The client of each connection.
     pub(super) conns: BTreeMap<u64, usize>,
     /// What has arrived on connections that the node does not read at present.
-    pub(super) unread: BTreeMap<u64, Vec<Said>>,
+    pub(super) unread: BTreeMap<u64, Vec<ClientInput>>,
 }
 
 pub(super) struct Host {
@@ -124,7 +124,7 @@ pub(super) struct Link {
     pub(super) to_life: u64,
     pub(super) era: u64,
     pub(super) cut: bool,
-    pub(super) held: Vec<Flight>,
+    pub(super) held: Vec<MessageInFlight>,
     pub(super) last: [u64; LANES.len()],
     /// When each lane will have carried everything that was sent on it, if lines have a speed.
     pub(super) free: [u64; LANES.len()],
@@ -132,5 +132,5 @@ pub(super) struct Link {
     pub(super) broken: [bool; LANES.len()],
     pub(super) obstacle: Option<super::obstacles::Obstacle>,
     /// Lanes that the obstacle has blocked: since when, and what waits.
-    pub(super) blocked: [Option<(u64, Vec<Flight>)>; LANES.len()],
+    pub(super) blocked: [Option<(u64, Vec<MessageInFlight>)>; LANES.len()],
 }

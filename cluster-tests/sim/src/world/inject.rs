@@ -6,10 +6,10 @@ use packmaster_proto::admin::{
     AdminRequest, ConfigSet, Pack, PackVerb, Promote, ReplaceDisk, SetPause,
 };
 
-use super::{Event, Host, Late, World};
-use crate::disk::{Gone, Image, Part, Room};
+use super::{Event, Host, LateMessages, World};
+use crate::disk::{FreeSpace, Image, LostFile, Part};
 use crate::faults::Fault;
-use crate::ledger::Fate;
+use crate::ledger::DiskCondition;
 
 /// An administrator who restores an old image or inserts a new disk does so while the cluster is healthy, and watches
 /// it for this time (in microseconds). The promises about such disks assume this: a node that remembers the old disk
@@ -125,7 +125,7 @@ impl World {
                 self.at(us, Event::NoLag);
             }
             Fault::Late { permille, twice_permille, us_max, us } => {
-                self.late = Late { permille, twice_permille, us_max };
+                self.late = LateMessages { permille, twice_permille, us_max };
                 self.at(us, Event::NoLate);
             }
             Fault::Narrow { bytes_per_s, large, us } => {
@@ -140,7 +140,7 @@ impl World {
                 self.at(us, Event::FastDisk { node });
             }
             Fault::DiskFull { node, nearly_us, us } => {
-                self.hosts[node].medium.lock().set_room(Room::Little);
+                self.hosts[node].medium.lock().set_room(FreeSpace::Little);
                 self.at(nearly_us, Event::NoRoom { node });
                 self.at(nearly_us + us, Event::RoomAgain { node });
             }
@@ -240,7 +240,8 @@ impl World {
         if is_done && is_sole {
             self.count("disk of a node damaged that may be the only voter");
             // After other damage, no node can know whether the file has all that was acknowledged.
-            if !matches!(fault, Fault::Rot { .. } | Fault::Lose { what: Gone::RaftLogCopy, .. }) {
+            if !matches!(fault, Fault::Rot { .. } | Fault::Lose { what: LostFile::RaftLogCopy, .. })
+            {
                 self.expect_healing(false);
             }
         }
@@ -255,7 +256,7 @@ impl World {
         // 8075180, 8103175).
         let in_a_file = match fault {
             Fault::Rot { part, .. } => matches!(part, Part::Data | Part::Other),
-            Fault::Lose { what, .. } => matches!(what, Gone::Link | Gone::Data),
+            Fault::Lose { what, .. } => matches!(what, LostFile::Link | LostFile::Data),
             _ => true,
         };
         if in_a_file && self.hosts[node].damage_unseen {
@@ -279,7 +280,7 @@ impl World {
         if let Fault::Lose { what, .. } = *fault {
             return self.lose(node, what, in_a_file);
         }
-        self.ledger.disk_damaged(node, Fate::Damaged);
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let before = is_sole.then(|| self.data_files());
         let what = match *fault {
             Fault::Rot { part, .. } => medium.lock().rot(part, &mut self.rng),
@@ -303,7 +304,7 @@ impl World {
         if !is_free || !self.ledger.has_begun() {
             return false;
         }
-        self.ledger.disk_damaged(node, Fate::Damaged);
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let medium = host.medium.clone();
         for nth in 0..bits {
             // Several unnoticed flips in the last transactions can look like a torn tail, which a restart must cut off.
@@ -336,20 +337,20 @@ impl World {
     }
 
     /// Removes files. The node must notice that, and take no part before it has restored them.
-    fn lose(&mut self, node: usize, what: Gone, in_a_file: bool) -> bool {
+    fn lose(&mut self, node: usize, what: LostFile, in_a_file: bool) -> bool {
         if !self.hosts[node].medium.lock().vanish(what) {
             return false;
         }
         match what.is_final() {
             true => {
-                self.ledger.disk_damaged(node, Fate::Forgotten);
+                self.ledger.disk_damaged(node, DiskCondition::Forgotten);
                 // If its promise and its Raft log are gone too, the node makes a new identity, which is random.
                 self.hosts[node].disk_uuid[0] ^= 0x80;
                 self.hosts[node].out = Some(format!("its disk has lost its {what:?}"));
             }
-            false => self.ledger.disk_damaged(node, Fate::Damaged),
+            false => self.ledger.disk_damaged(node, DiskCondition::Damaged),
         }
-        if let Gone::RaftLog = what {
+        if let LostFile::RaftLog = what {
             self.ledger.votes_lost(node);
         }
         self.hosts[node].damaged = true;
@@ -399,7 +400,7 @@ impl World {
 
     /// Resets the disk of a stopped node to an older image.
     pub(super) fn roll_back(&mut self, node: usize, image: &Image) {
-        self.ledger.disk_damaged(node, Fate::RolledBack);
+        self.ledger.disk_damaged(node, DiskCondition::RolledBack);
         self.hosts[node].medium.lock().restore(image);
         self.ledger.votes_lost(node);
         self.hosts[node].damaged = true;
@@ -408,7 +409,7 @@ impl World {
 
     /// Gives a stopped node an empty disk.
     pub(super) fn wipe(&mut self, node: usize) {
-        self.ledger.disk_damaged(node, Fate::Replaced);
+        self.ledger.disk_damaged(node, DiskCondition::Replaced);
         self.hosts[node].medium.lock().wipe();
         self.ledger.votes_lost(node);
         let disk = self.rng.number().to_be_bytes();

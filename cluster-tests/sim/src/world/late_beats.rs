@@ -7,7 +7,7 @@ use packmaster_proto::control::PeerMessage;
 use packmaster_proto::control::peer_message::Kind;
 
 use super::World;
-use super::events::Flight;
+use super::events::MessageInFlight;
 
 /// Time in which the cluster comes to rest, in microseconds.
 const CALM_US: u64 = 1_500_000;
@@ -41,7 +41,7 @@ impl World {
             }
             for to in (0..self.hosts.len()).filter(|to| *to != from) {
                 let (to_life, era) = (self.hosts[to].life, self.link(from, to).era);
-                self.deliver(Flight {
+                self.deliver(MessageInFlight {
                     from,
                     to,
                     to_life,

@@ -4,9 +4,9 @@
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{History, Pack, PackVerb};
 
-use super::{Event, Late, World};
+use super::{Event, LateMessages, World};
 use crate::client::Client;
-use crate::disk::{Medium, Platter};
+use crate::disk::{DiskState, Medium};
 
 /// Time after the faults within which a client of every node must have committed, in microseconds.
 const COMMIT_WITHIN_US: u64 = 20_000_000;
@@ -52,7 +52,7 @@ impl World {
         self.loss_permille = 0;
         self.twice_permille = 0;
         self.lag_us = 0;
-        self.late = Late::default();
+        self.late = LateMessages::default();
         self.widen();
         for node in 0..self.hosts.len() {
             self.hosts[node].slow = 1;
@@ -251,8 +251,8 @@ impl World {
 
     pub(super) fn longest_file(&self) -> u64 {
         let len = |medium: &Medium| {
-            let platter = medium.lock();
-            platter.durable_file("current.durus").map_or(0, |inode| inode.durable().len())
+            let disk_state = medium.lock();
+            disk_state.durable_file("current.durus").map_or(0, |inode| inode.durable().len())
         };
         let longest = self.hosts.iter().map(|host| len(&host.medium)).max().unwrap_or(0);
         longest as u64
@@ -260,8 +260,8 @@ impl World {
 
     /// Whether all nodes have the same undamaged file. Scripts ask this after every event, so nothing is hashed here.
     pub(super) fn is_equal(&mut self) -> bool {
-        fn content(platter: &Platter) -> Option<&[u8]> {
-            let inode = platter.durable_file("current.durus")?;
+        fn content(disk_state: &DiskState) -> Option<&[u8]> {
+            let inode = disk_state.durable_file("current.durus")?;
             (!inode.is_rotten()).then(|| inode.durable())
         }
         let mut disks =

@@ -135,10 +135,10 @@ impl World {
 
     /// The number of blocks of the current file that its saved table covers.
     fn blocks_in_table(&self, node: usize) -> Option<u64> {
-        let platter = self.hosts[node].medium.lock();
-        let names = platter.durable_names();
+        let disk_state = self.hosts[node].medium.lock();
+        let names = disk_state.durable_names();
         let Entry::Link(current) = names.get("current.durus")? else { return None };
-        let table = platter.durable_file(&format!("{current}.crc"))?.durable();
+        let table = disk_state.durable_file(&format!("{current}.crc"))?.durable();
         parse::be64(table.get(..TABLE_HEAD)?, TABLE_BLOCKS)
     }
 
@@ -170,8 +170,8 @@ impl World {
     pub(super) fn any_recovers(&self) -> bool {
         let recovers = |name: &str| ["recovering", "rejoining", "amnesiac"].contains(&name);
         self.hosts.iter().enumerate().any(|(node, host)| {
-            let platter = host.medium.lock();
-            let names = platter.durable_names();
+            let disk_state = host.medium.lock();
+            let names = disk_state.durable_names();
             host.damage_unseen
                 || self.ledger.has_forgotten_votes(node)
                 || !names.contains_key("promise")

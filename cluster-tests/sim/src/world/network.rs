@@ -12,7 +12,7 @@ use packmaster_proto::replication::client_reply::Answer;
 use packmaster_proto::replication::client_request::Ask;
 use prost::Message as _;
 
-use super::events::Flight;
+use super::events::MessageInFlight;
 use super::words::{self, words};
 use super::{Event, World};
 use crate::physics::carries_data;
@@ -74,7 +74,7 @@ impl World {
             let twice = self.rng.chance(self.late.twice_permille);
             let after = self.rng.between(1_000, self.late.us_max);
             let copy = message.clone();
-            let late = Flight { from, to, to_life, era, fragile: false, message: copy };
+            let late = MessageInFlight { from, to, to_life, era, fragile: false, message: copy };
             self.at(after, Event::Deliver(Box::new(late)));
             self.count("decision's message held back");
             if !twice {
@@ -86,7 +86,7 @@ impl World {
         let Some(message) = self.forge(from, to, message) else { return };
         let fragile = self.rng.chance(500);
         let copy = self.twice_permille > 0 && self.rng.chance(self.twice_permille);
-        let flight = Flight { from, to, to_life, era, fragile, message };
+        let flight = MessageInFlight { from, to, to_life, era, fragile, message };
         let Some(flight) = self.hold(flight) else { return };
         let Some(flight) = self.pass_obstacle(flight) else { return };
         if self.link(from, to).cut {
@@ -98,7 +98,7 @@ impl World {
             let late_us = if self.rng.chance(250) { 3_000_000 } else { 80_000 };
             let after = self.rng.between(100, late_us);
             let message = flight.message.clone();
-            let flight = Flight { from, to, to_life, era, fragile, message };
+            let flight = MessageInFlight { from, to, to_life, era, fragile, message };
             self.at(after, Event::Deliver(Box::new(flight)));
         }
         self.fly(flight);
@@ -133,7 +133,8 @@ impl World {
                 self.ask(from, Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                 self.count("refused commit repeated after its pack");
                 let (to_life, era) = (self.hosts[from].life, self.link(to, from).era);
-                let again = Flight { from: to, to: from, to_life, era, fragile: false, message };
+                let again =
+                    MessageInFlight { from: to, to: from, to_life, era, fragile: false, message };
                 let after = self.rng.between(50_000, 1_000_000);
                 self.at(after, Event::Deliver(Box::new(again)));
             }
@@ -177,13 +178,13 @@ impl World {
         if !link.cut {
             // The forged message arrives later, so that the lane keeps its order.
             let after = 5000 + self.rng.below(20_000);
-            let flight = Flight { from, to, to_life, era, fragile: true, message: forged };
+            let flight = MessageInFlight { from, to, to_life, era, fragile: true, message: forged };
             self.at(after, Event::Deliver(Box::new(flight)));
         }
         self.rng.chance(500).then_some(message)
     }
 
-    pub(super) fn fly(&mut self, flight: Flight) {
+    pub(super) fn fly(&mut self, flight: MessageInFlight) {
         let delay = self.rng.delay(30, 3000) + self.rng.below(self.lag_us + 1);
         let lane = lane(&flight.message, self.small_commit_max);
         let number = lane as usize;
@@ -206,15 +207,15 @@ impl World {
     }
 
     /// The receiver's shell reports that a long message is still arriving.
-    fn report_parts(&mut self, flight: &Flight, lane: Lane, takes_us: u64) {
-        let Flight { from, to, to_life, era, .. } = *flight;
+    fn report_parts(&mut self, flight: &MessageInFlight, lane: Lane, takes_us: u64) {
+        let MessageInFlight { from, to, to_life, era, .. } = *flight;
         let begins_us = self.link(from, to).free[lane as usize].saturating_sub(self.now);
         let parts = if self.options.judges_progress { takes_us / PART_US } else { 0 };
         for part in 1..=parts {
             let keepalive =
                 Keepalive { lane: lane.into(), is_partial: true, ..Keepalive::default() };
             let message = PeerMessage { kind: Some(Kind::Keepalive(keepalive)) };
-            let report = Flight { from, to, to_life, era, fragile: true, message };
+            let report = MessageInFlight { from, to, to_life, era, fragile: true, message };
             self.at(begins_us + part * PART_US, Event::Deliver(Box::new(report)));
         }
     }
@@ -243,8 +244,8 @@ impl World {
         }
     }
 
-    pub(super) fn deliver(&mut self, flight: Flight) {
-        let Flight { from, to, to_life, era, fragile, message } = flight;
+    pub(super) fn deliver(&mut self, flight: MessageInFlight) {
+        let MessageInFlight { from, to, to_life, era, fragile, message } = flight;
         if self.hosts[to].life != to_life || self.hosts[to].process.is_none() {
             return;
         }
@@ -256,7 +257,7 @@ impl World {
         }
         let link = self.link(from, to);
         if link.cut {
-            link.held.push(Flight { from, to, to_life, era, fragile, message });
+            link.held.push(MessageInFlight { from, to, to_life, era, fragile, message });
             return;
         }
         self.ledger.on_arrival(to, from, &message);

@@ -4,7 +4,7 @@ use packmaster_core::node::lane;
 use packmaster_proto::control::Lane;
 use prost::Message as _;
 
-use super::events::Flight;
+use super::events::MessageInFlight;
 use super::{Event, World};
 
 /// Messages above this length do not pass a link with a wrong MTU.
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Returns the message unless an obstacle stops it.
-    pub(super) fn pass_obstacle(&mut self, flight: Flight) -> Option<Flight> {
+    pub(super) fn pass_obstacle(&mut self, flight: MessageInFlight) -> Option<MessageInFlight> {
         let (now, way) = (self.now, (flight.from, flight.to));
         let Some(obstacle) = self.link(way.0, way.1).obstacle else { return Some(flight) };
         let lane = lane(&flight.message, self.small_commit_max);

@@ -18,7 +18,7 @@ use packmaster_core::types::{BootId, NodeId, Now};
 
 use super::{Event, Host, Process, World};
 use crate::disk::Memory;
-use crate::ledger::Fate;
+use crate::ledger::DiskCondition;
 use crate::physics::{LARGE_BYTES, Physics, SCALE};
 
 const CLUSTER: &str = "simulated";
@@ -255,7 +255,7 @@ impl World {
         if self.hosts[node].damage_unseen && self.options.live_rot_permille > 0 {
             // The node has acknowledged more since its file was damaged, and its next start may set the whole file
             // aside.
-            self.ledger.disk_damaged(node, Fate::Damaged);
+            self.ledger.disk_damaged(node, DiskCondition::Damaged);
         }
         let host = &mut self.hosts[node];
         host.remembers.clear();
@@ -270,11 +270,11 @@ impl World {
         let process = host.process.take();
         host.disk = None;
         host.checked = None;
-        let mut platter = host.medium.lock();
-        platter.unmount();
-        let takes_cached = power && platter.is_cached();
-        let lost = power.then(|| platter.power_fails(&mut self.rng, self.loss));
-        drop(platter);
+        let mut disk_state = host.medium.lock();
+        disk_state.unmount();
+        let takes_cached = power && disk_state.is_cached();
+        let lost = power.then(|| disk_state.power_fails(&mut self.rng, self.loss));
+        drop(disk_state);
         if takes_cached {
             self.count("power failure took what a failed sync had left");
         }

@@ -18,7 +18,7 @@ use packmaster_proto::replication::ConfirmReply;
 use packmaster_proto::replication::client_reply::Answer;
 use prost::Message as _;
 
-use super::events::Said;
+use super::events::ClientInput;
 use super::{Event, World};
 use crate::physics::us;
 
@@ -30,7 +30,7 @@ const PART_US: u64 = 50_000;
 #[derive(Default)]
 pub(super) struct Proxies {
     /// None while it is down.
-    all: Vec<Option<Running>>,
+    all: Vec<Option<ProxyProcess>>,
     wires: BTreeMap<LinkId, Wire>,
     /// Counts links and processes.
     made: u64,
@@ -41,7 +41,7 @@ pub(super) struct Proxies {
     pub are_doomed: bool,
 }
 
-struct Running {
+struct ProxyProcess {
     core: Proxy,
     life: u64,
     /// From its last Follow with an enrollment.
@@ -61,7 +61,7 @@ struct Running {
 struct Wire {
     proxy: (usize, u64),
     node: (usize, u64),
-    /// Nothing that is sent now arrives before this time, by `Way`.
+    /// Nothing that is sent now arrives before this time, by `Direction`.
     free: [u64; 2],
     is_broken: bool,
     /// The epochs of the proxy's questions, by round.
@@ -69,7 +69,7 @@ struct Wire {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Way {
+pub(super) enum Direction {
     ToNode,
     ToProxy,
 }
@@ -79,7 +79,7 @@ pub(super) enum ProxyEvent {
     Supervise(usize),
     Wake(usize),
     /// None: this side notices the end of the link.
-    Arrive(LinkId, Way, Option<Box<LinkMessage>>),
+    Arrive(LinkId, Direction, Option<Box<LinkMessage>>),
     FromClient(usize, u64, Input),
     Fault,
 }
@@ -114,7 +114,7 @@ impl World {
         }
     }
 
-    fn running(&mut self, proxy: usize) -> &mut Running {
+    fn running(&mut self, proxy: usize) -> &mut ProxyProcess {
         self.proxies.all[proxy].as_mut().expect("the proxy runs")
     }
 
@@ -219,7 +219,7 @@ impl World {
         let core = Proxy::new(self.proxy_setup(proxy));
         let core = self.with_local_reads(core);
         let (life, (inbox, conns, links)) = (self.proxies.made, Default::default());
-        self.proxies.all[proxy] = Some(Running {
+        self.proxies.all[proxy] = Some(ProxyProcess {
             core,
             life,
             id: 0,
@@ -390,7 +390,7 @@ impl World {
                         self.count("proxy fetches ahead");
                     }
                 }
-                self.send_on_link(link, Way::ToNode, message);
+                self.send_on_link(link, Direction::ToNode, message);
             }
             Action::LinkClose { link, reason } => self.close_link(link, &reason),
             // Its list has all hosts.
@@ -470,7 +470,7 @@ impl World {
 
     // ---- links ----
 
-    pub(super) fn send_on_link(&mut self, link: LinkId, way: Way, message: Box<LinkMessage>) {
+    pub(super) fn send_on_link(&mut self, link: LinkId, way: Direction, message: Box<LinkMessage>) {
         let Wire { proxy: (proxy, _), node: (node, _), .. } = self.proxies.wires[&link];
         self.note_confirmation(link, node, &message);
         if !matches!(message.kind, Some(Kind::Ping(_) | Kind::Pong(_))) {
@@ -534,12 +534,12 @@ impl World {
         let wire = self.proxies.wires.get_mut(&link).expect("every link has a wire");
         wire.is_broken = true;
         let (last, noticed) = (
-            wire.free[Way::ToNode as usize].saturating_sub(self.now),
+            wire.free[Direction::ToNode as usize].saturating_sub(self.now),
             self.rng.below(noticed_us_max),
         );
-        self.at(noticed, Event::Proxy(ProxyEvent::Arrive(link, Way::ToProxy, None)));
+        self.at(noticed, Event::Proxy(ProxyEvent::Arrive(link, Direction::ToProxy, None)));
         let late = self.rng.delay(100, 1_000_000);
-        self.at(last + late, Event::Proxy(ProxyEvent::Arrive(link, Way::ToNode, None)));
+        self.at(last + late, Event::Proxy(ProxyEvent::Arrive(link, Direction::ToNode, None)));
     }
 
     pub(super) fn break_links_of(&mut self, node: usize, power: bool) {
@@ -549,14 +549,14 @@ impl World {
         }
     }
 
-    fn arrive_on_link(&mut self, link: LinkId, way: Way, message: Option<Box<LinkMessage>>) {
+    fn arrive_on_link(&mut self, link: LinkId, way: Direction, message: Option<Box<LinkMessage>>) {
         let Wire { proxy: (proxy, life), node: (node, node_life), .. } = self.proxies.wires[&link];
         let (ends, node_lives) = (message.is_none(), self.hosts[node].life == node_life);
         let input =
             message.map_or(Input::LinkClosed { link }, |message| Input::Link { link, message });
         match (way, &mut self.proxies.all[proxy]) {
-            (Way::ToNode, _) if node_lives => self.put(node, input),
-            (Way::ToProxy, Some(it))
+            (Direction::ToNode, _) if node_lives => self.put(node, input),
+            (Direction::ToProxy, Some(it))
                 if it.life == life
                     && it.links.get(&node) == Some(&link)
                     && (ends || node_lives) =>
@@ -585,20 +585,21 @@ impl World {
         true
     }
 
-    pub(super) fn said_to_proxy(proxy: usize, number: u64, said: Said) -> Event {
+    pub(super) fn said_to_proxy(proxy: usize, number: u64, said: ClientInput) -> Event {
         let conn = ConnId(number);
         let input = match said {
-            Said::Bytes(bytes) => Input::ClientData { conn, bytes: bytes.into() },
-            Said::Finished => Input::ClientFinished { conn },
-            Said::Gone => Input::ClientClosed { conn },
+            ClientInput::Bytes(bytes) => Input::ClientData { conn, bytes: bytes.into() },
+            ClientInput::Finished => Input::ClientFinished { conn },
+            ClientInput::Gone => Input::ClientClosed { conn },
         };
         Event::Proxy(ProxyEvent::FromClient(proxy, number, input))
     }
 
     /// Whether this session can still commit.
     pub(super) fn lives_in_proxy(&self, proxy: usize, conn: u64) -> bool {
-        let lives =
-            |it: &Running| it.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&it.id);
+        let lives = |it: &ProxyProcess| {
+            it.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&it.id)
+        };
         !self.options.gives_up
             && !self.options.rescue
             && !self.has_rolled_back

@@ -14,7 +14,7 @@ const RESTART_PERMILLE: u64 = 300;
 const DIAL_US_MAX: u64 = 300_000;
 
 /// A request, and the process that has it.
-pub(super) struct Open {
+pub(super) struct OpenRequest {
     node: usize,
     life: u64,
     asked_us: u64,
@@ -23,7 +23,7 @@ pub(super) struct Open {
 impl World {
     pub(super) fn note_request(&mut self, request: u64, node: usize) {
         if self.hosts[node].process.is_some() {
-            let open = Open { node, life: self.hosts[node].life, asked_us: self.now };
+            let open = OpenRequest { node, life: self.hosts[node].life, asked_us: self.now };
             self.open_requests.insert(request, open);
         }
     }
@@ -31,7 +31,7 @@ impl World {
     /// The cluster is healthy now. So it must answer all open requests, also those that were made during the faults.
     pub(super) fn check_answered(&mut self) {
         let end = self.now + ANSWERED_WITHIN_US;
-        let is_owed = |world: &World, open: &Open| {
+        let is_owed = |world: &World, open: &OpenRequest| {
             world.hosts[open.node].life == open.life
                 && world.takes_part(open.node)
                 && end < open.asked_us + REQUEST_FORGOTTEN_MS * 1000
@@ -43,7 +43,7 @@ impl World {
                 world.open_requests.get(&request).is_none_or(|open| !is_owed(world, open))
             };
             if !self.until(end, is_done) {
-                let Open { node, asked_us, .. } = self.open_requests[&request];
+                let OpenRequest { node, asked_us, .. } = self.open_requests[&request];
                 panic!(
                     "violated RequestsAnswered: node {} has not answered request {request} after {} ms, in a healthy cluster",
                     node + 1,

@@ -10,7 +10,7 @@ use packmaster_proto::admin::Outcome;
 use packmaster_proto::admin::admin_request::Verb;
 
 use super::machines::Round;
-use super::proxies::Way;
+use super::proxies::Direction;
 use super::words::describe;
 use super::{Event, World, copies};
 
@@ -152,7 +152,7 @@ impl World {
                 if let Some(packmaster_proto::proxy::link_message::Kind::Piece(_)) = message.kind {
                     self.count("piece of a long record");
                 }
-                self.send_on_link(link, Way::ToProxy, message)
+                self.send_on_link(link, Direction::ToProxy, message)
             }
             Action::LinkClose { link, reason } => self.close_link(link, &reason),
             Action::ClientRead { conn, on } => self.read_client(node, conn.0, on),

@@ -23,7 +23,7 @@ use std::sync::Arc;
 pub use ahead::{LONGER_FORK, TOLD_AHEAD};
 pub use five::{FAR_COMMIT, LATE_ACK};
 pub use forks::{APPEND_AT_CUT, Act, CUT_ID, LATE_CUT, LOADED_ALONE, SHOWN_ALONE};
-pub use held::{Held, LATE_SEAL, LOST_ELSEWHERE};
+pub use held::{LATE_SEAL, LOST_ELSEWHERE, MessageKind};
 pub use lacking::{ELECTED_BEHIND, FILE_IS_LOST, LOG_IS_LOST, POWER_FAILS_IN_RAFT};
 pub use outdated::{OUTDATED, OUTDATED_RESTARTS};
 use packmaster_core::datadir::import;
@@ -43,8 +43,8 @@ pub use stopped::STOPPED;
 
 use super::{Event, World};
 use crate::disk::SimDisk;
-use crate::disk::crash::Fate;
-use crate::disk::watched::{Lies, Watched};
+use crate::disk::crash::CrashOutcome;
+use crate::disk::watched::{SkippedSyncs, WatchedDisk};
 use crate::trace::Trace;
 use crate::{Options, parse};
 
@@ -102,7 +102,7 @@ pub enum Step {
     /// The same client links the object again.
     LinkAgain,
     /// Messages of this kind are held back from here on.
-    Hold(Held),
+    Hold(MessageKind),
     /// Waits until a message was held back.
     SomeHeld,
     /// Ends the holding. The messages that were held back arrive first.
@@ -133,7 +133,7 @@ pub struct CrashAt {
     pub node: usize,
     /// The crash comes before this change, counted from 0.
     pub change: u32,
-    pub fate: Fate,
+    pub fate: CrashOutcome,
     pub down_us: u64,
 }
 
@@ -154,8 +154,8 @@ pub(super) struct Run {
     import: Option<Vec<u8>>,
     lying: bool,
     /// Disks that will lie about syncs once the script is armed.
-    liars: Vec<Arc<Watched>>,
-    holding: held::Holding,
+    liars: Vec<Arc<WatchedDisk>>,
+    holding: held::HeldMessages,
     forks: forks::Forks,
 }
 
@@ -269,7 +269,7 @@ impl World {
             Step::Import => {}
             Step::Arm => {
                 self.script().armed = true;
-                self.script().liars.drain(..).for_each(|liar| liar.begin(Lies::Syncs));
+                self.script().liars.drain(..).for_each(|liar| liar.begin(SkippedSyncs::Syncs));
             }
             Step::Commits(count) => {
                 self.busy(count);
@@ -322,7 +322,7 @@ impl World {
             Step::Unlink => self.unlink(),
             Step::LinkAgain => self.link_again(),
             Step::Hold(what) => {
-                if what == Held::Appends {
+                if what == MessageKind::Appends {
                     // The slaves must know what is committed, or their clients could not even begin.
                     self.wait_for(2 * ANNOUNCE_US, |_| false);
                 }
@@ -356,9 +356,9 @@ impl World {
     /// The disk with which a node is started: in runs about lying disks, one that can lie.
     pub(super) fn scripted_disk(&mut self, disk: Arc<SimDisk>) -> Arc<dyn Disk> {
         let Some(run) = self.script.as_mut().filter(|run| run.lying) else { return disk };
-        let liar = Watched::new(disk);
+        let liar = WatchedDisk::new(disk);
         match run.armed {
-            true => liar.begin(Lies::Syncs),
+            true => liar.begin(SkippedSyncs::Syncs),
             false => run.liars.push(liar.clone()),
         }
         liar
@@ -457,8 +457,8 @@ impl World {
     /// The lowest generation in the headers of all nodes' Raft logs (first copies).
     fn raft_rewritten(&mut self) -> u64 {
         let of = |host: &super::Host| {
-            let platter = host.medium.lock();
-            let log = platter.durable_file("raft-a.log");
+            let disk_state = host.medium.lock();
+            let log = disk_state.durable_file("raft-a.log");
             log.and_then(|inode| parse::be64(inode.durable(), 8)).unwrap_or(0)
         };
         self.hosts.iter().map(of).min().unwrap_or(0)

@@ -129,7 +129,7 @@ impl World {
     }
 
     fn durable_bytes(&self, node: usize) -> u64 {
-        let platter = self.hosts[node].medium.lock();
-        platter.durable_file("current.durus").map_or(0, |inode| inode.durable().len() as u64)
+        let disk_state = self.hosts[node].medium.lock();
+        disk_state.durable_file("current.durus").map_or(0, |inode| inode.durable().len() as u64)
     }
 }

@@ -15,9 +15,9 @@ use packmaster_proto::admin::{AdminReply, Status};
 use serde_json::Value;
 
 use super::World;
-use crate::disk::{Entry, Gone, Loss, Part};
+use crate::disk::{Entry, Loss, LostFile, Part};
 use crate::faults::Fault;
-use crate::ledger::Fate;
+use crate::ledger::DiskCondition;
 use crate::parse;
 
 /// Time after the faults within which damaged files are restored, in microseconds.
@@ -155,13 +155,13 @@ impl World {
     pub(super) fn spoil(&mut self, files: &[DataFile]) {
         self.soundness.ends.clear();
         for (node, file) in files.iter().enumerate().filter(|(_, file)| !file.flips.is_empty()) {
-            self.ledger.disk_damaged(node, Fate::Damaged);
-            let mut platter = self.hosts[node].medium.lock();
-            file.flips.iter().for_each(|(at, bits)| platter.flip_current(*at, *bits));
-            let bytes = platter.durable_file("current.durus").expect("just read").durable();
+            self.ledger.disk_damaged(node, DiskCondition::Damaged);
+            let mut disk_state = self.hosts[node].medium.lock();
+            file.flips.iter().for_each(|(at, bits)| disk_state.flip_current(*at, *bits));
+            let bytes = disk_state.durable_file("current.durus").expect("just read").durable();
             let end = file.last().end;
             self.soundness.ends.insert(node, bytes[end - 40..end].to_vec());
-            drop(platter);
+            drop(disk_state);
             self.hosts[node].damaged = true;
             self.hosts[node].damage_unseen = true;
             self.trace.line(format_args!(
@@ -203,8 +203,8 @@ impl World {
         }
         let down_us = self.rng.between(1000, ALONE_US);
         let fault = match self.rng.below(8) {
-            0 => Fault::Lose { node, what: Gone::Data, down_us },
-            1 => Fault::Lose { node, what: Gone::Promise, down_us },
+            0 => Fault::Lose { node, what: LostFile::Data, down_us },
+            1 => Fault::Lose { node, what: LostFile::Promise, down_us },
             2 => Fault::AstrayWrite { node, down_us },
             _ => Fault::Rot { node, part: Part::Data, down_us },
         };
@@ -214,11 +214,11 @@ impl World {
     /// A bit has flipped on the disk of a node that may be the only voter. `before`: the data files until then.
     pub(super) fn on_sole_voter_rotten(&mut self, node: usize, before: Option<Vec<DataFile>>) {
         let Some(mut files) = before else { return self.expect_healing(false) };
-        let platter = self.hosts[node].medium.lock();
-        let now = platter.durable_file("current.durus").expect("just read").durable();
+        let disk_state = self.hosts[node].medium.lock();
+        let now = disk_state.durable_file("current.durus").expect("just read").durable();
         let bits = files[node].bytes.iter().zip(now).map(|(before, now)| before ^ now);
         files[node].flips = bits.enumerate().filter(|(_, bits)| *bits != 0).collect();
-        drop(platter);
+        drop(disk_state);
         let is_enough = self.are_enough_restorable(&files);
         self.expect_healing(is_enough);
     }
@@ -283,15 +283,15 @@ impl World {
 
     fn check_nothing_gone(&self) {
         for (node, end) in &self.soundness.ends {
-            let platter = self.hosts[*node].medium.lock();
+            let disk_state = self.hosts[*node].medium.lock();
             let has_it = |entry: &Entry| match entry {
-                Entry::File(number) => platter.inode(*number).is_some_and(|inode| {
+                Entry::File(number) => disk_state.inode(*number).is_some_and(|inode| {
                     inode.durable().windows(end.len()).any(|bytes| bytes == end)
                 }),
                 Entry::Link(_) => false,
             };
             assert!(
-                platter.durable_names().values().any(has_it) || self.ledger.says(*node).counts,
+                disk_state.durable_names().values().any(has_it) || self.ledger.says(*node).counts,
                 "violated NothingErased: the end of n{}'s damaged file is gone",
                 node + 1
             );

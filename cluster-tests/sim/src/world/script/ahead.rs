@@ -4,7 +4,7 @@
 //! * `TOLD_AHEAD`: its client was told of these transactions before a commit. The next master has others at their seqs.
 
 use super::forks::Act;
-use super::{FOR_NOW_US, Held, Script, Step, Who};
+use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
 use crate::client::Client;
 use crate::world::World;
 
@@ -23,7 +23,7 @@ pub const LONGER_FORK: Script = {
             Local,
             Commits(2),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             Fork(Act::OnMaster(6)),
             Down(Who::Master),
             Drop,
@@ -47,7 +47,7 @@ pub const TOLD_AHEAD: Script = {
         steps: &[
             Commits(6),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             Fork(Act::CommitBehindOthers),
             CutOff(Who::Master),
             Drop,

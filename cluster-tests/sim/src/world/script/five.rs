@@ -11,7 +11,7 @@
 use packmaster_proto::control::peer_message::Kind;
 
 use super::forks::Act;
-use super::{FOR_NOW_US, Held, Script, Step, Who};
+use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
 use crate::world::World;
 
 /// Time after which a node that was cut off counts as alive again, in microseconds.
@@ -44,9 +44,9 @@ pub const FAR_COMMIT: Script = {
 impl World {
     pub(super) fn commit_position_is_forged(&mut self) {
         let (master, slave) = (self.who(Who::Master), self.who(Who::Slave));
-        self.hold_back(Held::Appends);
+        self.hold_back(MessageKind::Appends);
         self.script().forks.spared = Some(slave);
-        self.script().forks.copies_of = Some(Held::Appends);
+        self.script().forks.copies_of = Some(MessageKind::Appends);
         self.commit_alone(master);
         self.script().forks.copies_of = None;
         let copies = std::mem::take(&mut self.script().forks.copies);
@@ -69,9 +69,9 @@ impl World {
         let others: Vec<usize> =
             (0..self.hosts.len()).filter(|node| ![first, slave].contains(node)).collect();
         // The first master and one slave have a commit that no other node has.
-        self.hold_back(Held::Appends);
+        self.hold_back(MessageKind::Appends);
         self.script().forks.spared = Some(slave);
-        self.script().forks.copies_of = Some(Held::Acks);
+        self.script().forks.copies_of = Some(MessageKind::Acks);
         self.commit_alone(first);
         self.script().forks.copies_of = None;
         let seq = self.ledger.last_seq(first);
@@ -80,7 +80,7 @@ impl World {
             self.separate(away, &[&others[..], &[first, slave]].concat());
         }
         self.drop_held();
-        self.hold_back(Held::Appends);
+        self.hold_back(MessageKind::Appends);
         self.script().forks.spared = None;
         self.wait(|world| world.ledger.master().is_some_and(|master| others.contains(&master)));
         let second = self.who(Who::Master);
@@ -96,7 +96,7 @@ impl World {
         self.dies(second, false, FOR_NOW_US);
         // The first master is elected again. Its appends to the slave are held back.
         self.drop_held();
-        self.hold_back(Held::Appends);
+        self.hold_back(MessageKind::Appends);
         self.script().forks.only = Some(slave);
         let top = self.ledger.committed_top;
         self.wait(|world| world.ledger.master() == Some(first) && world.ledger.committed_top > top);

@@ -14,8 +14,8 @@ use packmaster_proto::admin::Promote;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::peer_message::Kind;
 
-use super::{Held, Script, Step, Who};
-use crate::world::events::Flight;
+use super::{MessageKind, Script, Step, Who};
+use crate::world::events::MessageInFlight;
 use crate::world::{Event, World};
 
 /// Factor by which the disk is slowed down when copies arrive during a cut.
@@ -47,11 +47,11 @@ pub enum Act {
     /// Promotes the node that was away last.
     PromoteBack,
     /// Keeps copies of messages of this kind from here on. The originals arrive.
-    Copy(Held),
+    Copy(MessageKind),
     /// Sends the copies.
     Again,
     /// Keeps copies of messages of this kind, and delivers them when their receiver cuts its file back.
-    AgainAtCut(Held),
+    AgainAtCut(MessageKind),
     /// Waits for this many milliseconds.
     Pass(u64),
     /// Must be the first step: the cluster has five nodes.
@@ -108,11 +108,11 @@ pub const CUT_ID: Script = {
         steps: &[
             Commits(6),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             Fork(Act::CommitOnLast),
             CutOff(Who::Master),
             Drop,
-            Hold(Held::Commits),
+            Hold(MessageKind::Commits),
             Fork(Act::NewMaster),
             Back,
             Equal,
@@ -136,12 +136,12 @@ pub const LATE_CUT: Script = {
         steps: &[
             Commits(6),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             CommitOnSlave,
             Down(Who::Master),
             Drop,
             Commits(2),
-            Fork(Act::Copy(Held::CommonPoints)),
+            Fork(Act::Copy(MessageKind::CommonPoints)),
             Back,
             Equal,
             Fork(Act::Again),
@@ -161,12 +161,12 @@ pub const APPEND_AT_CUT: Script = {
         steps: &[
             Commits(6),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             CommitOnSlave,
             Down(Who::Master),
             Drop,
             Commits(2),
-            Fork(Act::AgainAtCut(Held::Appends)),
+            Fork(Act::AgainAtCut(MessageKind::Appends)),
             Back,
             Equal,
             Commits(2),
@@ -186,13 +186,13 @@ pub const SHOWN_ALONE: Script = {
             Local,
             Commits(2),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             Fork(Act::OnMaster(3)),
             CutOff(Who::Master),
             Drop,
             Fork(Act::NewMaster),
             Fork(Act::AsksAway),
-            Hold(Held::CommonPoints),
+            Hold(MessageKind::CommonPoints),
             Back,
             Fork(Act::Pass(3000)),
             Release,
@@ -213,7 +213,7 @@ pub const LOADED_ALONE: Script = {
             Local,
             Commits(2),
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             // Clients connect again in each of these steps, and load what was committed in the one before.
             Commits(30),
             Commits(10),
@@ -237,8 +237,8 @@ pub(in crate::world) struct Forks {
     pub(super) spared: Option<usize>,
     /// Only messages to this node are held back.
     pub(super) only: Option<usize>,
-    pub(super) copies_of: Option<Held>,
-    pub(super) copies: Vec<Flight>,
+    pub(super) copies_of: Option<MessageKind>,
+    pub(super) copies: Vec<MessageInFlight>,
     at_cut: bool,
     /// The client whose commit is on the master's disk alone.
     client: Option<usize>,
@@ -344,12 +344,19 @@ impl World {
     }
 
     /// Keeps a copy of the message if the script wants copies of this kind.
-    pub(super) fn keep_copy(&mut self, flight: &Flight) {
+    pub(super) fn keep_copy(&mut self, flight: &MessageInFlight) {
         let Some(run) = &mut self.script else { return };
         if run.forks.copies_of.is_some_and(|what| what.is_it(&flight.message)) {
-            let Flight { from, to, to_life, era, .. } = *flight;
+            let MessageInFlight { from, to, to_life, era, .. } = *flight;
             let message = flight.message.clone();
-            run.forks.copies.push(Flight { from, to, to_life, era, fragile: false, message });
+            run.forks.copies.push(MessageInFlight {
+                from,
+                to,
+                to_life,
+                era,
+                fragile: false,
+                message,
+            });
         }
     }
 

@@ -15,7 +15,7 @@ use packmaster_proto::replication::client_request::Ask;
 
 use super::{Script, Step, Who};
 use crate::world::World;
-use crate::world::events::Flight;
+use crate::world::events::MessageInFlight;
 
 /// The client that unlinks an object and links it again.
 pub(super) const HOLDER: usize = 0;
@@ -36,7 +36,7 @@ pub const LATE_SEAL: Script = {
             Commits(6),
             Apart,
             Unlink,
-            Hold(Held::Seals),
+            Hold(MessageKind::Seals),
             Pack,
             SomeHeld,
             CancelPack,
@@ -62,7 +62,7 @@ pub const LOST_ELSEWHERE: Script = {
             Commits(6),
             Local,
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             CommitOnSlave,
             Down(Who::Master),
             Drop,
@@ -76,7 +76,7 @@ pub const LOST_ELSEWHERE: Script = {
 
 /// The kinds of messages that a script can hold back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Held {
+pub enum MessageKind {
     /// Proposals of a pack's seal, sent to the Raft leader.
     Seals,
     /// Proposals that say that a node has built a base, sent to the Raft leader.
@@ -97,26 +97,26 @@ pub enum Held {
     CommonPoints,
 }
 
-impl Held {
+impl MessageKind {
     pub(super) fn is_it(self, message: &PeerMessage) -> bool {
         match (self, &message.kind) {
-            (Held::Appends, Some(Kind::Append(_))) => true,
-            (Held::Acks, Some(Kind::AppendReply(reply))) => reply.matched,
-            (Held::Reports, Some(Kind::FenceReport(_))) => true,
-            (Held::CommonPoints, Some(Kind::CommonPoint(_))) => true,
-            (Held::Commits, Some(Kind::ClientRequest(request))) => {
+            (MessageKind::Appends, Some(Kind::Append(_))) => true,
+            (MessageKind::Acks, Some(Kind::AppendReply(reply))) => reply.matched,
+            (MessageKind::Reports, Some(Kind::FenceReport(_))) => true,
+            (MessageKind::CommonPoints, Some(Kind::CommonPoint(_))) => true,
+            (MessageKind::Commits, Some(Kind::ClientRequest(request))) => {
                 matches!(request.ask, Some(Ask::Commit(_)))
             }
-            (Held::Seals, Some(Kind::Propose(propose))) => {
+            (MessageKind::Seals, Some(Kind::Propose(propose))) => {
                 let command = propose.command.as_ref().and_then(|command| command.kind.as_ref());
                 matches!(command, Some(Command::PackSeal(_)))
             }
-            (Held::Bases, Some(Kind::Propose(propose))) => {
+            (MessageKind::Bases, Some(Kind::Propose(propose))) => {
                 let command = propose.command.as_ref().and_then(|command| command.kind.as_ref());
                 matches!(command, Some(Command::PackBase(_) | Command::PackReady(_)))
             }
-            (Held::Forwarded, Some(Kind::AdminForward(_))) => true,
-            (Held::Raft, Some(Kind::Raft(_))) => true,
+            (MessageKind::Forwarded, Some(Kind::AdminForward(_))) => true,
+            (MessageKind::Raft, Some(Kind::Raft(_))) => true,
             _ => false,
         }
     }
@@ -124,17 +124,17 @@ impl Held {
 
 /// The messages that are held back, and what has happened meanwhile.
 #[derive(Default)]
-pub(in crate::world) struct Holding {
-    what: Option<Held>,
+pub(in crate::world) struct HeldMessages {
+    what: Option<MessageKind>,
     /// Oldest first.
-    flights: Vec<Flight>,
+    flights: Vec<MessageInFlight>,
     pack_cancelled: bool,
     linked_again: bool,
 }
 
 impl World {
     /// Keeps the message if the script holds back this kind, and returns it otherwise.
-    pub(in crate::world) fn hold(&mut self, flight: Flight) -> Option<Flight> {
+    pub(in crate::world) fn hold(&mut self, flight: MessageInFlight) -> Option<MessageInFlight> {
         self.keep_copy(&flight);
         let holds = |run: &&mut super::Run| {
             let held = run.holding.what.is_some_and(|what| what.is_it(&flight.message));
@@ -145,8 +145,8 @@ impl World {
         None
     }
 
-    pub(super) fn hold_back(&mut self, what: Held) {
-        self.script().holding = Holding { what: Some(what), ..Holding::default() };
+    pub(super) fn hold_back(&mut self, what: MessageKind) {
+        self.script().holding = HeldMessages { what: Some(what), ..HeldMessages::default() };
     }
 
     pub(super) fn wait_for_held(&mut self) {
@@ -157,7 +157,7 @@ impl World {
     /// one.
     pub(super) fn release(&mut self) {
         let packing = self.ledger.is_packing();
-        let Holding { flights, pack_cancelled, linked_again, .. } =
+        let HeldMessages { flights, pack_cancelled, linked_again, .. } =
             std::mem::take(&mut self.script().holding);
         if !flights.is_empty() && pack_cancelled && linked_again && packing {
             self.count(SEAL_RELEASED);
@@ -167,7 +167,7 @@ impl World {
 
     /// Loses the messages that were held back.
     pub(super) fn drop_held(&mut self) {
-        self.script().holding = Holding::default();
+        self.script().holding = HeldMessages::default();
     }
 
     pub(super) fn set_local(&mut self) {

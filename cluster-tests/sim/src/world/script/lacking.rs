@@ -10,7 +10,7 @@ use packmaster_proto::admin::admin_request::Verb;
 
 use super::forks::Act;
 use super::{FOR_NOW_US, Script, Step, Who};
-use crate::disk::Gone;
+use crate::disk::LostFile;
 use crate::faults::Fault;
 use crate::world::World;
 
@@ -92,14 +92,14 @@ impl World {
         let (master, away) = (self.ledger.master(), self.script().away);
         let third = (0..self.hosts.len()).find(|node| ![master, away].contains(&Some(*node)));
         let node = third.expect("there are three nodes");
-        self.inject(&Fault::Lose { node, what: Gone::Data, down_us: DOWN_US });
+        self.inject(&Fault::Lose { node, what: LostFile::Data, down_us: DOWN_US });
     }
 
     pub(super) fn lose_log_without_leader(&mut self) {
         let (leader, node) = self.leader_and_follower();
         self.script().away = Some(leader);
         self.dies(leader, false, FOR_NOW_US);
-        self.inject(&Fault::Lose { node, what: Gone::RaftLog, down_us: DOWN_US });
+        self.inject(&Fault::Lose { node, what: LostFile::RaftLog, down_us: DOWN_US });
     }
 
     pub(super) fn fail_during_record(&mut self) {

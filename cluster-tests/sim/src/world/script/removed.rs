@@ -11,7 +11,7 @@ use packmaster_proto::admin::admin_request::Verb;
 
 use super::forks::Act;
 use super::held::HOLDER;
-use super::{Held, Script, Step, Who};
+use super::{MessageKind, Script, Step, Who};
 use crate::world::World;
 
 /// Counted when the commit with the link is refused.
@@ -35,7 +35,7 @@ pub const SEALED_LINKED: Script = {
         steps: &[
             Commits(6),
             Unlink,
-            Hold(Held::Bases),
+            Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
             Fork(Act::LinkUnloaded),
@@ -57,10 +57,10 @@ pub const REFUSED_AGAIN: Script = {
             Commits(6),
             Fork(Act::MasterElsewhere),
             Unlink,
-            Hold(Held::Bases),
+            Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
-            Fork(Act::Copy(Held::Commits)),
+            Fork(Act::Copy(MessageKind::Commits)),
             Fork(Act::LinkUnloaded),
             CancelPack,
             Drop,
@@ -82,7 +82,7 @@ pub const ELECTION_IN_PACK: Script = {
             Commits(6),
             Fork(Act::MasterElsewhere),
             Unlink,
-            Hold(Held::Bases),
+            Hold(MessageKind::Bases),
             Pack,
             SomeHeld,
             Down(Who::Master),
@@ -107,7 +107,7 @@ pub const LINKED_IN_MARK: Script = {
             Commits(6),
             Unlink,
             Equal,
-            Hold(Held::Appends),
+            Hold(MessageKind::Appends),
             Fork(Act::LinkInFlight),
             Pack,
             Fork(Act::Pass(100)),

@@ -8,8 +8,8 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, Pack, PackVerb};
 
 use super::forks::Act;
-use super::{FOR_NOW_US, Held, Script, Step, Who};
-use crate::disk::Room;
+use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
+use crate::disk::FreeSpace;
 use crate::world::World;
 
 /// Time in which a node repeats a request several times, or reports its free space. In microseconds.
@@ -44,7 +44,7 @@ pub const PACK_REQUEST_AGAIN: Script = {
         name: "a refused request for a pack arrives again",
         steps: &[
             Commits(6),
-            Fork(Act::Copy(Held::Forwarded)),
+            Fork(Act::Copy(MessageKind::Forwarded)),
             Fork(Act::PackWithoutSpace),
             Fork(Act::Again),
             Fork(Act::Pass(2000)),
@@ -70,11 +70,11 @@ impl World {
 
     pub(super) fn pile_up_questions(&mut self) {
         let client = self.who(Who::Slave);
-        self.hold_back(Held::Commits);
+        self.hold_back(MessageKind::Commits);
         self.begin_large_commit(client);
         self.wait_for_held();
         self.drop_held();
-        self.hold_back(Held::Commits);
+        self.hold_back(MessageKind::Commits);
         self.wait_for(REPEATED_US, |_| false);
         self.release();
         self.wait(|world| world.clients[client].plans_are_done());
@@ -88,14 +88,14 @@ impl World {
     }
 
     pub(super) fn ask_for_pack_without_space(&mut self) {
-        self.set_room_everywhere(Room::Little);
+        self.set_room_everywhere(FreeSpace::Little);
         let (_, follower) = self.leader_and_follower();
         let asked = self.ask(follower, Verb::Pack(Pack { verb: PackVerb::Start.into() }));
         self.wait(|world| world.askers.is_answered(asked));
-        self.set_room_everywhere(Room::Enough);
+        self.set_room_everywhere(FreeSpace::Enough);
     }
 
-    fn set_room_everywhere(&mut self, room: Room) {
+    fn set_room_everywhere(&mut self, room: FreeSpace) {
         self.hosts.iter().for_each(|host| host.medium.lock().set_room(room));
         self.wait_for(REPEATED_US, |_| false);
     }

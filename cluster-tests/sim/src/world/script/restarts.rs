@@ -8,9 +8,9 @@ use packmaster_proto::admin::RemoveMember;
 use packmaster_proto::admin::admin_request::Verb;
 
 use super::forks::Act;
-use super::{FOR_NOW_US, Held, Script, Step, Who};
+use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
 use crate::client::COUNTERS;
-use crate::ledger::Fate;
+use crate::ledger::DiskCondition;
 use crate::world::World;
 
 /// With counters of this length in bytes, the base has several checked blocks of 4 KiB.
@@ -75,7 +75,7 @@ impl World {
         let node = self.goes_away(Who::Slave);
         self.stop(node, FOR_NOW_US);
         self.wait(|world| world.hosts[node].process.is_none());
-        self.ledger.disk_damaged(node, Fate::Damaged);
+        self.ledger.disk_damaged(node, DiskCondition::Damaged);
         self.hosts[node].medium.lock().flip_current(FLIPPED_AT, 1 << (FLIPPED_AT % 8));
         self.hosts[node].damaged = true;
         self.look(node);
@@ -90,7 +90,7 @@ impl World {
         let last = self.commands.iter().map(|(_, index)| *index).max().unwrap_or(0);
         self.raft_index(last + 2);
         self.fork_step(Act::OnMaster(2));
-        self.hold_back(Held::Raft);
+        self.hold_back(MessageKind::Raft);
         self.script().forks.only = Some(node);
         let had = self.ledger.last_seq(node);
         self.comes_back();

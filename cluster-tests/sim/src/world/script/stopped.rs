@@ -5,7 +5,7 @@
 //! process again.
 
 use super::forks::Act;
-use super::{Held, Script, Step};
+use super::{MessageKind, Script, Step};
 use crate::world::{Event, World};
 
 /// This node may never be master.
@@ -76,7 +76,7 @@ impl World {
         }
         self.wait(|world| world.hosts[master].life != life);
         // The first report of the new process, which it sends without being asked, is lost.
-        self.hold_back(Held::Reports);
+        self.hold_back(MessageKind::Reports);
         self.wait_for_held();
         self.drop_held();
         self.wait_for(AGAIN_US, |world| world.ledger.says(master).is_master);

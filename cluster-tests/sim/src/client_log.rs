@@ -22,7 +22,7 @@ pub enum Outcome {
 }
 
 /// A transaction whose data was sent.
-pub struct Sent {
+pub struct SentCommit {
     pub session: usize,
     pub reads: Vec<(u64, Tag)>,
     pub writes: Vec<u64>,
@@ -38,7 +38,7 @@ pub struct Sent {
     pub alone: bool,
 }
 
-impl Sent {
+impl SentCommit {
     /// The event for the checker. A transaction that a node has acknowledged counts as acknowledged even if its client
     /// was gone before the answer arrived.
     pub fn event(&self, tag: Tag) -> Event {
@@ -54,7 +54,7 @@ impl Sent {
     }
 }
 
-pub(super) struct Home {
+pub(super) struct SessionInfo {
     pub(super) node: usize,
     pub(super) conn: u64,
     pub(super) tip: Option<Hash>,
@@ -63,15 +63,15 @@ pub(super) struct Home {
 }
 
 #[derive(Default)]
-pub struct Book {
+pub struct ClientLog {
     /// The oids under which each transaction has created new objects.
     pub made: BTreeMap<Tag, Vec<u64>>,
-    pub sent: BTreeMap<Tag, Sent>,
+    pub sent: BTreeMap<Tag, SentCommit>,
     /// Every record that a client has sent, by tag and oid.
     pub(super) records: BTreeMap<(Tag, u64), Object>,
     pub sessions: Vec<Session>,
     /// The connection and node of each session.
-    pub(super) homes: Vec<Home>,
+    pub(super) homes: Vec<SessionInfo>,
     /// Number of acknowledgements so far.
     answers: u64,
     /// The simulated time.
@@ -85,7 +85,7 @@ pub struct Book {
     pub missing_loads: u64,
 }
 
-impl Book {
+impl ClientLog {
     /// The checker's clock. Its upper bits are the simulated time. The simulation has one thread, so the number of
     /// acknowledgements orders the events of one microsecond. An acknowledgement has an even number. Everything that is
     /// asked between two acknowledgements has an odd number between them.

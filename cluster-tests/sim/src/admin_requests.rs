@@ -34,7 +34,7 @@ fn lacks_of(done: &BTreeSet<u64>, json: &[u8]) -> BTreeSet<u64> {
 }
 
 #[derive(Default)]
-pub struct Askers {
+pub struct AdminRequests {
     asked: u64,
     answered: BTreeSet<u64>,
     refused: BTreeSet<u64>,
@@ -52,7 +52,7 @@ pub struct Askers {
 
 /// The latest decisions while a history is read from its beginning.
 #[derive(Default)]
-struct Last {
+struct LatestDecisions {
     epoch: u64,
     /// These are Raft indexes: of the last decision that began or ended a pack, of the start of the last pack, of the
     /// last pause or resume, and of the last change of each setting.
@@ -64,7 +64,7 @@ struct Last {
     begun: BTreeSet<u64>,
 }
 
-impl Askers {
+impl AdminRequests {
     /// Numbers a new request, and returns the name under which it is made.
     pub fn ask(&mut self, verb: &Verb) -> (u64, String) {
         self.asked += 1;
@@ -144,7 +144,7 @@ impl Askers {
         let decisions = history["decisions"].as_array().expect("the history has decisions");
         // Only a history that is complete from its beginning can be checked for this.
         if decisions.first().is_some_and(|oldest| oldest["number"] == 1) {
-            let mut last = Last::default();
+            let mut last = LatestDecisions::default();
             decisions.iter().for_each(|decision| self.check_seen(&mut last, decision));
         }
         let mut done = BTreeMap::new();
@@ -175,7 +175,7 @@ impl Askers {
     }
 
     /// Checks that the decision acted on what the asked node had seen, which must be the latest decision of that kind.
-    fn check_seen(&self, last: &mut Last, decision: &Value) {
+    fn check_seen(&self, last: &mut LatestDecisions, decision: &Value) {
         let text =
             |field: &str| decision[field].as_str().expect("a decision has this text").to_string();
         let (what, why, index) =
