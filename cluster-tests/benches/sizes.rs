@@ -234,9 +234,10 @@ impl Run {
         let mut client = Client::connect(self.cluster.nodes[LATE].durus).expect("connect");
         let samples = (0..=SAMPLES).map(|nth| nth * (self.shape.objects - 1) / SAMPLES);
         for oid in samples.filter(|oid| *oid != self.committed_oid()) {
-            let expected = match self.shape.is_live(oid) {
-                true => Loaded::Record(self.shape.record(oid)),
-                false => Loaded::NoSuchObject,
+            let expected = if self.shape.is_live(oid) {
+                Loaded::Record(self.shape.record(oid))
+            } else {
+                Loaded::NoSuchObject
             };
             assert!(client.load(oid).expect("load") == expected, "object {oid} is wrong");
         }

@@ -97,9 +97,10 @@ impl fmt::Display for Implausible {
 
 /// Checks that `theirs` is at most `ahead` above `ours`.
 pub fn within(what: &'static str, theirs: u64, ours: u64, ahead: u64) -> Result<(), Implausible> {
-    match theirs <= ours.saturating_add(ahead) {
-        true => Ok(()),
-        false => Err(Implausible { what, theirs, ours }),
+    if theirs <= ours.saturating_add(ahead) {
+        Ok(())
+    } else {
+        Err(Implausible { what, theirs, ours })
     }
 }
 

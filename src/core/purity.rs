@@ -241,9 +241,6 @@ fn the_walks_name_what_is_there() {
 fn files_below(path: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(path).expect("a directory") {
         let path = entry.expect("a file").path();
-        match path.is_dir() {
-            true => files_below(&path, found),
-            false => found.push(path),
-        }
+        if path.is_dir() { files_below(&path, found) } else { found.push(path) }
     }
 }

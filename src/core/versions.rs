@@ -41,9 +41,10 @@ impl Protocols {
 
 impl fmt::Display for Protocols {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.oldest == self.newest {
-            true => write!(f, "protocol version {}", self.oldest),
-            false => write!(f, "protocol versions {} to {}", self.oldest, self.newest),
+        if self.oldest == self.newest {
+            write!(f, "protocol version {}", self.oldest)
+        } else {
+            write!(f, "protocol versions {} to {}", self.oldest, self.newest)
         }
     }
 }

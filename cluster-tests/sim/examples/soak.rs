@@ -165,10 +165,7 @@ fn many(args: &Args) -> ExitCode {
         println!("FAILED {seed}: {violation}");
     }
     tell(&total, began);
-    match total.failed.is_empty() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    if total.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn work(

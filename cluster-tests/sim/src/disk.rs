@@ -225,10 +225,7 @@ impl DiskState {
     }
 
     fn alive(&self, verb: &'static str, name: &str) -> Result<(), DiskError> {
-        match self.broken {
-            true => Err(dead(verb, name)),
-            false => Ok(()),
-        }
+        if self.broken { Err(dead(verb, name)) } else { Ok(()) }
     }
 
     /// The file to which a handle of file `number` leads now.
@@ -300,10 +297,7 @@ struct SimFile {
 impl SimDisk {
     fn lock(&self, verb: &'static str, name: &str) -> Result<MutexGuard<'_, DiskState>, DiskError> {
         let disk_state = self.medium.lock();
-        match disk_state.life == self.life {
-            true => Ok(disk_state),
-            false => Err(dead(verb, name)),
-        }
+        if disk_state.life == self.life { Ok(disk_state) } else { Err(dead(verb, name)) }
     }
 
     fn file(&self, number: u64, name: &str) -> Arc<dyn DiskFile> {
@@ -435,13 +429,15 @@ impl SimFile {
         if disk_state.life != self.life {
             return Err(dead(verb, &self.name));
         }
-        match changes {
-            true => disk_state.change(verb, &self.name)?,
-            false => disk_state.alive(verb, &self.name)?,
+        if changes {
+            disk_state.change(verb, &self.name)?
+        } else {
+            disk_state.alive(verb, &self.name)?
         }
-        match disk_state.inodes.contains_key(&disk_state.led_to(self.number)) {
-            true => Ok(disk_state),
-            false => Err(DiskError::Missing { verb, name: self.name.clone() }),
+        if disk_state.inodes.contains_key(&disk_state.led_to(self.number)) {
+            Ok(disk_state)
+        } else {
+            Err(DiskError::Missing { verb, name: self.name.clone() })
         }
     }
 
@@ -495,9 +491,10 @@ impl DiskFile for SimFile {
         let end = offset.checked_add(wanted).filter(|end| *end <= len);
         let short = || DiskError::Short { name: self.name.clone(), offset, wanted };
         end.ok_or_else(short)?;
-        let from = match disk_state.strikes(Error::AstrayRead) {
-            true => disk_state.astray(offset, len - wanted),
-            false => offset,
+        let from = if disk_state.strikes(Error::AstrayRead) {
+            disk_state.astray(offset, len - wanted)
+        } else {
+            offset
         } as usize;
         let inode = &disk_state.inodes[&number];
         buf.copy_from_slice(&inode.written[from..from + buf.len()]);
@@ -512,9 +509,10 @@ impl DiskFile for SimFile {
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         let is_evicted = self.enter("read", false)?.is_evicted();
-        match is_evicted {
-            true => Err(DiskError::NotCached { name: self.name.clone(), offset }),
-            false => self.read_at(offset, buf),
+        if is_evicted {
+            Err(DiskError::NotCached { name: self.name.clone(), offset })
+        } else {
+            self.read_at(offset, buf)
         }
     }
 
@@ -552,10 +550,8 @@ impl DiskFile for SimFile {
         let disk_state = &mut *disk_state;
         let inode = disk_state.inodes.get_mut(&number).expect("`enter` has checked the file");
         let pending = std::mem::take(&mut inode.pending);
-        let kept = match fails {
-            true => disk_state.troubles.kept(pending.len()),
-            false => vec![true; pending.len()],
-        };
+        let kept =
+            if fails { disk_state.troubles.kept(pending.len()) } else { vec![true; pending.len()] };
         for (op, _) in pending.into_iter().zip(kept).filter(|(_, kept)| *kept) {
             let from = match &op {
                 FileOp::Write { offset, .. } => (*offset).min(inode.durable.len()),
@@ -572,9 +568,6 @@ impl DiskFile for SimFile {
         // Everything may have been written again since the failed sync.
         inode.cached &= inode.durable != inode.written;
         debug_assert!(inode.cached || inode.durable == inode.written);
-        match fails {
-            true => Err(trouble::failed("sync", &self.name)),
-            false => Ok(()),
-        }
+        if fails { Err(trouble::failed("sync", &self.name)) } else { Ok(()) }
     }
 }

@@ -420,10 +420,7 @@ impl Options {
             _ => rng.between(4000, 9000),
         };
         // A node whose Raft log is damaged in both copies, so that it must give up, is the rarest situation.
-        let favour = match rng.chance(60) {
-            true => vec![(weight::ROT, 100)],
-            false => Vec::new(),
-        };
+        let favour = if rng.chance(60) { vec![(weight::ROT, 100)] } else { Vec::new() };
         // Drawn after the others, so that seeds without it give the same runs as before this option existed.
         let physics = rng.chance(PHYSICS_PERMILLE).then(|| Physics::new(&mut rng));
         // Without pulses, nodes behave as they do with a configured `silence_ms`.

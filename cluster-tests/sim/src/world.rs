@@ -347,9 +347,10 @@ impl World {
             self.at(1_500_000, Event::Obstacle(obstacles::ObstacleEvent::Next));
         }
         if self.options.faults {
-            let first = match self.options.differing_files {
-                true => self.rng.between(50_000, 500_000),
-                false => self.rng.between(300_000, 2_000_000),
+            let first = if self.options.differing_files {
+                self.rng.between(50_000, 500_000)
+            } else {
+                self.rng.between(300_000, 2_000_000)
             };
             self.at(first, Event::Fault);
         }

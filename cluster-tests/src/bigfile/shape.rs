@@ -105,9 +105,10 @@ impl Shape {
         } else {
             out.write_all(OBJECT)?;
             out.write_all(&(self.text_bytes as u32).to_le_bytes())?;
-            match self.is_sparse() {
-                true => out.seek(SeekFrom::Current(self.text_bytes as i64))?,
-                false => io::copy(&mut io::repeat(0).take(self.text_bytes), out)?,
+            if self.is_sparse() {
+                out.seek(SeekFrom::Current(self.text_bytes as i64))?
+            } else {
+                io::copy(&mut io::repeat(0).take(self.text_bytes), out)?
             };
             out.write_all(END)?;
         }

@@ -202,9 +202,10 @@ impl Builder {
         for (i, node) in nodes.iter().enumerate() {
             let founders: Vec<usize> = (0..self.nodes).collect();
             let import = self.import.as_deref().filter(|_| founders.contains(&i));
-            let text = match self.join {
-                true => joining(node, &nodes[..self.nodes]),
-                false => configuration(i, &founders, &nodes, &ways, import, self.preferred),
+            let text = if self.join {
+                joining(node, &nodes[..self.nodes])
+            } else {
+                configuration(i, &founders, &nodes, &ways, import, self.preferred)
             };
             fs::write(&node.config, text).expect("write a node's configuration");
         }

@@ -71,9 +71,10 @@ fn written(script: &mut Script<'_>) {
         return;
     };
     let found = Kept::of(&recovered);
-    match one_is_good {
-        true => assert_eq!(Some(&found), states.last(), "data was lost despite an undamaged copy"),
-        false => assert!(states.contains(&found), "{found:?} was never written"),
+    if one_is_good {
+        assert_eq!(Some(&found), states.last(), "data was lost despite an undamaged copy")
+    } else {
+        assert!(states.contains(&found), "{found:?} was never written")
     }
     start(recovered);
 }

@@ -236,9 +236,10 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
             cut_torn_end(&fixture.cluster.nodes[i].file());
             what.iter().for_each(|it| it.perform(&data));
             let logged = fixture.cluster.nodes[i].log_text().len();
-            match awaits_election {
-                true => launch_and_see_it_recover(&mut fixture.cluster, i),
-                false => fixture.cluster.launch(i),
+            if awaits_election {
+                launch_and_see_it_recover(&mut fixture.cluster, i)
+            } else {
+                fixture.cluster.launch(i)
             }
             let name = fixture.cluster.nodes[i].name.clone();
             let words = words_until_healthy(&fixture.cluster, i);

@@ -329,9 +329,10 @@ impl Client {
         send(&mut stream, &request).map_err(|error| RequestFailure::After(error.to_string()))?;
         let reply: AdminReply =
             receive(&mut stream).map_err(|error| RequestFailure::After(error.to_string()))?;
-        match reply.id == request.id {
-            true => Ok(reply),
-            false => Err(RequestFailure::After(format!("answered request {} instead", reply.id))),
+        if reply.id == request.id {
+            Ok(reply)
+        } else {
+            Err(RequestFailure::After(format!("answered request {} instead", reply.id)))
         }
     }
 }

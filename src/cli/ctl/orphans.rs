@@ -164,9 +164,10 @@ fn list(client: &Client) -> Result<Answer, Failure> {
         let (name, kept) = (orphan.short().to_owned(), time(orphan).unwrap_or_default());
         table.add_row([orphan.node.clone(), name, orphan.len.to_string(), kept, orphan.why()]);
     }
-    let mut text = match orphans.is_empty() {
-        true => "no node has cut off or replaced any data".to_owned(),
-        false => table.trim_fmt(),
+    let mut text = if orphans.is_empty() {
+        "no node has cut off or replaced any data".to_owned()
+    } else {
+        table.trim_fmt()
     };
     for trouble in &troubles {
         let _ = write!(text, "\n{trouble}");

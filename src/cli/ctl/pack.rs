@@ -157,9 +157,10 @@ impl Follow {
         let newest_first = history.decisions.into_iter().rev();
         let cancel =
             newest_first.filter(|told| told.number > since).find(|told| told.is_pack_cancel())?;
-        let (ended, start) = match cancel.asked_by == "automatic" {
-            true => ("has failed", "Remove the cause, and start"),
-            false => ("was cancelled", "Start"),
+        let (ended, start) = if cancel.asked_by == "automatic" {
+            ("has failed", "Remove the cause, and start")
+        } else {
+            ("was cancelled", "Start")
         };
         Some(format!(
             "the pack {ended}: {} (decision {}). The old generation stays in use, and nothing is lost. {start} \

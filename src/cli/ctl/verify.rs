@@ -98,10 +98,7 @@ fn proved_at(status: &Status, name: &str) -> Option<String> {
 /// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
 /// counts as well.
 fn follow(asked: &mut [NodeResult], patience: Duration) {
-    let every = match std::io::stderr().is_terminal() {
-        true => LINE_EVERY_TERMINAL,
-        false => LINE_EVERY,
-    };
+    let every = if std::io::stderr().is_terminal() { LINE_EVERY_TERMINAL } else { LINE_EVERY };
     let mut said = Instant::now();
     while asked.iter().any(|node| node.outcome.is_none()) {
         let mut under_way = Vec::new();

@@ -118,9 +118,10 @@ fn play(args: &Args) -> anyhow::Result<()> {
     let restarts = args.restart_after.0.is_some();
     anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
     let stop = Stop::on_signals()?;
-    let mut home = match args.chaos {
-        true => Home::empty("chaos", args.data.as_deref())?,
-        false => Home::of("playground", args.data.as_deref())?,
+    let mut home = if args.chaos {
+        Home::empty("chaos", args.data.as_deref())?
+    } else {
+        Home::of("playground", args.data.as_deref())?
     };
     let mut plan = Plan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
     plan.check_ports()?;
@@ -319,9 +320,10 @@ struct Screen {
 
 impl Screen {
     fn new(human: bool) -> Screen {
-        let target = match human && std::io::stderr().is_terminal() {
-            true => ProgressDrawTarget::stderr(),
-            false => ProgressDrawTarget::hidden(),
+        let target = if human && std::io::stderr().is_terminal() {
+            ProgressDrawTarget::stderr()
+        } else {
+            ProgressDrawTarget::hidden()
         };
         let bar = ProgressBar::with_draw_target(None, target).with_style(style("{wide_msg}"));
         Screen { bar, shown: String::new() }

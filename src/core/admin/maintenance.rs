@@ -114,11 +114,10 @@ impl MaintenanceStatus {
             out += &format!("paused  {} keeps its role until {}\n", it.node, until(&it.until));
         }
         for node in &self.drained {
-            out += &match master == Some(node) {
-                true => format!("drained {node} stays master until another node can take over\n"),
-                false => {
-                    format!("drained {node} accepts no clients; it still replicates and votes\n")
-                }
+            out += &if master == Some(node) {
+                format!("drained {node} stays master until another node can take over\n")
+            } else {
+                format!("drained {node} accepts no clients; it still replicates and votes\n")
             };
         }
         if let Some(Scheduled { node, at, asked_by }) = &self.promote {

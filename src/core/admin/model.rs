@@ -450,9 +450,10 @@ impl Unrepaired {
                 self.offset, self.generation
             ),
         };
-        let waits = match self.waits_for.is_empty() {
-            true => String::new(),
-            false => format!("; waiting for {}", self.waits_for.join(", ")),
+        let waits = if self.waits_for.is_empty() {
+            String::new()
+        } else {
+            format!("; waiting for {}", self.waits_for.join(", "))
         };
         format!("{blocks} not match{waits} ({})", self.why)
     }

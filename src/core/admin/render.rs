@@ -277,10 +277,7 @@ fn certificates(status: &Status) -> String {
         Some(format!("{}'s {}", node.name, expiry_text(it.days_left, it.limited_by.as_deref())))
     });
     let soon: Vec<String> = soon.collect();
-    match soon.is_empty() {
-        true => String::new(),
-        false => format!("certs   {}\n", soon.join(" · ")),
-    }
+    if soon.is_empty() { String::new() } else { format!("certs   {}\n", soon.join(" · ")) }
 }
 
 /// The pack as a whole, as one line that ends in a newline.
@@ -307,9 +304,10 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
             Some(format!("{} to seq {}, {ago} ago{under_way}", node.name, verified.seq))
         })
         .collect();
-    let mut out = match proved.is_empty() || !with_usual {
-        true => String::new(),
-        false => format!("checked {}\n", proved.join(" · ")),
+    let mut out = if proved.is_empty() || !with_usual {
+        String::new()
+    } else {
+        format!("checked {}\n", proved.join(" · "))
     };
     let repaired = known.clone().filter_map(|node| {
         let files = counted(node.files.restored, "file restored", "files restored");
@@ -423,10 +421,8 @@ pub fn generations(told: &Generations) -> String {
         "why it is kept",
     ]);
     for node in &told.nodes {
-        let mut name = match node.answering {
-            true => node.name.clone(),
-            false => format!("{} (silent)", node.name),
-        };
+        let mut name =
+            if node.answering { node.name.clone() } else { format!("{} (silent)", node.name) };
         for kept in &node.generations {
             let hash = kept.base_hash.as_deref().and_then(|hash| hash.get(..8));
             table.add_row([

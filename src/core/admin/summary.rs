@@ -270,12 +270,13 @@ fn has_two_voters(status: &Status) -> bool {
 fn not_begun(status: &Status) -> String {
     let missing = status.nodes.iter().filter(|node| !node.answering);
     let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();
-    match missing.is_empty() {
-        true => "no master was elected yet".to_owned(),
-        false => format!(
+    if missing.is_empty() {
+        "no master was elected yet".to_owned()
+    } else {
+        format!(
             "no master was elected yet: a new cluster needs all its nodes for that, and {} has not been seen",
             missing.join(" or ")
-        ),
+        )
     }
 }
 
@@ -294,9 +295,10 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             ms => format!(" (for {:.1} s)", ms as f64 / 1000.0),
         };
         let away = now.awaited();
-        let remedy = match view.stalled_links().is_empty() {
-            true => format!("Start {away} again"),
-            false => "Repair the network".to_owned(),
+        let remedy = if view.stalled_links().is_empty() {
+            format!("Start {away} again")
+        } else {
+            "Repair the network".to_owned()
         };
         return format!(
             "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \

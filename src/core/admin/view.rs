@@ -208,9 +208,10 @@ impl ClusterView {
 
     /// The members that count in Raft.
     pub(super) fn raft_voters(&self) -> Vec<NodeId> {
-        match self.state.raft_voters.is_empty() {
-            true => self.voters(),
-            false => self.state.raft_voters.iter().copied().map(NodeId).collect(),
+        if self.state.raft_voters.is_empty() {
+            self.voters()
+        } else {
+            self.state.raft_voters.iter().copied().map(NodeId).collect()
         }
     }
 

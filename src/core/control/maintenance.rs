@@ -69,9 +69,10 @@ impl State {
         pause: &pb::Pause,
     ) -> Result<Option<u64>, super::Refusal> {
         let wanted = pause.paused.then_some(pause.until_wall_us);
-        let (what, already) = match pause.paused {
-            true => ("pause", "automatic elections are paused already"),
-            false => ("resume", "automatic elections are not paused"),
+        let (what, already) = if pause.paused {
+            ("pause", "automatic elections are paused already")
+        } else {
+            ("resume", "automatic elections are not paused")
         };
         refuse_if(wanted == present, || already.into())?;
         self.is_last_arrangement(pause.after)?;

@@ -44,9 +44,8 @@ impl Member {
         let Some(before) = &self.configured else {
             return Member { moved: self.has_left(&said.peer), ..said };
         };
-        let text = |said: String, before: &String, present: &String| match said == *before {
-            true => present.clone(),
-            false => said,
+        let text = |said: String, before: &String, present: &String| {
+            if said == *before { present.clone() } else { said }
         };
         let peer = text(said.peer, &before.peer, &self.peer);
         let is_same = said.priority == before.priority;

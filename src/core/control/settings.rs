@@ -358,9 +358,8 @@ impl Hours {
     /// `wall_us` is the time by the caller's clock.
     pub fn contain(&self, wall_us: u64) -> bool {
         let hour = (wall_us / HOUR_US % 24) as u8;
-        let inside = |(from, to): &(u8, u8)| match from < to {
-            true => (*from..*to).contains(&hour),
-            false => hour >= *from || hour < *to,
+        let inside = |(from, to): &(u8, u8)| {
+            if from < to { (*from..*to).contains(&hour) } else { hour >= *from || hour < *to }
         };
         self.0.is_empty() || self.0.iter().any(inside)
     }

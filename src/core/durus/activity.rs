@@ -106,9 +106,10 @@ impl Activity {
     pub(super) fn on_told(&mut self, conn: ConnId, told: &RoaringTreemap, cached: &RoaringTreemap) {
         let changed: Vec<Oid> = (told & cached).iter().take(OIDS_MAX).map(Oid).collect();
         let client = self.client(conn);
-        match take(&mut client.is_refused) {
-            true => self.conflicts.add(changed),
-            false => client.changed = changed,
+        if take(&mut client.is_refused) {
+            self.conflicts.add(changed)
+        } else {
+            client.changed = changed
         }
     }
 

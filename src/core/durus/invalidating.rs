@@ -38,9 +38,10 @@ impl Sessions {
                 session.invalid.own_commit(seq);
                 session.hints.on_stored(conn, &mut session.invalid, &self.log);
                 // If the client has gone, the session needs only the outcome, not the permission to answer.
-                match commit.said || session.closed || mutants::broken(Mutant::ShownIsTold) {
-                    true => self.visible.insert((seq, conn)),
-                    false => self.settling.insert((seq, conn)),
+                if commit.said || session.closed || mutants::broken(Mutant::ShownIsTold) {
+                    self.visible.insert((seq, conn))
+                } else {
+                    self.settling.insert((seq, conn))
                 };
             }
         }
@@ -128,14 +129,14 @@ impl Sessions {
         let before = session.invalid.generation();
         let unloaded =
             session.invalid.tell_referenced(&self.log, &session.touched, &mut session.referenced);
-        let mut told = match session.invalid.missed_all() {
-            false => session.invalid.tell(conn, &self.log, &session.touched),
+        let mut told = if session.invalid.missed_all() {
             // The client's own unused oids are left out. Nobody else can have changed them, but a refused commit has
             // put them into `touched`, and the client may be using them for a new object.
-            true => {
-                let read = &session.touched - session.pool.oids();
-                session.invalid.tell(conn, &self.log, &read)
-            }
+
+            let read = &session.touched - session.pool.oids();
+            session.invalid.tell(conn, &self.log, &read)
+        } else {
+            session.invalid.tell(conn, &self.log, &session.touched)
         };
         if !unloaded.is_empty() {
             told |= unloaded - session.pool.oids();
@@ -168,10 +169,7 @@ impl Sessions {
     }
 
     fn invalidations_at_once(&self) -> usize {
-        match mutants::broken(Mutant::ToldAllAtOnce) {
-            true => usize::MAX,
-            false => self.invalidations_at_once,
-        }
+        if mutants::broken(Mutant::ToldAllAtOnce) { usize::MAX } else { self.invalidations_at_once }
     }
 
     /// Sends the next part of the invalid oids. Changes since the first part are reported at the next sync.

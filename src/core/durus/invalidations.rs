@@ -444,9 +444,10 @@ impl Invalidations {
     ) -> RoaringTreemap {
         self.read(conn, log);
         for removal in self.removals(log) {
-            match mutants::broken(Mutant::ToldWhatItNeverHad) {
-                true => self.oids |= &removal.oids,
-                false => self.oids |= &removal.oids & touched,
+            if mutants::broken(Mutant::ToldWhatItNeverHad) {
+                self.oids |= &removal.oids
+            } else {
+                self.oids |= &removal.oids & touched
             }
         }
         if self.all {

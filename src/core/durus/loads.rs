@@ -72,9 +72,10 @@ impl Sessions {
             let (as_of, generation) = (view.applied(), self.log.generation());
             let bulk =
                 Bulk { oids: oids.into_owned(), done, as_of, generation, invalid, optional_bytes };
-            match waits_for_disk {
-                true => self.wait_prefetch(conn, bulk, now, out),
-                false => self.wait(conn, WaitState::Bulk(bulk), now),
+            if waits_for_disk {
+                self.wait_prefetch(conn, bulk, now, out)
+            } else {
+                self.wait(conn, WaitState::Bulk(bulk), now)
             }
         }
         Ok(())

@@ -179,9 +179,8 @@ impl OidPool {
     /// Number of unused oids of earlier masterships, some of which sessions may hold. `soon`: include those that may
     /// not be given out yet.
     pub fn earlier_left(&self, soon: bool) -> u64 {
-        let left = |usable: bool, ranges: &Ranges| match usable || soon {
-            true => ranges.len_above(self.origin.objects_end),
-            false => 0,
+        let left = |usable: bool, ranges: &Ranges| {
+            if usable || soon { ranges.len_above(self.origin.objects_end) } else { 0 }
         };
         left(self.is_everybody_known, &self.recent) + left(self.holes_usable, &self.earlier)
     }

@@ -237,9 +237,10 @@ fn after_a_conflict_the_next_sync_waits_for_the_conflicting_transaction() {
     // master.
     for new_master in [true, false] {
         let mut node = in_conflict(false);
-        match new_master {
-            true => node.sessions.on_new_master(),
-            false => node.later(10_000),
+        if new_master {
+            node.sessions.on_new_master()
+        } else {
+            node.later(10_000)
         }
         assert!(node.sessions.needs_wake());
         node.sessions.wake(node.now, &node.store, &mut node.out);

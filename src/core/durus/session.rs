@@ -395,9 +395,10 @@ impl Session {
     /// Since when the rest of the present command is missing.
     pub fn expects_since(&self) -> Now {
         let (since, _) = self.arriving;
-        match !self.buffer.is_empty() && since.mono_us < self.last_input.mono_us {
-            true => since,
-            false => self.last_input,
+        if !self.buffer.is_empty() && since.mono_us < self.last_input.mono_us {
+            since
+        } else {
+            self.last_input
         }
     }
 

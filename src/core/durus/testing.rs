@@ -44,10 +44,7 @@ impl View for Store {
         if self.evicted.contains(&oid) {
             return Err(ReadError::NotCached);
         }
-        let records = match seq == self.applied {
-            true => Some(&self.records),
-            false => self.before.get(&seq),
-        };
+        let records = if seq == self.applied { Some(&self.records) } else { self.before.get(&seq) };
         Ok(records.map(|records| records.get(&oid).cloned()))
     }
 
@@ -209,9 +206,10 @@ impl Node {
 
     /// One transaction becomes visible.
     pub fn apply(&mut self, records: &[(u64, Bytes)], commit_id: CommitId) {
-        match self.sessions.reads_before().is_some() {
-            true => _ = self.store.before.insert(self.store.applied, self.store.records.clone()),
-            false => self.store.before.clear(),
+        if self.sessions.reads_before().is_some() {
+            _ = self.store.before.insert(self.store.applied, self.store.records.clone())
+        } else {
+            self.store.before.clear()
         }
         self.store.applied = self.store.applied.next();
         let oids: Vec<Oid> = records.iter().map(|(oid, _)| Oid(*oid)).collect();

@@ -150,9 +150,10 @@ pub fn decide(
     });
     let compared = |id: NodeId, report: &Report| {
         let requested = Some(id) == fence.target;
-        let position = match position_counts(fence.reason, requested, report.failing) {
-            true => &report.position,
-            false => &greatest,
+        let position = if position_counts(fence.reason, requested, report.failing) {
+            &report.position
+        } else {
+            &greatest
         };
         let master = state.mastership().is_some_and(|before| before.master == id);
         let order = order(&position.tip);
@@ -165,11 +166,10 @@ pub fn decide(
     else {
         // A node that is shutting down may become master after its restart.
         let stopping = |id: &NodeId| is_meant_to_lead(state, *id);
-        return match counted.keys().any(stopping) {
-            true => ElectionOutcome::Wait,
-            false => {
-                ElectionOutcome::Alarm("none of the voters that reported may be master".into())
-            }
+        return if counted.keys().any(stopping) {
+            ElectionOutcome::Wait
+        } else {
+            ElectionOutcome::Alarm("none of the voters that reported may be master".into())
         };
     };
     let current = || state.generation().map(record_message);
@@ -274,10 +274,7 @@ fn without_rot(
 
 /// The reporter with the greatest value has every committed transaction.
 fn order(tip: &Tip) -> (Epoch, Seq) {
-    match mutants::broken(Mutant::GreatestSeqOnly) {
-        true => (Epoch(0), tip.seq),
-        false => tip.order(),
-    }
+    if mutants::broken(Mutant::GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
 }
 
 fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {

@@ -354,9 +354,10 @@ impl Health {
     ) -> FailureVotes {
         let mut opinions = FailureVotes::default();
         for &voter in voters.iter().filter(|voter| **voter != whom) {
-            let look = match voter == me {
-                true => Some(self.peer_status(whom, silence_ms, now)),
-                false => self.status_of(voter, whom, silence_ms, now),
+            let look = if voter == me {
+                Some(self.peer_status(whom, silence_ms, now))
+            } else {
+                self.status_of(voter, whom, silence_ms, now)
             };
             match look {
                 Some(PeerStatus::Refused) => opinions.refused += 1,

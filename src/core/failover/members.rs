@@ -64,9 +64,10 @@ impl Controller {
         }
         let before = out.len();
         for member in view.state.members() {
-            match view.state.is_leaving(member.id) || member.role == Role::Learner {
-                true => self.let_leave(view, member, master, out),
-                false => self.let_vote(view, member, master, out),
+            if view.state.is_leaving(member.id) || member.role == Role::Learner {
+                self.let_leave(view, member, master, out)
+            } else {
+                self.let_vote(view, member, master, out)
             }
             if out.len() > before {
                 return true;
@@ -117,24 +118,24 @@ impl Controller {
     ) {
         let (state, id) = (view.state, member.id);
         if state.voters().contains(&id) {
-            let transfer_target = match id == master {
-                true => view.best_in_step(master, |_| true),
-                false => Some(master),
-            };
+            let transfer_target =
+                if id == master { view.best_in_step(master, |_| true) } else { Some(master) };
             let Some(transfer_target) = transfer_target else { return };
             let voters = state.voters().into_iter().filter(|voter| *voter != id).collect();
-            let why = match state.is_leaving(id) {
-                true => format!("{} leaves the cluster", name(view, id)),
-                false => format!("{} becomes a learner", name(view, id)),
+            let why = if state.is_leaving(id) {
+                format!("{} leaves the cluster", name(view, id))
+            } else {
+                format!("{} becomes a learner", name(view, id))
             };
             self.change_voters(view, voters, transfer_target, why, out);
         } else if state.raft_voters().contains(&id) {
             let others = state.raft_voters().into_iter().filter(|other| *other != id);
-            match id == view.me {
-                true => out.extend(
+            if id == view.me {
+                out.extend(
                     others.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
-                ),
-                false => self.step(view, id, MemberRole::RaftLearner, out),
+                )
+            } else {
+                self.step(view, id, MemberRole::RaftLearner, out)
             }
         } else if id == view.me {
             // It was elected once more before it learned that it no longer counts.

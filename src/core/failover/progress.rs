@@ -187,9 +187,10 @@ impl Promotion {
             );
             return self.cancel(why);
         }
-        match is_new {
-            true => PromoteStep::BeginsToWait { lacks_bytes: self.lacks_bytes },
-            false => PromoteStep::Waits,
+        if is_new {
+            PromoteStep::BeginsToWait { lacks_bytes: self.lacks_bytes }
+        } else {
+            PromoteStep::Waits
         }
     }
 

@@ -45,9 +45,10 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     }
 
     pub fn worst_ms(&self) -> u64 {
-        match mutants::broken(Mutant::SilenceNeverWidens) {
-            true => 0,
-            false => self.worst_ms[0].max(self.worst_ms[1]),
+        if mutants::broken(Mutant::SilenceNeverWidens) {
+            0
+        } else {
+            self.worst_ms[0].max(self.worst_ms[1])
         }
     }
 }

@@ -26,9 +26,10 @@ impl View<'_> {
     }
 
     pub(super) fn peer_status(&self, id: NodeId) -> PeerStatus {
-        match id == self.me {
-            true => PeerStatus::Alive,
-            false => self.health.peer_status(id, self.timing.silence_ms, self.now),
+        if id == self.me {
+            PeerStatus::Alive
+        } else {
+            self.health.peer_status(id, self.timing.silence_ms, self.now)
         }
     }
 
@@ -39,9 +40,12 @@ impl View<'_> {
 
     pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
         let silence_ms = self.timing.silence_ms;
-        let beat = move |id| match id == self.me {
-            true => Some(self.own_heartbeat),
-            false => self.health.recent_heartbeat(id, silence_ms, self.now),
+        let beat = move |id| {
+            if id == self.me {
+                Some(self.own_heartbeat)
+            } else {
+                self.health.recent_heartbeat(id, silence_ms, self.now)
+            }
         };
         Links { beat, silence_ms }
     }

@@ -640,9 +640,10 @@ impl Core {
     }
 
     fn send_heartbeats(&mut self) {
-        let beat = match self.heartbeats.reports(&self.cx) {
-            true => full_heartbeat(self),
-            false => own_heartbeat(self),
+        let beat = if self.heartbeats.reports(&self.cx) {
+            full_heartbeat(self)
+        } else {
+            own_heartbeat(self)
         };
         self.heartbeats.send(&beat, &mut self.cx);
     }

@@ -257,13 +257,10 @@ pub fn start_with(
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
     let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
     if let Some(it) = &quarantined {
-        match others {
-            true => {
-                slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &it.why)
-            }
-            false => {
-                slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why)
-            }
+        if others {
+            slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &it.why)
+        } else {
+            slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why)
         }
     } else if !lost.promise && !disk.exists(promise::NAME)? {
         promise::write(&*disk, Epoch(0))?;
@@ -457,9 +454,10 @@ fn quarantine_at_start(
         )));
     }
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
-    Ok(match amnesiac {
-        true => forgotten(format!("this disk does not hold what this node has promised. {REMEDY}")),
-        false => None,
+    Ok(if amnesiac {
+        forgotten(format!("this disk does not hold what this node has promised. {REMEDY}"))
+    } else {
+        None
     })
 }
 

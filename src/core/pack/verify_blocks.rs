@@ -315,9 +315,10 @@ impl BlockVerifier {
             let bytes = &self.patches[offset];
             file.vouch(*offset, bytes);
             let mut back = vec![0; bytes.len()];
-            match file.read_at(*offset, &mut back).is_ok() && back == bytes[..] {
-                true => judged.vouched += 1,
-                false => judged.unvouched.push((*offset, bytes.clone())),
+            if file.read_at(*offset, &mut back).is_ok() && back == bytes[..] {
+                judged.vouched += 1
+            } else {
+                judged.unvouched.push((*offset, bytes.clone()))
             }
         }
         Step::Done(JobOutcome::Judged(judged))

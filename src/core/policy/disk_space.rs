@@ -52,9 +52,10 @@ pub fn check(beat: &Beat) -> Result<(), SpaceShortage> {
 
 /// Checks that `needed_bytes` are free.
 pub fn enough(free_bytes: u64, needed_bytes: u64) -> Result<(), SpaceShortage> {
-    match free_bytes >= needed_bytes {
-        true => Ok(()),
-        false => Err(SpaceShortage { free_bytes, needed_bytes }),
+    if free_bytes >= needed_bytes {
+        Ok(())
+    } else {
+        Err(SpaceShortage { free_bytes, needed_bytes })
     }
 }
 

@@ -104,18 +104,12 @@ pub fn is_ready(beat: &Beat) -> bool {
 /// since it fetches what it lacks before it opens.
 pub fn eligible(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
     electable(member, beat)?;
-    match beat.failing.is_empty() {
-        true => Ok(()),
-        false => Err(Ineligible::Failing(beat.failing.clone())),
-    }
+    if beat.failing.is_empty() { Ok(()) } else { Err(Ineligible::Failing(beat.failing.clone())) }
 }
 
 /// A drained node is never promoted, since it would hand over again.
 pub fn undrained(id: NodeId, name: &str, maintenance: &Maintenance) -> Result<(), Ineligible> {
-    match maintenance.is_drained(id) {
-        true => Err(Ineligible::Drained(name.to_owned())),
-        false => Ok(()),
-    }
+    if maintenance.is_drained(id) { Err(Ineligible::Drained(name.to_owned())) } else { Ok(()) }
 }
 
 /// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
@@ -130,9 +124,10 @@ pub fn electable(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
     }
     if let Some(it) = &beat.quarantined {
         let why = it.why.clone();
-        return Err(match it.is_recovery() {
-            true => Ineligible::Recovering(why),
-            false => Ineligible::Quarantined(why),
+        return Err(if it.is_recovery() {
+            Ineligible::Recovering(why)
+        } else {
+            Ineligible::Quarantined(why)
         });
     }
     if let Some(&BadBlocks { blocks, offset, .. }) =

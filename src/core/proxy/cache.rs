@@ -177,9 +177,10 @@ impl View for ProxyView<'_> {
     }
 
     fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
-        match self.arrived.is_some_and(|it| it.as_of != seq) {
-            true => Ok(None),
-            false => self.arrived(oid, |_| true).map(Some),
+        if self.arrived.is_some_and(|it| it.as_of != seq) {
+            Ok(None)
+        } else {
+            self.arrived(oid, |_| true).map(Some)
         }
     }
 

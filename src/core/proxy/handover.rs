@@ -234,16 +234,17 @@ impl Proxy {
             }
             return;
         }
-        match self.enrollment.sessions.is_open(conn) {
-            true => self.with_view(None, |sessions, now, view, actions| {
+        if self.enrollment.sessions.is_open(conn) {
+            self.with_view(None, |sessions, now, view, actions| {
                 sessions.reopened(conn, access, &sent, now, view, actions)
-            }),
+            })
+        } else {
             // A new session would not know what the client has in its cache.
-            false => self.out.push(Action::ClientClose {
+            self.out.push(Action::ClientClose {
                 conn,
                 reason: "its session has ended".into(),
                 limit: None,
-            }),
+            })
         }
     }
 

@@ -234,10 +234,7 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
     let is_member = |id: u64| {
         members.as_ref().is_some_and(|it| it.voters.contains(&id) || it.learners.contains(&id))
     };
-    match is_member(message.to) {
-        true => Ok(()),
-        false => Err(MessageError::OtherMembers(members)),
-    }
+    if is_member(message.to) { Ok(()) } else { Err(MessageError::OtherMembers(members)) }
 }
 
 /// Converts a message of raft-rs for sending. An empty snapshot is left out.

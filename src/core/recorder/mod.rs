@@ -168,10 +168,7 @@ impl Recorder {
         end_frame(&mut open, at);
         self.next_segment_us =
             now.mono_us + SEGMENT_EVERY_US.max(open.bytes.len() as u64 / STATE_BYTES_PER_US);
-        match open.is_spoilt {
-            true => self.spare = open.bytes,
-            false => self.open = Some(open),
-        }
+        if open.is_spoilt { self.spare = open.bytes } else { self.open = Some(open) }
     }
 
     fn end_segment(&mut self) {

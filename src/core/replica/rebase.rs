@@ -101,16 +101,18 @@ impl Head {
     fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<Head, ReplicaError> {
         let mut bytes = |at: u64, count: usize| {
             let mut bytes = vec![0; count];
-            match at.saturating_add(count as u64) <= len {
-                true => read(at, &mut bytes).map(|()| bytes),
-                false => Err(SourceError::Refused(format!("{name} ends inside its base")).into()),
+            if at.saturating_add(count as u64) <= len {
+                read(at, &mut bytes).map(|()| bytes)
+            } else {
+                Err(SourceError::Refused(format!("{name} ends inside its base")).into())
             }
         };
         let head = bytes(0, 16)?;
         let start = announced_len(&head[8..]).unwrap_or(u64::MAX).saturating_add(8);
-        let map = match head.starts_with(PREFIX) {
-            true => MapShape::parse(start, &bytes(start, MAP_HEAD)?),
-            false => None,
+        let map = if head.starts_with(PREFIX) {
+            MapShape::parse(start, &bytes(start, MAP_HEAD)?)
+        } else {
+            None
         };
         let Some(map) = map.filter(|map| map.end() <= len) else {
             let why = format!("{name} is not a Durus file, or its base is damaged");

@@ -396,15 +396,17 @@ impl Replica {
         let is_known = have.of.as_ref() == Some(&offer.identity) && !reads_all && !have.is_changed;
         let from = if is_known { end.saturating_sub(TAIL_BYTES) } else { 0 };
         let mut source = locked(source);
-        let there = match chain.is_some() && !reads_all {
-            true => None,
-            false => source.hashes(offer.id, from..end, end)?,
+        let there = if chain.is_some() && !reads_all {
+            None
+        } else {
+            source.hashes(offer.id, from..end, end)?
         };
         match (there, chain) {
             (Some(there), _) => {
-                let here = match is_known {
-                    true => tail_hash(&*have.file, end)?,
-                    false => hash_before(&have.file, end)?,
+                let here = if is_known {
+                    tail_hash(&*have.file, end)?
+                } else {
+                    hash_before(&have.file, end)?
                 };
                 Ok(there == [here])
             }

@@ -53,9 +53,10 @@ impl<W> Confirm<W> {
 
     /// A read has arrived. It takes part in the next round, not in the present one.
     pub fn ask(&mut self, waiter: W) {
-        match mutants::broken(Mutant::ReadJoinsRound) && self.pending().is_some() {
-            true => self.in_round.push(waiter),
-            false => self.next.push(waiter),
+        if mutants::broken(Mutant::ReadJoinsRound) && self.pending().is_some() {
+            self.in_round.push(waiter)
+        } else {
+            self.next.push(waiter)
         }
     }
 

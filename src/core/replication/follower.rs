@@ -199,9 +199,10 @@ impl Follower {
             State::Streaming => {
                 let room = self.window.bytes().saturating_sub(self.in_flight_bytes);
                 let behind = self.sent.seq < tip.seq && room > 0;
-                let payload = match behind {
-                    true => self.next_part(room, end_of(self.sent.seq.next())?),
-                    false => AppendPayload::Nothing,
+                let payload = if behind {
+                    self.next_part(room, end_of(self.sent.seq.next())?)
+                } else {
+                    AppendPayload::Nothing
                 };
                 let is_due = behind || self.announces(committed, awaited, now);
                 is_due.then_some(Plan { prev, number, payload, want_reply: false })

@@ -172,9 +172,10 @@ impl Place<'_> {
         let whole = u64_at(&bytes, 0) == Some(len)
             && u64_at(&record, 0) == Some(oid.0)
             && fits_record(&record);
-        match whole {
-            true => Ok(record),
-            false => wrong(&format!("the record of oid {oid} contradicts itself")),
+        if whole {
+            Ok(record)
+        } else {
+            wrong(&format!("the record of oid {oid} contradicts itself"))
         }
     }
 }

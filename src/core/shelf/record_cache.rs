@@ -61,9 +61,10 @@ impl RecordCache {
             return;
         }
         if self.buffers.back().is_none_or(|newest| newest.len() + bytes > self.buffer_bytes) {
-            let empty = match self.buffers.len() < self.buffers_max {
-                true => Vec::with_capacity(self.buffer_bytes),
-                false => self.drop_oldest(),
+            let empty = if self.buffers.len() < self.buffers_max {
+                Vec::with_capacity(self.buffer_bytes)
+            } else {
+                self.drop_oldest()
             };
             self.buffers.push_back(empty);
         }

@@ -550,9 +550,10 @@ impl Scan {
             if self.believes { Ok(()) } else { check_chain(&last.chain, bytes, &tip.chain) };
         if let Err(why) = chained {
             // If the last sectors are missing, the end of the chain itself may be zeros.
-            return match self.is_hollow(tip.offset)? {
-                true => self.end(Some(offset)).map(Some),
-                false => Err(self.corrupt(&why.to_string())),
+            return if self.is_hollow(tip.offset)? {
+                self.end(Some(offset)).map(Some)
+            } else {
+                Err(self.corrupt(&why.to_string()))
             };
         }
         if Some(tip.seq.0) != last.seq.0.checked_add(1) {

@@ -355,9 +355,10 @@ pub fn verify(prev: &Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
 /// The same with a chain that was computed while the pieces arrived (`ChainSoFar`).
 pub fn verify_made(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     let tx = parse(bytes)?;
-    match tx.chain == made {
-        true => Ok(tx),
-        false => Err(TxError::WrongChain { expected: made, found: tx.chain }),
+    if tx.chain == made {
+        Ok(tx)
+    } else {
+        Err(TxError::WrongChain { expected: made, found: tx.chain })
     }
 }
 

@@ -173,20 +173,14 @@ impl Disk for CheckedDisk {
             table.is_renamed();
             tables.insert(to.to_owned(), table);
         }
-        match is_data(from) {
-            true => self.remove_table(from),
-            false => Ok(()),
-        }
+        if is_data(from) { self.remove_table(from) } else { Ok(()) }
     }
 
     fn remove(&self, name: &str) -> Result<(), DiskError> {
         let mut tables = self.tables();
         self.disk.remove(name)?;
         tables.remove(name);
-        match is_data(name) {
-            true => self.remove_table(name),
-            false => Ok(()),
-        }
+        if is_data(name) { self.remove_table(name) } else { Ok(()) }
     }
 
     fn list(&self) -> Result<Vec<String>, DiskError> {

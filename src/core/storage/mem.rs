@@ -170,9 +170,10 @@ impl DiskFile for MemFile {
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        match self.disk.evicted.load(Ordering::Relaxed) {
-            true => Err(DiskError::NotCached { name: self.name.clone(), offset }),
-            false => self.read_at(offset, buf),
+        if self.disk.evicted.load(Ordering::Relaxed) {
+            Err(DiskError::NotCached { name: self.name.clone(), offset })
+        } else {
+            self.read_at(offset, buf)
         }
     }
 

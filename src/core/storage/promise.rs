@@ -39,23 +39,19 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
     let file = disk.open(NAME)?;
     let promised = whole_copies(&*file)?.ok_or(PromiseError::Damaged)?;
     // It may have been read from the page cache, after a process was killed before its sync, or its sync failed.
-    match mutants::broken(Mutant::PromiseFromCache) {
-        true => {
-            file.sync()?;
-            disk.sync_dir()?;
-        }
+    if mutants::broken(Mutant::PromiseFromCache) {
+        file.sync()?;
+        disk.sync_dir()?;
+    } else {
         // This also makes the name durable.
-        false => write_new(disk, promised)?,
+        write_new(disk, promised)?
     }
     Ok(Some(promised))
 }
 
 /// The promise of a node that is stopped, without changing anything. `None` also if it is damaged.
 pub fn look(disk: &dyn Disk) -> Result<Option<Epoch>, DiskError> {
-    match disk.exists(NAME)? {
-        true => whole_copies(&*disk.open(NAME)?),
-        false => Ok(None),
-    }
+    if disk.exists(NAME)? { whole_copies(&*disk.open(NAME)?) } else { Ok(None) }
 }
 
 /// Makes the promise durable.

@@ -292,10 +292,7 @@ fn perform_one(disk: &dyn Disk, task: DiskTask) -> Result<TaskDone, DiskError> {
             }
             whole::while_removed(|| {
                 disk.set_link(CURRENT, &target)?;
-                match mutants::broken(Mutant::FlipNotDurable) {
-                    true => Ok(()),
-                    false => disk.sync_dir(),
-                }
+                if mutants::broken(Mutant::FlipNotDurable) { Ok(()) } else { disk.sync_dir() }
             })?;
         }
         DiskTask::Create { name } => {

@@ -58,9 +58,10 @@ impl FromStr for DurusAddress {
         if name.is_empty() || name.len() > UNIX_NAME_BYTES_MAX || name.contains(char::is_control) {
             return Err(AddressError::UnixName(text.to_owned()));
         }
-        Ok(match text.starts_with('@') {
-            true => DurusAddress::Abstract(name.to_string()),
-            false => DurusAddress::Path(PathBuf::from(name)),
+        Ok(if text.starts_with('@') {
+            DurusAddress::Abstract(name.to_string())
+        } else {
+            DurusAddress::Path(PathBuf::from(name))
         })
     }
 }

@@ -112,9 +112,10 @@ pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
         let port = options.port.checked_add(plus).ok_or_else(|| invalid(key, why()));
         port.map(|port| format!("{HOST}:{port}"))
     };
-    let durus = match options.address.is_empty() {
-        false => options.address.iter().map(|given| socket(given)).collect::<Result<_, _>>()?,
-        true => vec![tcp(&options.host, options.port)],
+    let durus = if options.address.is_empty() {
+        vec![tcp(&options.host, options.port)]
+    } else {
+        options.address.iter().map(|given| socket(given)).collect::<Result<_, _>>()?
     };
     let member = RawMember {
         id: 1,

@@ -361,9 +361,10 @@ impl Disk for PosixDisk {
                 if error.kind() == io::ErrorKind::NotFound && *dir != self.root {
                     continue;
                 }
-                match is_lost {
-                    true => *syncing = Some(error.to_string()),
-                    false => self.shared.table().changed.extend(changed.iter().cloned()),
+                if is_lost {
+                    *syncing = Some(error.to_string())
+                } else {
+                    self.shared.table().changed.extend(changed.iter().cloned())
                 }
                 return Err(failed("sync directory", dir)(error));
             }

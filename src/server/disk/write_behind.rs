@@ -212,9 +212,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(1));
             let mut done = self.done.lock().unwrap();
             done.push(what);
-            match done.len() == self.fails_at {
-                true => Err(disk_error(what, self.name(), io::Error::other("no room"))),
-                false => Ok(()),
+            if done.len() == self.fails_at {
+                Err(disk_error(what, self.name(), io::Error::other("no room")))
+            } else {
+                Ok(())
             }
         }
     }

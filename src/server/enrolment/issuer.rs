@@ -326,9 +326,10 @@ impl Issuer {
             authority.revoke_all(&bundle.revoked_in(lists)?)?;
         }
         let (_, bundle) = self.open()?;
-        let is_due = match caller.is_from(bundle.newest()) {
-            true => caller.is_due(),
-            false => self.trusted.is_some_and(|since| since.elapsed() >= STEP),
+        let is_due = if caller.is_from(bundle.newest()) {
+            caller.is_due()
+        } else {
+            self.trusted.is_some_and(|since| since.elapsed() >= STEP)
         };
         let may_renew = if is_node { is_member } else { caller.renews_itself };
         let certificate =

@@ -100,10 +100,7 @@ impl Connection {
 
 fn rest(mut bytes: Bytes, written: usize) -> UnsentBytes {
     bytes.advance(written);
-    match bytes.is_empty() {
-        true => UnsentBytes::Nothing,
-        false => UnsentBytes::Rest(bytes),
-    }
+    if bytes.is_empty() { UnsentBytes::Nothing } else { UnsentBytes::Rest(bytes) }
 }
 
 fn seal(sealer: &Mutex<Records>, plain: &[u8]) -> io::Result<Bytes> {

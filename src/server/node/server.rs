@@ -139,13 +139,15 @@ pub fn serve<M: Machine>(
         &mut outlets,
     );
     let exit = exit.expect("the outlets hold a sender, so the loop ends only by an exit");
-    match exit.failed {
-        true => error!(log, "node has failed and stops"; "why" => &exit.reason),
-        false => info!(log, "node stops"; "why" => &exit.reason),
+    if exit.failed {
+        error!(log, "node has failed and stops"; "why" => &exit.reason)
+    } else {
+        info!(log, "node stops"; "why" => &exit.reason)
     }
-    match exit.again {
-        true => systemd::waiting(&format!("starting again: {}", exit.reason)),
-        false => systemd::stopping(&exit.reason),
+    if exit.again {
+        systemd::waiting(&format!("starting again: {}", exit.reason))
+    } else {
+        systemd::stopping(&exit.reason)
     }
     stop.give();
     let (is_durable, mut links) = outlets.close(!exit.failed);

@@ -234,9 +234,10 @@ impl Handover {
 
     /// For the core's thread, after `Action::StartAgain`. Returns only if the handover has failed.
     pub fn carry_out(&self, proxy: &mut Proxy, signals: &Signals) {
-        let Err(error) = match signals.have_asked_to_stop() {
-            true => Err(io::Error::other(HandoverError::NotServing)),
-            false => self.pack(proxy).and_then(exec),
+        let Err(error) = if signals.have_asked_to_stop() {
+            Err(io::Error::other(HandoverError::NotServing))
+        } else {
+            self.pack(proxy).and_then(exec)
         };
         self.failed.send(error.to_string()).expect("this has the receiver");
     }

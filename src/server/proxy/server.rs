@@ -324,9 +324,10 @@ impl Wiring {
             )
             .await?;
         }
-        match all.is_empty() {
-            true => Err(ProxyError::NoListener),
-            false => Ok(all.into_iter().map(|(bound, rules)| (Arc::new(bound), rules)).collect()),
+        if all.is_empty() {
+            Err(ProxyError::NoListener)
+        } else {
+            Ok(all.into_iter().map(|(bound, rules)| (Arc::new(bound), rules)).collect())
         }
     }
 

@@ -126,9 +126,10 @@ pub fn run(args: Args) -> ExitCode {
 
 /// The option for another directory than the default one.
 fn option(dir: &Path) -> String {
-    match dir == Path::new("certs") {
-        true => String::new(),
-        false => format!(" --dir {}", quoted(&dir.to_string_lossy())),
+    if dir == Path::new("certs") {
+        String::new()
+    } else {
+        format!(" --dir {}", quoted(&dir.to_string_lossy()))
     }
 }
 
@@ -258,8 +259,9 @@ fn show_all(dir: &Path) -> Result<String, SecurityError> {
         show(path).unwrap_or_else(|error| format!("{}: not valid: {error}", path.display()))
     });
     let lines: Vec<String> = lines.collect();
-    match lines.is_empty() {
-        true => Ok(format!("{} has no certificates yet: packmaster cert node NAME", dir.display())),
-        false => Ok(lines.join("\n")),
+    if lines.is_empty() {
+        Ok(format!("{} has no certificates yet: packmaster cert node NAME", dir.display()))
+    } else {
+        Ok(lines.join("\n"))
     }
 }

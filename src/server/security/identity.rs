@@ -105,11 +105,12 @@ fn is_name(text: &str) -> bool {
 
 /// `what` is named in the error.
 pub fn check_name(what: &str, name: &str) -> Result<(), SecurityError> {
-    match is_name(name) {
-        true => Ok(()),
-        false => Err(SecurityError::Name(format!(
+    if is_name(name) {
+        Ok(())
+    } else {
+        Err(SecurityError::Name(format!(
             "{name:?} cannot be the name of {what} in a certificate: use 1 to 64 letters, digits, '-', '_', '.' or '@'"
-        ))),
+        )))
     }
 }
 

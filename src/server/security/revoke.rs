@@ -166,9 +166,8 @@ impl Authority {
                 serials.insert(parsed.raw_serial().to_vec());
             }
         }
-        match serials.is_empty() {
-            false => Ok(serials),
-            true => Err(SecurityError::Name(format!(
+        if serials.is_empty() {
+            Err(SecurityError::Name(format!(
                 "this certificate was made by {}, not by the authority in {}, which cannot revoke it: add the revocation \
                  list of that authority to {LISTS} beside the nodes' ca.pem",
                 all.first().map_or_else(
@@ -176,7 +175,9 @@ impl Authority {
                     |it| parse(it).map(|it| it.issuer().to_string())
                 )?,
                 self.directory.display()
-            ))),
+            )))
+        } else {
+            Ok(serials)
         }
     }
 }

@@ -45,9 +45,10 @@ async fn answer(
     next: Next,
 ) -> Response {
     let is_open = open.iter().any(|path| path == request.uri().path());
-    let mut response = match reader.is_administrator || is_open {
-        true => next.run(request).await,
-        false => (StatusCode::FORBIDDEN, FORBIDDEN).into_response(),
+    let mut response = if reader.is_administrator || is_open {
+        next.run(request).await
+    } else {
+        (StatusCode::FORBIDDEN, FORBIDDEN).into_response()
     };
     // The reason may contain chains, addresses and paths.
     if !reader.is_administrator && response.status().is_server_error() {

@@ -197,10 +197,7 @@ async fn reply(ask: impl RequestFn, verb: Verb) -> Result<AdminReply, NoStatus> 
     let request = AdminRequest { id: 0, asked_by: "http".to_owned(), verb: Some(verb) };
     let in_time = tokio::time::timeout(ANSWER_MAX, ask(request)).await;
     let reply = in_time.map_err(|_| NoStatus::NoAnswer)?;
-    match reply.json.is_empty() {
-        true => Err(NoStatus::Refused(reply.message)),
-        false => Ok(reply),
-    }
+    if reply.json.is_empty() { Err(NoStatus::Refused(reply.message)) } else { Ok(reply) }
 }
 
 #[cfg(test)]

@@ -205,9 +205,10 @@ impl Drain for Filter {
         if !levels.passes(room, level, now) {
             return Ok(());
         }
-        let suppressed = match level == Level::Critical || room == rooms::DECISIONS {
-            true => Some(0),
-            false => lock(rates).admit((record.file(), record.line()), level, now),
+        let suppressed = if level == Level::Critical || room == rooms::DECISIONS {
+            Some(0)
+        } else {
+            lock(rates).admit((record.file(), record.line()), level, now)
         };
         match suppressed {
             None => Ok(()),

@@ -210,9 +210,10 @@ impl Sender {
         const INTERNAL: u8 = 1;
         let Span { trace, name, wall_us: (start, end), .. } = span;
         let id = |of: &str| HEXLOWER.encode(&Sha1::digest(format!("{trace} {of}"))[..8]);
-        let (own, parent) = match span.is_root {
-            true => (id("root"), String::new()),
-            false => (id(&format!("{} {name} {start}", self.node)), id("root")),
+        let (own, parent) = if span.is_root {
+            (id("root"), String::new())
+        } else {
+            (id(&format!("{} {name} {start}", self.node)), id("root"))
         };
         json!({
             "traceId": format!("{trace:032x}"),

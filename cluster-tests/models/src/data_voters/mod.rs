@@ -66,9 +66,10 @@ impl DataVoters {
         let settled = self.voters(w, w.settled);
         let read = if self.on(Rule::SettledReads) { settled } else { self.voters(w, w.epoch) };
         let current = self.mask(|node| at(node).disk != Disk::Retired);
-        let size = match self.on(Rule::RetiredStaysInSize) {
-            true => read.count_ones(),
-            false => (read & current).count_ones(),
+        let size = if self.on(Rule::RetiredStaysInSize) {
+            read.count_ones()
+        } else {
+            (read & current).count_ones()
         };
         let enough = read_quorum(size) - u32::from(!self.on(Rule::ReadQuorum));
         let heard = if self.on(Rule::SettledReport) { read } else { current };

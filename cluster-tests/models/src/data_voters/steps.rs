@@ -81,9 +81,10 @@ impl DataVoters {
     /// The report of the newest master suffices alone.
     pub(super) fn is_newest_master(&self, w: &World, node: u8) -> bool {
         let it = &w.nodes[usize::from(node)];
-        match self.on(Rule::BootCounts) {
-            true => it.master == w.epoch,
-            false => it.was_master == w.epoch && it.log.last_epoch() == w.epoch,
+        if self.on(Rule::BootCounts) {
+            it.master == w.epoch
+        } else {
+            it.was_master == w.epoch && it.log.last_epoch() == w.epoch
         }
     }
 
@@ -99,10 +100,8 @@ impl DataVoters {
     /// The greatest position that was reported, and a file that has it.
     pub(super) fn floor(&self, w: &World, reports: u8) -> Option<Log> {
         let counted = (0..).zip(&w.nodes).filter(|(node, _)| reports & bit(*node) != 0);
-        let positions = counted.map(|(_, it)| match self.on(Rule::FloorHeld) {
-            true => it.report - 1,
-            false => it.log.order(),
-        });
+        let positions = counted
+            .map(|(_, it)| if self.on(Rule::FloorHeld) { it.report - 1 } else { it.log.order() });
         let floor = positions.max()?;
         let files = w.nodes[..self.scope.nodes].iter().filter(|node| node.disk != Disk::Retired);
         files.map(|node| node.log).find(|log| log.has(floor)).map(|log| log.prefix(floor & 15))

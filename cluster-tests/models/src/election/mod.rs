@@ -324,9 +324,10 @@ impl Model for Election {
     type Action = Step;
 
     fn init_states(&self) -> Vec<World> {
-        match self.scope.seeds.is_empty() {
-            true => vec![self.beginning()],
-            false => self.scope.seeds.iter().map(|seed| self.walk(seed)).collect(),
+        if self.scope.seeds.is_empty() {
+            vec![self.beginning()]
+        } else {
+            self.scope.seeds.iter().map(|seed| self.walk(seed)).collect()
         }
     }
 

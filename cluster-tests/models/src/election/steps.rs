@@ -405,10 +405,7 @@ impl Election {
 
     /// Whether the other rank of the same two numbers is greater.
     pub(super) fn greater(&self, a: u8, b: u8) -> bool {
-        match self.on(Rule::GreatestByEpoch) {
-            true => a > b,
-            false => by_seq(a) > by_seq(b),
-        }
+        if self.on(Rule::GreatestByEpoch) { a > b } else { by_seq(a) > by_seq(b) }
     }
 
     /// Forgets what can have no effect any more, and sorts the nodes: fewer states for the same behaviour.

@@ -73,9 +73,10 @@ impl Packs {
             Command::Seal { pack, drops, .. } => {
                 let names = pack == w.pack.id || !self.on(Rule::SealNamesPack);
                 if w.pack.id == 0 || w.pack.seal_of != 0 || !names {
-                    self.saw(match w.pack.id != 0 && pack != w.pack.id {
-                        true => Point::LateSealRefused,
-                        false => Point::RepeatRefused,
+                    self.saw(if w.pack.id != 0 && pack != w.pack.id {
+                        Point::LateSealRefused
+                    } else {
+                        Point::RepeatRefused
                     });
                     return;
                 }
@@ -104,9 +105,10 @@ impl Packs {
             return;
         }
         if w.index > 0 {
-            self.saw(match w.again != 0 {
-                true => Point::StartedAgainAfterElection,
-                false => Point::CancelledAndStartedAgain,
+            self.saw(if w.again != 0 {
+                Point::StartedAgainAfterElection
+            } else {
+                Point::CancelledAndStartedAgain
             });
         }
         w.index += 1;
@@ -142,9 +144,12 @@ impl Packs {
         if !known || !self.on(Rule::OneVoteEach) {
             *word = (*word + 1).min(NODES as u8);
         }
-        let votes = |pack: &Pack, base: u8| match self.on(Rule::OneVoteEach) {
-            true => pack.builds.iter().filter(|built| **built == base).count() as u8,
-            false => pack.words[usize::from(base % 2)],
+        let votes = |pack: &Pack, base: u8| {
+            if self.on(Rule::OneVoteEach) {
+                pack.builds.iter().filter(|built| **built == base).count() as u8
+            } else {
+                pack.words[usize::from(base % 2)]
+            }
         };
         if pack.agreed == 0 {
             pack.agreed = base;

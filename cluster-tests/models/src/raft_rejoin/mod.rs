@@ -207,9 +207,12 @@ impl RaftRejoin {
         // Earlier leaders may have sent some.
         let leaders = (1..).zip(&w.sent[1..]).filter(|(_, sent)| sent.led);
         let mut sent: Vec<_> = leaders
-            .map(|(term, sent)| match self.on(Rule::EntryCommitted) {
-                true => (term, sent.log.prefix(sent.commit)),
-                false => (term, sent.log),
+            .map(|(term, sent)| {
+                if self.on(Rule::EntryCommitted) {
+                    (term, sent.log.prefix(sent.commit))
+                } else {
+                    (term, sent.log)
+                }
             })
             .collect();
         let committed = w.sent.iter().max_by_key(|sent| sent.commit);
@@ -223,13 +226,14 @@ impl RaftRejoin {
     fn rejoins(&self, w: &World, node: u8, out: &mut Vec<Step>) {
         let it = &w.nodes[usize::from(node)];
         for (term, applied) in self.sent_snapshots(w) {
-            let entry = match self.on(Rule::BootCompared) {
-                true => applied.rejoin(it.rejoining),
+            let entry = if self.on(Rule::BootCompared) {
+                applied.rejoin(it.rejoining)
+            } else {
                 // `lost` has the last loss, too.
-                false => (1..=w.losses)
+                (1..=w.losses)
                     .filter(|loss| it.lost & bit(*loss) != 0)
                     .filter_map(|loss| applied.rejoin(loss))
-                    .min(),
+                    .min()
             };
             let least = match self.off[..] {
                 [Rule::EntryAwaited] => Some(0),
@@ -291,10 +295,7 @@ impl Model for RaftRejoin {
                 self.rejoins(w, node, out);
             }
             if w.losses < self.scope.losses && node < self.scope.nodes {
-                out.push(match self.scope.old_disk {
-                    true => Step::Replace(node),
-                    false => Step::Lose(node),
-                });
+                out.push(if self.scope.old_disk { Step::Replace(node) } else { Step::Lose(node) });
             }
         }
     }

@@ -135,10 +135,7 @@ impl RaftVoters {
 
     /// The commit index that the disk is sure to have.
     pub(super) fn kept(&self, node: &Node) -> u8 {
-        match self.on(Rule::CommitWithEntry) {
-            true => node.log.last().known,
-            false => 0,
-        }
+        if self.on(Rule::CommitWithEntry) { node.log.last().known } else { 0 }
     }
 
     fn crash(&self, w: &mut World, node: u8) {

@@ -114,9 +114,12 @@ impl Switch {
 
     fn elections(&self, w: &World, out: &mut Vec<Step>) {
         let at = |node: u8| &w.nodes[usize::from(node)];
-        let has_next = |node: u8| match self.on(Rule::BaseAgreed) {
-            true => at(node).reported_next == w.pack.agreed,
-            false => at(node).reported_next.is_there(),
+        let has_next = |node: u8| {
+            if self.on(Rule::BaseAgreed) {
+                at(node).reported_next == w.pack.agreed
+            } else {
+                at(node).reported_next.is_there()
+            }
         };
         for some in 1..bit(NODES as u8) {
             let members = (0..NODES as u8).filter(|node| some & bit(*node) != 0);
@@ -134,9 +137,10 @@ impl Switch {
                 if switch && !(has_next(winner) && has_all) {
                     continue;
                 }
-                let floor = match switch && !self.on(Rule::SwitchTakesGreatest) {
-                    true => at(winner).report - 1,
-                    false => greatest - 1,
+                let floor = if switch && !self.on(Rule::SwitchTakesGreatest) {
+                    at(winner).report - 1
+                } else {
+                    greatest - 1
                 };
                 let step = Step::Elect { winner, holder, floor, switch };
                 if !out.contains(&step) {

@@ -77,10 +77,9 @@ fn operation(name: &'static str, before: Vec<u8>, after: Vec<u8>, rebase: bool) 
     let (first, source, wanted) = (before.clone(), after.clone(), after);
     Operation {
         name,
-        before: Box::new(move |disk| match first.is_empty() {
-            true => Ok(()),
-            false => put(&**disk, COPY, &first),
-        }),
+        before: Box::new(
+            move |disk| if first.is_empty() { Ok(()) } else { put(&**disk, COPY, &first) },
+        ),
         act: Box::new(move |disk, acked| {
             replicate(disk, &source, rebase)?;
             *acked = 1;

@@ -125,10 +125,11 @@ impl DiskState {
         if inode.durable.is_empty() {
             return None;
         }
-        let at = match rng.chance(300) {
+        let at = if rng.chance(300) {
             // The end of a file has the newest transactions, so it is hit more often.
-            true => inode.durable.len() - 1 - rng.index(inode.durable.len().min(200)),
-            false => rng.index(inode.durable.len()),
+            inode.durable.len() - 1 - rng.index(inode.durable.len().min(200))
+        } else {
+            rng.index(inode.durable.len())
         };
         let bit = 1 << rng.below(8);
         inode.flip(at, bit);
@@ -215,10 +216,7 @@ impl DiskState {
         let index = *candidates.get(rng.index(candidates.len()))?;
         let Synced { number, offset, data, before } = self.synced.remove(index)?;
         let numbers: Vec<u64> = self.inodes.keys().copied().collect();
-        let target = match rng.chance(500) {
-            true => number,
-            false => numbers[rng.index(numbers.len())],
-        };
+        let target = if rng.chance(500) { number } else { numbers[rng.index(numbers.len())] };
         let inode = self.inodes.get_mut(&number)?;
         let mut old = before;
         old.resize(data.len(), 0);

@@ -207,9 +207,10 @@ impl DiskState {
     /// An offset some sectors away from `offset`, but not beyond `last`.
     pub(super) fn astray(&mut self, offset: u64, last: u64) -> u64 {
         let sectors = self.troubles.dice.between(1, 9) * SECTOR as u64;
-        match self.troubles.dice.chance(500) {
-            true => offset.saturating_sub(sectors),
-            false => (offset + sectors).min(last),
+        if self.troubles.dice.chance(500) {
+            offset.saturating_sub(sectors)
+        } else {
+            (offset + sectors).min(last)
         }
     }
 

@@ -87,10 +87,7 @@ impl DiskLayer for WatchedDisk {
     }
 
     fn on_sync_dir(&self) -> Result<(), DiskError> {
-        match self.notes.note(DIRECTORY.to_string()) {
-            true => self.inner.sync_dir(),
-            false => Ok(()),
-        }
+        if self.notes.note(DIRECTORY.to_string()) { self.inner.sync_dir() } else { Ok(()) }
     }
 }
 
@@ -111,9 +108,6 @@ impl FileLayer for WatchedFile {
     }
 
     fn on_sync(&self) -> Result<(), DiskError> {
-        match self.notes.note(format!("sync {}", self.name())) {
-            true => self.inner.sync(),
-            false => Ok(()),
-        }
+        if self.notes.note(format!("sync {}", self.name())) { self.inner.sync() } else { Ok(()) }
     }
 }

@@ -200,9 +200,10 @@ impl Ledger {
     pub fn on_elect(&mut self, leader: usize, elect: &Elect) {
         let reported: BTreeSet<u64> = elect.reported.iter().copied().collect();
         self.voters.on_elect(elect);
-        let is_of = |id: &u64| match *id as usize == leader + 1 {
-            true => [0, elect.lives].contains(&self.disks[leader].says.boot),
-            false => {
+        let is_of = |id: &u64| {
+            if *id as usize == leader + 1 {
+                [0, elect.lives].contains(&self.disks[leader].says.boot)
+            } else {
                 let boots = self.boots.get(&(elect.epoch, *id));
                 boots.is_some_and(|boots| boots.contains(&elect.lives))
             }

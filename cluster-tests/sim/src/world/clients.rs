@@ -288,9 +288,10 @@ impl World {
                     .unwrap_or_else(|why| panic!("client c{}: {why}", self.clients[client].id));
                 self.check_oids(client);
                 if answered {
-                    let after = match self.rng.chance(40) {
-                        true => self.rng.between(10_000, 400_000),
-                        false => self.rng.delay(20, 20_000),
+                    let after = if self.rng.chance(40) {
+                        self.rng.between(10_000, 400_000)
+                    } else {
+                        self.rng.delay(20, 20_000)
                     };
                     self.turn(client, after);
                 }

@@ -111,9 +111,10 @@ impl World {
         self.ledger.on_raft_write(node, &record);
         let result = self.process(node).raft_log.append(&record);
         // After a failed append, the content of the log on the disk is unknown.
-        match result.is_ok() {
-            true => self.ledger.on_raft_record(node, &record),
-            false => self.ledger.raft_log_lost(node),
+        if result.is_ok() {
+            self.ledger.on_raft_record(node, &record)
+        } else {
+            self.ledger.raft_log_lost(node)
         }
         if self.fuse_burnt(node) {
             return;

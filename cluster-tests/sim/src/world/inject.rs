@@ -31,9 +31,10 @@ impl World {
             self.schedule.next(&mut self.rng, self.hosts.len(), self.options.clients);
         self.at(wait, Event::Fault);
         let live = self.options.live_rot_permille;
-        let fault = match live > 0 && self.rng.chance(live) {
-            true => self.schedule.live_rot(&mut self.rng),
-            false => fault,
+        let fault = if live > 0 && self.rng.chance(live) {
+            self.schedule.live_rot(&mut self.rng)
+        } else {
+            fault
         };
         let Some(fault) = fault.filter(|_| self.now >= self.calm_until) else { return };
         if self.inject(&fault) {
@@ -341,14 +342,13 @@ impl World {
         if !self.hosts[node].medium.lock().vanish(what) {
             return false;
         }
-        match what.is_final() {
-            true => {
-                self.ledger.disk_damaged(node, DiskCondition::Forgotten);
-                // If its promise and its Raft log are gone too, the node makes a new identity, which is random.
-                self.hosts[node].disk_uuid[0] ^= 0x80;
-                self.hosts[node].out = Some(format!("its disk has lost its {what:?}"));
-            }
-            false => self.ledger.disk_damaged(node, DiskCondition::Damaged),
+        if what.is_final() {
+            self.ledger.disk_damaged(node, DiskCondition::Forgotten);
+            // If its promise and its Raft log are gone too, the node makes a new identity, which is random.
+            self.hosts[node].disk_uuid[0] ^= 0x80;
+            self.hosts[node].out = Some(format!("its disk has lost its {what:?}"));
+        } else {
+            self.ledger.disk_damaged(node, DiskCondition::Damaged)
         }
         if let LostFile::RaftLog = what {
             self.ledger.votes_lost(node);

@@ -103,9 +103,10 @@ impl World {
         if !provable && self.rng.chance(500) {
             return false;
         }
-        self.count(match provable {
-            true => "most files damaged, and nothing missing",
-            false => "most files damaged, and something may be missing",
+        self.count(if provable {
+            "most files damaged, and nothing missing"
+        } else {
+            "most files damaged, and something may be missing"
         });
         let in_place =
             |(end, at): &(&End, &Option<usize>)| at.is_some_and(|at| end.repairable.contains(&at));
@@ -158,9 +159,10 @@ impl World {
         let mut flips = vec![None; nodes];
         for node in order.into_iter().take(damaged.min(nodes - 1)) {
             let End { proof_at, len, .. } = ends[node];
-            flips[node] = Some(match unknown {
-                true => proof_at + self.rng.index(len - proof_at),
-                false => self.rng.index(len),
+            flips[node] = Some(if unknown {
+                proof_at + self.rng.index(len - proof_at)
+            } else {
+                self.rng.index(len)
             });
         }
         flips

@@ -95,9 +95,10 @@ impl World {
         let others = Vec::from_iter(
             (0..self.hosts.len()).filter(|other| *other != node && self.rng.chance(850)),
         );
-        let obstacle = match self.rng.chance(150) {
-            true => Obstacle::Lane([Lane::Control, Lane::Bulk][self.rng.index(2)]),
-            false => self.any_obstacle(),
+        let obstacle = if self.rng.chance(150) {
+            Obstacle::Lane([Lane::Control, Lane::Bulk][self.rng.index(2)])
+        } else {
+            self.any_obstacle()
         };
         let ways = self.ways_around(node, &others, obstacle);
         let lasts_us = self.rng.between(500_000, 7_000_000);

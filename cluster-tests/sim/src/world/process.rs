@@ -291,17 +291,19 @@ impl World {
             mine.era += 1;
             mine.held.clear();
             let era = self.link(peer, node).era;
-            let after = match power {
-                true => self.rng.between(500_000, 3_000_000),
-                false => self.rng.between(100, 3000),
+            let after = if power {
+                self.rng.between(500_000, 3_000_000)
+            } else {
+                self.rng.between(100, 3000)
             };
             self.at(after, Event::LinkLost { from: peer, to: node, era });
         }
         if let Some(process) = process {
             for (conn, client) in process.conns {
-                let after = match power {
-                    true => self.rng.between(10_000, 2_000_000),
-                    false => self.rng.between(100, 2000),
+                let after = if power {
+                    self.rng.between(10_000, 2_000_000)
+                } else {
+                    self.rng.between(100, 2000)
                 };
                 self.at(after, Event::ToClient { client, conn, bytes: None });
             }

@@ -132,9 +132,10 @@ impl World {
         for _ in 0..WATCHED_US / ASK_EVERY_US {
             let (own, masters) = (self.status_of(node), self.status_of(self.healthy_master()));
             // An old master that hears nothing cannot know that it was replaced.
-            let claims_progress = match own.master == Some(own.answered_by.clone()) {
-                true => own.verdict != Verdict::Unavailable,
-                false => own.nodes[node].in_step,
+            let claims_progress = if own.master == Some(own.answered_by.clone()) {
+                own.verdict != Verdict::Unavailable
+            } else {
+                own.nodes[node].in_step
             };
             assert!(
                 !claims_progress && !masters.nodes[node].in_step && is_ready(&own).is_err(),

@@ -26,9 +26,10 @@ impl World {
             self.local_at = Some(self.now);
         }
         self.all_ever |= settings.contains(&Durability::All);
-        match settings.iter().all(|setting| *setting == Durability::All) {
-            true => _ = self.all_since.get_or_insert(self.now),
-            false => self.all_since = None,
+        if settings.iter().all(|setting| *setting == Durability::All) {
+            _ = self.all_since.get_or_insert(self.now)
+        } else {
+            self.all_since = None
         }
     }
 
@@ -127,9 +128,10 @@ impl World {
         let process = self.process(node);
         process.busy = false;
         let mono_us = clocks.at(now, process.started_us).mono_us;
-        let wait = match process.inbox.is_empty() {
-            true => process.core.deadline().saturating_sub(mono_us),
-            false => 0,
+        let wait = if process.inbox.is_empty() {
+            process.core.deadline().saturating_sub(mono_us)
+        } else {
+            0
         };
         let wait = clocks.until_mono(wait.min(2_000_000));
         self.wake_soon(node, wait.clamp(20, 1_000_000));

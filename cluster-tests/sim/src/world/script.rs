@@ -357,9 +357,10 @@ impl World {
     pub(super) fn scripted_disk(&mut self, disk: Arc<SimDisk>) -> Arc<dyn Disk> {
         let Some(run) = self.script.as_mut().filter(|run| run.lying) else { return disk };
         let liar = WatchedDisk::new(disk);
-        match run.armed {
-            true => liar.begin(SkippedSyncs::Syncs),
-            false => run.liars.push(liar.clone()),
+        if run.armed {
+            liar.begin(SkippedSyncs::Syncs)
+        } else {
+            run.liars.push(liar.clone())
         }
         liar
     }

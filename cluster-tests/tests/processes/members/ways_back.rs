@@ -179,9 +179,10 @@ fn all_restart(name: &str, harm: impl FnOnce(&Cluster, [usize; 2])) -> (Fixture,
     let (master, slaves) = fixture.slaves();
     for i in [slaves[0], slaves[1], master] {
         fixture.harm(i);
-        match i == master {
-            true => _ = fixture.cluster.terminate(i),
-            false => fixture.cluster.kill(i),
+        if i == master {
+            _ = fixture.cluster.terminate(i)
+        } else {
+            fixture.cluster.kill(i)
         }
         fixture.cluster.nodes[i].forget_import();
     }

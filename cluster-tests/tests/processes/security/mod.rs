@@ -74,9 +74,10 @@ fn told(heard: &Value) -> String {
         .collect();
     let hello = Hello::decode(bytes.as_slice()).expect("a hello");
     let knows_members = !hello.members.is_empty();
-    match hello.refused.is_empty() {
-        true => format!("accepted, and told the members: {knows_members}"),
-        false => hello.refused,
+    if hello.refused.is_empty() {
+        format!("accepted, and told the members: {knows_members}")
+    } else {
+        hello.refused
     }
 }
 

@@ -133,9 +133,12 @@ node.name
     }
 
     fn configuration(&self, node: &NodePlan) -> RawConfig {
-        let member = |other: &NodePlan| match self.is_relayed && other.id != node.id {
-            true => RawMember { peer: relay::address(node, other), ..other.member() },
-            false => other.member(),
+        let member = |other: &NodePlan| {
+            if self.is_relayed && other.id != node.id {
+                RawMember { peer: relay::address(node, other), ..other.member() }
+            } else {
+                other.member()
+            }
         };
         RawConfig {
             cluster: CLUSTER.to_owned(),

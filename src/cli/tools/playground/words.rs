@@ -87,9 +87,10 @@ fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
     // ctl tries the first three default ports by itself.
     let usual = ["127.0.0.1:3972", "127.0.0.1:3973", "127.0.0.1:3974"];
-    match peers.iter().all(|peer| usual.contains(peer)) {
-        true => String::new(),
-        false => format!("--node {} ", peers.join(",")),
+    if peers.iter().all(|peer| usual.contains(peer)) {
+        String::new()
+    } else {
+        format!("--node {} ", peers.join(","))
     }
 }
 

@@ -137,9 +137,10 @@ fn create_lists(client: &mut Client, count: usize) -> io::Result<Vec<u64>> {
     let root = [ROOT_BEFORE, &lists, ROOT_AFTER].concat();
     let mut records = vec![(0, whole(0, &root, &heads))];
     records.extend(heads.iter().map(|oid| Page::default().record(*oid)));
-    match is_first && client.commit(&records)? == Committed::Yes {
-        true => Ok(heads),
-        false => Err(broken("another client has created the root".into())),
+    if is_first && client.commit(&records)? == Committed::Yes {
+        Ok(heads)
+    } else {
+        Err(broken("another client has created the root".into()))
     }
 }
 

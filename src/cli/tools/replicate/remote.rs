@@ -347,9 +347,10 @@ impl Source for Remote {
         if from < to && data.is_empty() {
             return Ok(None);
         }
-        match rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
-            true => Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect())),
-            false => Err(self.lost("sent other hashes than requested")),
+        if rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
+            Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect()))
+        } else {
+            Err(self.lost("sent other hashes than requested"))
         }
     }
 

@@ -251,13 +251,14 @@ fn tell_damage(
         _ => {}
     }
     let name = quoted(&path.display().to_string());
-    match repairs_itself {
-        true => writeln!(out, "next: packmaster shelf repair {name}")?,
-        false => writeln!(
+    if repairs_itself {
+        writeln!(out, "next: packmaster shelf repair {name}")?
+    } else {
+        writeln!(
             out,
             "next: packmaster shelf repair {name} --from COPY  # a copy from another node, a replica or a backup. (A \
              file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf salvage {name}"
-        )?,
+        )?
     }
     Ok(())
 }

@@ -77,9 +77,10 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         if is_first_start(view) {
             return None;
         }
-        return Some(match others_suffice(view, member) {
-            true => Advice::Watch { at },
-            false => Advice::PutDirectoryBack { at },
+        return Some(if others_suffice(view, member) {
+            Advice::Watch { at }
+        } else {
+            Advice::PutDirectoryBack { at }
         });
     }
     // Stopping the process would close the last handle of the file.

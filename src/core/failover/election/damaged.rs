@@ -52,9 +52,10 @@ fn recovering<'a>(
 }
 
 fn bound_of(report: &Report) -> Option<Position> {
-    match mutants::broken(Mutant::UnknownBoundCounts) {
-        true => Some(report.bound.unwrap_or(report.position)),
-        false => report.bound,
+    if mutants::broken(Mutant::UnknownBoundCounts) {
+        Some(report.bound.unwrap_or(report.position))
+    } else {
+        report.bound
     }
 }
 

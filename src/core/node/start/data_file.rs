@@ -251,10 +251,7 @@ fn how_far(
     end: u64,
     noted: u64,
 ) -> Result<(u64, Option<Tip>), StartError> {
-    match end < noted {
-        true => Ok((u64::MAX, None)),
-        false => Ok((end, at(name, shelf::end_tip(file))?)),
-    }
+    if end < noted { Ok((u64::MAX, None)) } else { Ok((end, at(name, shelf::end_tip(file))?)) }
 }
 
 /// Opens the file if only blocks of its base are damaged, and it is known which. They are repaired while the node runs.

@@ -33,14 +33,16 @@ pub(super) fn find(
     let names: Vec<String> =
         disk.list()?.into_iter().filter(|name| generation_of(name).is_some()).collect();
     let copied = disk.exists(CURRENT)?;
-    let found = match copied {
-        true => equal_to_current(disk, &names)?,
-        false => the_only_one(disk, &names, promised)?,
+    let found = if copied {
+        equal_to_current(disk, &names)?
+    } else {
+        the_only_one(disk, &names, promised)?
     };
     let Some(name) = found else {
-        return match copied {
-            true => Err(StartError::Copied(name_for_current(disk, &names))),
-            false => Ok(None),
+        return if copied {
+            Err(StartError::Copied(name_for_current(disk, &names)))
+        } else {
+            Ok(None)
         };
     };
     slog::warn!(log, "the link to the current file was missing; it is restored, since it is certain where it pointed";
@@ -99,8 +101,5 @@ fn the_only_one(
 fn name_for_current(disk: &dyn Disk, names: &[String]) -> String {
     let generation = Shelf::open(disk, CURRENT).map_or(1, |opened| opened.shelf.generation().0);
     let plain = format!("g{generation:08}.durus");
-    match names.contains(&plain) {
-        true => format!("g{generation:08}-copied.durus"),
-        false => plain,
-    }
+    if names.contains(&plain) { format!("g{generation:08}-copied.durus") } else { plain }
 }

@@ -175,9 +175,10 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
     for spoilt in [false, true] {
         let disk = used();
         promise::write(&*disk, Epoch(4)).unwrap();
-        match spoilt {
-            true => put(&disk, "promise", &[7; 8192]),
-            false => lose(&disk, &["promise"]),
+        if spoilt {
+            put(&disk, "promise", &[7; 8192])
+        } else {
+            lose(&disk, &["promise"])
         }
         // The same in every later process, until it is restored.
         on(&disk, true);

@@ -118,16 +118,18 @@ impl Context {
     /// Sends a session's request to the master.
     pub fn ask(&mut self, master: NodeId, request: Request) {
         self.peers.flow_mut().on_request(self.now);
-        match master == self.setup.id {
-            true => self.own.loopback.push_back(Loopback::Request(request)),
-            false => self.send(master, Kind::ClientRequest(requests::put_request(request))),
+        if master == self.setup.id {
+            self.own.loopback.push_back(Loopback::Request(request))
+        } else {
+            self.send(master, Kind::ClientRequest(requests::put_request(request)))
         }
     }
 
     pub fn reply(&mut self, to: NodeId, reply: Reply) {
-        match to == self.setup.id {
-            true => self.own.loopback.push_back(Loopback::Reply(reply)),
-            false => self.send(to, Kind::ClientReply(requests::put_reply(reply))),
+        if to == self.setup.id {
+            self.own.loopback.push_back(Loopback::Reply(reply))
+        } else {
+            self.send(to, Kind::ClientReply(requests::put_reply(reply)))
         }
     }
 

@@ -335,9 +335,10 @@ impl Input {
     /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a poll.
     /// Every other input finds the machines up to date, and has its effects at once.
     pub fn poll_before(&self, next: Option<&Input>) -> Poll {
-        match self.is_traffic() && next.is_some_and(Input::is_traffic) {
-            true => Poll::Later,
-            false => Poll::Now,
+        if self.is_traffic() && next.is_some_and(Input::is_traffic) {
+            Poll::Later
+        } else {
+            Poll::Now
         }
     }
 

@@ -114,9 +114,10 @@ pub fn admit(
     };
     let known_disk = member.disk_uuid;
     if let Some(MessageKind::Beat(beat)) = &message.kind {
-        match known_disk.is_some() && voter::is_of_successor(beat, cx) {
-            true => cx.members.in_successor.insert(from),
-            false => cx.members.in_successor.remove(&from),
+        if known_disk.is_some() && voter::is_of_successor(beat, cx) {
+            cx.members.in_successor.insert(from)
+        } else {
+            cx.members.in_successor.remove(&from)
         };
         if let Some(known) = known_disk.filter(|known| *known != from_disk) {
             voter::check_other_disk(from, known, from_disk, beat, cx);

@@ -46,9 +46,10 @@ impl Scan {
             visit(ScanItem::Base { oid: head.oid, offset: at });
             (at, rest) = (at + head.len, others);
         }
-        match at > self.at {
-            true => self.accept(at)?,
-            false => self.base_record(visit)?,
+        if at > self.at {
+            self.accept(at)?
+        } else {
+            self.base_record(visit)?
         }
         if self.at == self.base_end {
             self.phase = Phase::Map;

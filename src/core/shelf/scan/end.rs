@@ -56,9 +56,10 @@ impl Scan {
             Some(end) => self.last_empty.is_some() || self.is_hollow(end)?,
             None => true,
         };
-        match is_torn {
-            true => self.end(Some(self.last_empty.unwrap_or(self.at))),
-            false => Err(self.corrupt(why)),
+        if is_torn {
+            self.end(Some(self.last_empty.unwrap_or(self.at)))
+        } else {
+            Err(self.corrupt(why))
         }
     }
 

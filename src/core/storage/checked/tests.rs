@@ -49,16 +49,15 @@ fn a_read_returns_the_written_bytes_or_names_the_damaged_block() {
     let lens = [1, 100, 4096, 4097, 20_000, 65_536, 70_000, 100_000];
     let fits = |at: usize, len: usize| at + len <= content.len();
     for (at, len) in spots.iter().flat_map(|at| lens.map(|len| (*at, len))) {
-        match fits(at, len) {
-            true => assert_eq!(read(&file, at as u64, len).unwrap(), content[at..at + len]),
-            false => {
-                let wanted = len as u64;
-                let error = read(&file, at as u64, len).unwrap_err();
-                assert!(
-                    matches!(error, DiskError::Short { offset, wanted: w, .. } if (offset, w) == (at as u64, wanted)),
-                    "{error}"
-                );
-            }
+        if fits(at, len) {
+            assert_eq!(read(&file, at as u64, len).unwrap(), content[at..at + len])
+        } else {
+            let wanted = len as u64;
+            let error = read(&file, at as u64, len).unwrap_err();
+            assert!(
+                matches!(error, DiskError::Short { offset, wanted: w, .. } if (offset, w) == (at as u64, wanted)),
+                "{error}"
+            );
         }
     }
     // Damage in the middle of the file, and in the last, incomplete block.
@@ -70,9 +69,10 @@ fn a_read_returns_the_written_bytes_or_names_the_damaged_block() {
                 continue;
             }
             let touches = (at as u64) < block + CHECK_BLOCK && ((at + len) as u64) > block;
-            match touches {
-                true => expect_rot(read(&file, at as u64, len), block),
-                false => assert_eq!(read(&file, at as u64, len).unwrap(), content[at..at + len]),
+            if touches {
+                expect_rot(read(&file, at as u64, len), block)
+            } else {
+                assert_eq!(read(&file, at as u64, len).unwrap(), content[at..at + len])
             }
         }
         flip(&mem, NAME, rotten);
@@ -170,9 +170,10 @@ fn no_checksum_is_made_from_damaged_bytes() {
         let file = disk.create(NAME).unwrap();
         file.write_at(0, &content).unwrap();
         flip(&mem, NAME, CHECK_BLOCK + 3);
-        match cut {
-            true => file.truncate(CHECK_BLOCK + 1000).unwrap(),
-            false => file.write_at(CHECK_BLOCK + 1000, b"written").unwrap(),
+        if cut {
+            file.truncate(CHECK_BLOCK + 1000).unwrap()
+        } else {
+            file.write_at(CHECK_BLOCK + 1000, b"written").unwrap()
         }
         expect_rot(read(&file, CHECK_BLOCK, 10), CHECK_BLOCK);
         file.write_at(CHECK_BLOCK + 1000, b"appended").unwrap();

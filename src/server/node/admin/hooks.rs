@@ -83,9 +83,10 @@ async fn watch(
         let Some(status) = read::<Status>(&gateway, Verb::Status(Default::default())).await else {
             continue;
         };
-        let history = match events.needs_history(&status) {
-            true => read::<History>(&gateway, Verb::History(Default::default())).await,
-            false => None,
+        let history = if events.needs_history(&status) {
+            read::<History>(&gateway, Verb::History(Default::default())).await
+        } else {
+            None
         };
         for event in
             events.step(&status, &history.map(|it| it.decisions).unwrap_or_default(), clock.now())
@@ -113,9 +114,10 @@ async fn serve(
             },
             Err(RecvError::Closed) => return,
         };
-        match note.failed {
-            true => error!(log, "hook failed: check its command or url"; "what" => &note.text),
-            false => info!(log, "hook done"; "what" => &note.text),
+        if note.failed {
+            error!(log, "hook failed: check its command or url"; "what" => &note.text)
+        } else {
+            info!(log, "hook done"; "what" => &note.text)
         }
         // If too many wait, the log has it.
         let _ = notes.try_send(note);

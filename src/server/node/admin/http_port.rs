@@ -158,12 +158,11 @@ impl HttpStream {
 
     fn may_stay(&mut self, task: &mut Context<'_>) -> io::Result<()> {
         let ends = self.ends.as_mut().is_none_or(|ends| ends.as_mut().poll(task).is_ready());
-        match ends || self.idle.as_mut().poll(task).is_ready() {
-            true => {
-                self.ends = None;
-                Err(io::ErrorKind::ConnectionAborted.into())
-            }
-            false => Ok(()),
+        if ends || self.idle.as_mut().poll(task).is_ready() {
+            self.ends = None;
+            Err(io::ErrorKind::ConnectionAborted.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -104,9 +104,10 @@ impl Client {
         // Nothing waits and nothing is being written: only this thread adds data, and the task subtracts it after
         // writing.
         let idle = self.unsent.bytes.load(Ordering::Acquire) == 0;
-        let written = match idle && bytes <= DIRECT_BYTES_MAX && parts.len() <= PARTS_MAX {
-            true => self.stream.try_write(&parts),
-            false => 0,
+        let written = if idle && bytes <= DIRECT_BYTES_MAX && parts.len() <= PARTS_MAX {
+            self.stream.try_write(&parts)
+        } else {
+            0
         };
         bytes -= written;
         if bytes == 0 {

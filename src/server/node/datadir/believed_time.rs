@@ -56,10 +56,11 @@ impl BelievedTime {
             self.doubted_us.unwrap_or(0) + passed.unwrap_or_default().as_micros() as u64;
         let doubted_us = if has_doubt { so_far_us } else { 0 };
         (self.doubted_us, self.written) = (Some(doubted_us), Some((now, has_doubt)));
-        let text = match has_doubt && doubted_us < SETTLED_US {
+        let text = if has_doubt && doubted_us < SETTLED_US {
             // The next start adds its grace, which must not add up over many restarts.
-            true => format!("{} {doubted_us}\n", time.ages_wall_us.saturating_sub(START_GRACE_US)),
-            false => format!("{} 0\n", time.wall_us),
+            format!("{} {doubted_us}\n", time.ages_wall_us.saturating_sub(START_GRACE_US))
+        } else {
+            format!("{} 0\n", time.wall_us)
         };
         // Without the file, only this process doubts.
         let _ = fs::write(&self.path, text);

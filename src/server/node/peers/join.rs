@@ -91,9 +91,10 @@ pub async fn complete(
             Err(error) => return Err(error.into()),
         }
     }
-    let members = match knows || is_rescued {
-        true => listed,
-        false => wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?,
+    let members = if knows || is_rescued {
+        listed
+    } else {
+        wait_for_members(config, &listed, new_disk, own_id.is_some(), guard, log).await?
     };
     let mut members: Vec<Member> = members.into_iter().map(address_book::of_message).collect();
     let mut me = config.me().clone();

@@ -112,9 +112,10 @@ impl Levels {
     pub fn set(&self, room: Option<&str>, level: Level, until: Instant) {
         let mut raised = lock(&self.raised);
         for name in names().filter(|name| room.map_or(*name != LIBRARIES, |room| room == *name)) {
-            match self.is_configured(name, level) {
-                true => raised.remove(name),
-                false => raised.insert(name, (level, until)),
+            if self.is_configured(name, level) {
+                raised.remove(name)
+            } else {
+                raised.insert(name, (level, until))
             };
         }
         self.widest.fetch_max(level.as_usize(), Ordering::Relaxed);

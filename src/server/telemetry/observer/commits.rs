@@ -103,10 +103,11 @@ impl Commits {
         if seq.is_some() {
             to.measures.commits.inc();
             to.measures.commit.observe(seconds(since, now));
-            match self.is_master {
+            if self.is_master {
                 // It was counted when it was acknowledged, but may have waited for an election before it arrived.
-                true => to.measures.note_slowest(micros(since, now)),
-                false => to.measures.note_latency(micros(since, now)),
+                to.measures.note_slowest(micros(since, now))
+            } else {
+                to.measures.note_latency(micros(since, now))
             }
         }
         if to.control.may_debug() {

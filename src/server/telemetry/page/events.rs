@@ -51,9 +51,10 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
         }
         "pack start" => {
             // An automatic pack has its cause in `asked_by`.
-            cause = match first.asked_by.starts_with("automatic") {
-                true => first.asked_by.clone(),
-                false => format!("asked for by {}", first.asked_by),
+            cause = if first.asked_by.starts_with("automatic") {
+                first.asked_by.clone()
+            } else {
+                format!("asked for by {}", first.asked_by)
             };
             let end = next(&["generation", "pack cancel", "pack cancelled by election"]);
             let title = match end {

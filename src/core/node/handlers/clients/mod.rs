@@ -69,10 +69,7 @@ impl Clients {
             }
             self.sessions.applied(tx.seq, &tx.oids, tx.meta.commit_id);
         }
-        match self.is_holding() {
-            true => self.continue_if_committed(cx),
-            false => self.wake_sessions(cx),
-        }
+        if self.is_holding() { self.continue_if_committed(cx) } else { self.wake_sessions(cx) }
     }
 
     /// The current file was cut back to `seq`.

@@ -73,9 +73,10 @@ impl durus::View for ShelfView<'_> {
 /// Rejects new clients, since a quarantined node will not serve them. They should connect to another node.
 fn turn_away(input: Input, cx: &mut Context) {
     if let Input::ClientOpened { conn, .. } = input {
-        let reason = match members::is_witness(cx) {
-            true => "this node is a witness, and has no data: connect to another node".to_owned(),
-            false => format!("this node is quarantined: {}", cx.voter.why_quarantined()),
+        let reason = if members::is_witness(cx) {
+            "this node is a witness, and has no data: connect to another node".to_owned()
+        } else {
+            format!("this node is quarantined: {}", cx.voter.why_quarantined())
         };
         cx.out.push(Action::ClientClose { conn, reason, limit: None });
     }
@@ -107,11 +108,10 @@ impl Clients {
 
     fn on_client_opened(&mut self, conn: ConnId, access: durus::Access, cx: &mut Context) {
         let mut actions = Vec::new();
-        match cx.control.sends_clients_away(cx.setup.id) {
-            true => {
-                actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
-            }
-            false => self.sessions.opened(conn, access, cx.now, &mut actions),
+        if cx.control.sends_clients_away(cx.setup.id) {
+            actions.push(SessionAction::Close { conn, reason: durus::CloseReason::Drained })
+        } else {
+            self.sessions.opened(conn, access, cx.now, &mut actions)
         }
         self.on_session_actions(actions, cx);
     }

@@ -43,12 +43,13 @@ impl Clients {
                 proxies: BTreeMap::new(),
             }
         });
-        match counting.askers.len() < ASKERS_MAX {
-            true => counting.askers.push((request, id)),
-            false => cx.answer_request(
+        if counting.askers.len() < ASKERS_MAX {
+            counting.askers.push((request, id))
+        } else {
+            cx.answer_request(
                 request,
                 refusal(id, "too many others run `ctl top`; try again later"),
-            ),
+            )
         }
     }
 

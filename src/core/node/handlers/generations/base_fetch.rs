@@ -202,9 +202,10 @@ impl Generations {
         let Some(fetch) = self.base_fetch.take() else { return };
         let is_current =
             cx.control.generation().is_some_and(|current| current.number == fetch.record.number);
-        let why = match is_current {
-            true => "no peer has the current generation's base".to_string(),
-            false => format!("no peer has the base of generation {} any more", fetch.record.number),
+        let why = if is_current {
+            "no peer has the current generation's base".to_string()
+        } else {
+            format!("no peer has the base of generation {} any more", fetch.record.number)
         };
         slog::warn!(cx.log, "rebase: tried every peer"; "why" => &why);
         if !is_current {
@@ -375,9 +376,10 @@ impl Generations {
         let done: u64 = here.map(|(block, _)| blocks.len(block as u64)).sum();
         if done > 0 {
             let earlier = !self.past_fetches.begun;
-            let message = match earlier {
-                true => "fetch: goes on where an earlier process was",
-                false => "fetch: goes on where it was",
+            let message = if earlier {
+                "fetch: goes on where an earlier process was"
+            } else {
+                "fetch: goes on where it was"
             };
             slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
             if earlier {

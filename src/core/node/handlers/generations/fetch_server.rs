@@ -119,9 +119,10 @@ impl Generations {
                 return Ok(());
             }
             Some(shelf) => {
-                let end = match shelf.generation() == cx.file.generation() {
-                    true => durable,
-                    false => shelf.tip().offset,
+                let end = if shelf.generation() == cx.file.generation() {
+                    durable
+                } else {
+                    shelf.tip().offset
                 };
                 // The answer may end inside a transaction. To send a long one at once would take longer than the asking
                 // node waits.

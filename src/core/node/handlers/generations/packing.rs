@@ -150,9 +150,10 @@ impl PackRun {
 
 /// Up to here a job can read the file: it is committed, and durable on this node.
 fn settled(cx: &Context) -> Seq {
-    match mutants::broken(Mutant::UncommittedPacked) {
-        true => cx.file.durable().seq,
-        false => cx.file.committed().min(cx.file.durable().seq),
+    if mutants::broken(Mutant::UncommittedPacked) {
+        cx.file.durable().seq
+    } else {
+        cx.file.committed().min(cx.file.durable().seq)
     }
 }
 

@@ -142,9 +142,10 @@ impl Generations {
     /// This node has reached `generation`. `built`: from its own file, and not by fetching the base.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
         let bytes = self.rebase_stats.finish(cx.now);
-        let how = match built {
-            true => format!("built generation {generation} locally, {bytes} bytes fetched"),
-            false => format!("fetched the base of generation {generation}, {bytes} bytes"),
+        let how = if built {
+            format!("built generation {generation} locally, {bytes} bytes fetched")
+        } else {
+            format!("fetched the base of generation {generation}, {bytes} bytes")
         };
         slog::info!(cx.log, "rebased"; "how" => &how);
         self.last_rebase = Some(how);

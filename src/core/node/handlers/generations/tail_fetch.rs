@@ -370,15 +370,12 @@ impl Generations {
         fetch.next = Some(next);
         fetch.stage = TailFetchStage::Fetching { asked: None };
         // All of the transaction may have arrived in other ways.
-        match cx.file.incoming().has(&next) == len {
-            true => {
-                let whole = cx.file.incoming_mut().take_out(&next);
-                self.take_fetched(Bytes::from(whole), end.seq, cx)
-            }
-            false => {
-                self.poll_tail_fetch(cx);
-                Ok(())
-            }
+        if cx.file.incoming().has(&next) == len {
+            let whole = cx.file.incoming_mut().take_out(&next);
+            self.take_fetched(Bytes::from(whole), end.seq, cx)
+        } else {
+            self.poll_tail_fetch(cx);
+            Ok(())
         }
     }
 

@@ -30,9 +30,10 @@ const LOADED_BYTES_MAX: usize = 1 << 20;
 
 /// The newest transaction that proxies may see. With durability `local`, the master shows more to its own clients.
 pub fn newest(cx: &Context) -> Seq {
-    match mutants::broken(Mutant::ProxyFedUncommitted) {
-        true => cx.file.shelf().indexed(),
-        false => cx.file.shelf().indexed().min(cx.file.committed()),
+    if mutants::broken(Mutant::ProxyFedUncommitted) {
+        cx.file.shelf().indexed()
+    } else {
+        cx.file.shelf().indexed().min(cx.file.committed())
     }
 }
 

@@ -59,9 +59,10 @@ impl Pieces {
 
     pub fn add(&mut self, long: LongRecord) {
         let held: usize = self.held.iter().map(|long| long.rest.len()).sum();
-        match held < HELD_MAX * self.piece_bytes.unwrap_or_default() {
-            true => self.held.push_back(long),
-            false => self.put_off.push_back(long.load),
+        if held < HELD_MAX * self.piece_bytes.unwrap_or_default() {
+            self.held.push_back(long)
+        } else {
+            self.put_off.push_back(long.load)
         }
     }
 

@@ -56,19 +56,13 @@ fn may_serve_blocks(request: &pb::RepairRequest, cx: &mut Context) -> Result<Str
         .ok_or(ServeRefusal::NoFile(request.generation))?;
     let name = shelf.name().to_string();
     let Some(anchor) = &request.anchor else {
-        return match end <= shelf.base_end() {
-            true => Ok(name),
-            false => Err(ServeRefusal::AfterBase),
-        };
+        return if end <= shelf.base_end() { Ok(name) } else { Err(ServeRefusal::AfterBase) };
     };
     let anchor = wire::tip("anchor", Some(anchor))?;
     if anchor.offset < end || anchor.seq > cx.file.committed() {
         return Err(ServeRefusal::Uncommitted(anchor.seq));
     }
-    match shelf.find(&anchor)? {
-        true => Ok(name),
-        false => Err(ServeRefusal::OtherHistory(anchor)),
-    }
+    if shelf.find(&anchor)? { Ok(name) } else { Err(ServeRefusal::OtherHistory(anchor)) }
 }
 
 impl BlockRepair {

@@ -27,10 +27,7 @@ impl Role {
 
     /// The answer to a sync. It covers everything that clients of the asking node may have been told before.
     pub fn synced_to(&self, asker: &RequestOrigin, cx: &Context) -> Seq {
-        match asker.is_of(cx.setup.id) {
-            true => self.visible(cx),
-            false => cx.file.committed(),
-        }
+        if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() }
     }
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
@@ -100,8 +97,9 @@ impl Role {
 /// Up to where the client behind this request may be told that a commit is stored.
 pub(super) fn acknowledged_for(asker: &RequestOrigin, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
-    match elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
-        true => cx.acknowledged.upto().min(cx.file.committed()),
-        false => cx.acknowledged.upto(),
+    if elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
+        cx.acknowledged.upto().min(cx.file.committed())
+    } else {
+        cx.acknowledged.upto()
     }
 }

@@ -307,9 +307,10 @@ impl Role {
         }
         let answer = match verdict {
             CommitCheck::Accept => {
-                match made.is_none() && is_large(&commit, cx) {
-                    true => self.prepare(asker, commit, cx),
-                    false => self.append_commit(asker, &request, made, cx),
+                if made.is_none() && is_large(&commit, cx) {
+                    self.prepare(asker, commit, cx)
+                } else {
+                    self.append_commit(asker, &request, made, cx)
                 }
                 return Ok(());
             }

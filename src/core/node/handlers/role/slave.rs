@@ -107,9 +107,10 @@ fn take_one(
         let chain = Chain::from_slice(&bytes[bytes.len() - Chain::LEN..]).expect("parsed");
         let mine = cx.file.shelf().tip_at(seq)?;
         let blind = mutants::broken(Mutant::ChainNotCompared);
-        return Ok(match blind || mine.is_some_and(|tip| tip.chain == chain) {
-            true => AppendOutcome::Known(seq),
-            false => AppendOutcome::Fork,
+        return Ok(if blind || mine.is_some_and(|tip| tip.chain == chain) {
+            AppendOutcome::Known(seq)
+        } else {
+            AppendOutcome::Fork
         });
     }
     let tx = match made {
@@ -477,9 +478,10 @@ impl Role {
         if let Some((bytes, chain)) = whole {
             let mut is_bad = true;
             // A right chain does not make it the master's transaction. It must also be the one that was named.
-            let took = match bytes.ends_with(&key.end.chain.0) {
-                true => take_one(append, bytes, Some(chain), cx),
-                false => Ok(AppendOutcome::Fork),
+            let took = if bytes.ends_with(&key.end.chain.0) {
+                take_one(append, bytes, Some(chain), cx)
+            } else {
+                Ok(AppendOutcome::Fork)
             };
             match took {
                 Ok(AppendOutcome::New(bytes, _)) => {

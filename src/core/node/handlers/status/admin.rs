@@ -173,9 +173,10 @@ fn ask_setting(
 }
 
 fn lag_of(target: NodeId, cx: &Context) -> String {
-    let seq = |id: NodeId| match id == cx.setup.id {
-        true => cx.file.durable().seq.0,
-        false => {
+    let seq = |id: NodeId| {
+        if id == cx.setup.id {
+            cx.file.durable().seq.0
+        } else {
             let position = cx.peers.health().beat(id).and_then(|beat| beat.position.as_ref());
             position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
         }
@@ -417,9 +418,10 @@ fn ask_promote(
             promote.node
         ));
     }
-    let why = match promote.reason.is_empty() {
-        true => format!("{} was asked for", promote.node),
-        false => promote.reason,
+    let why = if promote.reason.is_empty() {
+        format!("{} was asked for", promote.node)
+    } else {
+        promote.reason
     };
     let asked = PromoteRequest { target, asked_by, why };
     cx.emit(Event::PromoteAsked(asked, epoch));
@@ -504,9 +506,10 @@ impl Admin {
         for number in numbers {
             let open = self.open.get_mut(&number).expect("it is open");
             let waited_ms = cx.now.since_ms(open.since);
-            let newest = match mutants::broken(Mutant::GivenTwice) {
-                true => cx.raft.driver().term(),
-                false => cx.raft.driver().applied_term(),
+            let newest = if mutants::broken(Mutant::GivenTwice) {
+                cx.raft.driver().term()
+            } else {
+                cx.raft.driver().applied_term()
             };
             let free = open.given.is_none_or(|term| newest > term);
             match cx.raft.driver().leader() {

@@ -277,9 +277,10 @@ pub fn unsound_text(cx: &Context) -> Option<String> {
         return Some(voter::other_founders(cx).unwrap_or_else(waits));
     }
     if cx.voter.rejoins() {
-        let text = match voter::has_successor(cx) {
-            true => "its cluster was given up: waiting to be let into the new one",
-            false => "waiting for the Raft leader, since its disk has lost its Raft log",
+        let text = if voter::has_successor(cx) {
+            "its cluster was given up: waiting to be let into the new one"
+        } else {
+            "waiting for the Raft leader, since its disk has lost its Raft log"
         };
         return Some(text.into());
     }

@@ -295,9 +295,12 @@ fn propose_here(command: &Command, cx: &mut Context) -> Result<(), Refusal> {
 
 /// Refuses a command that the version of a member may not know (`control::levels`).
 pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
-    let known = |id| match id == cx.setup.id {
-        true => Some(cx.setup.command_level),
-        false => cx.peers.health().beat(id).map(|beat| beat.command_level),
+    let known = |id| {
+        if id == cx.setup.id {
+            Some(cx.setup.command_level)
+        } else {
+            cx.peers.health().beat(id).map(|beat| beat.command_level)
+        }
     };
     let Some(member) = cx.control.member_below(command.level, known) else { return Ok(()) };
     Err(format!(
@@ -457,11 +460,10 @@ fn tell_of_configuration(cx: &mut Context) {
 pub fn restore_control(snapshot: &[u8], cx: &mut Context) -> Option<State> {
     let applied = cx.raft.driver.applied();
     let decoded = State::decode(snapshot).map_err(|error| error.to_string()).and_then(|state| {
-        match state.applied() <= applied {
-            true => Ok(state),
-            false => {
-                Err(format!("its state is of index {}, and Raft is at {applied}", state.applied()))
-            }
+        if state.applied() <= applied {
+            Ok(state)
+        } else {
+            Err(format!("its state is of index {}, and Raft is at {applied}", state.applied()))
         }
     });
     match decoded {

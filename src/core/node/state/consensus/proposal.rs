@@ -103,10 +103,7 @@ fn is_of_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
 }
 
 fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Implausible> {
-    match node == from.0 {
-        true => Ok(()),
-        false => Err(Implausible { what, theirs: node, ours: from.0 }),
-    }
+    if node == from.0 { Ok(()) } else { Err(Implausible { what, theirs: node, ours: from.0 }) }
 }
 
 #[cfg(test)]

@@ -59,10 +59,8 @@ impl AcknowledgedPosition {
 
 /// On a slave: the master has announced up to where clients may be told of committed transactions.
 pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
-    let committed = match mutants::broken(Mutant::AnnouncedBelieved) {
-        true => announced,
-        false => cx.file.committed,
-    };
+    let committed =
+        if mutants::broken(Mutant::AnnouncedBelieved) { announced } else { cx.file.committed };
     cx.acknowledged.upto = cx.acknowledged.upto.max(announced.min(committed));
 }
 

@@ -24,9 +24,10 @@ impl LocalFile {
 /// reason.
 pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
-    let known = match mutants::broken(Mutant::LocalNeverCut) {
-        true => cx.file.committed.max(cx.acknowledged.upto()),
-        false => cx.file.committed,
+    let known = if mutants::broken(Mutant::LocalNeverCut) {
+        cx.file.committed.max(cx.acknowledged.upto())
+    } else {
+        cx.file.committed
     };
     if point.seq < known {
         let why = format!(

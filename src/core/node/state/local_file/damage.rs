@@ -183,9 +183,10 @@ impl Damage {
 impl LocalFile {
     /// The open file of a generation.
     pub fn shelf_of(&self, generation: Generation) -> Option<&Shelf> {
-        match generation == self.shelf.generation() {
-            true => Some(&self.shelf),
-            false => self.old.get(&generation),
+        if generation == self.shelf.generation() {
+            Some(&self.shelf)
+        } else {
+            self.old.get(&generation)
         }
     }
 

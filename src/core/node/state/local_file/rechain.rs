@@ -82,9 +82,10 @@ pub fn rechain_onto(
         let Some(end) = shelf.end_of(next.tip().seq.next()) else { break };
         let len = end - from.offset;
         if len > long_min {
-            return match blob.is_empty() {
-                true => rechain_long(shelf, next, long, (from, len), bytes_max.min(long_min)),
-                false => Some((next.tip(), begin, blob.into())),
+            return if blob.is_empty() {
+                rechain_long(shelf, next, long, (from, len), bytes_max.min(long_min))
+            } else {
+                Some((next.tip(), begin, blob.into()))
             };
         }
         let lacking = (bytes_max - blob.len() as u64).min(READ_BYTES).min(long_min);

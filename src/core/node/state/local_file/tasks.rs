@@ -104,9 +104,10 @@ impl Tasks {
     /// How long the disk has been working on the oldest task, minus the time that a slow disk needs for all the bytes
     /// it was given.
     pub fn late_ms(&self, now: Now, bytes_per_s_min: u64) -> u64 {
-        let bytes_ms = match mutants::broken(Mutant::DiskStuckByClock) {
-            true => 0,
-            false => self.bytes * 1000 / bytes_per_s_min.max(1),
+        let bytes_ms = if mutants::broken(Mutant::DiskStuckByClock) {
+            0
+        } else {
+            self.bytes * 1000 / bytes_per_s_min.max(1)
         };
         let Some((_, oldest)) = self.under_way.first_key_value() else { return 0 };
         let took_ms = now.since_ms(oldest.since).min(now.since_ms(self.ended));

@@ -102,11 +102,10 @@ fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataNeed {
             && !is_damaged(beat.rot.as_deref())
             && !is_damaged(local_file::rot_report(cx).as_ref())
     };
-    match is_behind && is_ready() {
-        true => {
-            DataNeed::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes)))
-        }
-        false => DataNeed::Nothing,
+    if is_behind && is_ready() {
+        DataNeed::DataAfter((tip, cx.file.incoming_after_tip().map_or(0, |(_, bytes)| bytes)))
+    } else {
+        DataNeed::Nothing
     }
 }
 

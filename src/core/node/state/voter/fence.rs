@@ -55,10 +55,7 @@ pub fn is_plausible_epoch(
     cx: &mut Context,
 ) -> bool {
     let ours = cx.voter.promised.max(cx.control.epoch());
-    let ahead = match mutants::broken(Mutant::FarEpochBelieved) {
-        true => EPOCH_MAX,
-        false => EPOCH_AHEAD_MAX,
-    };
+    let ahead = if mutants::broken(Mutant::FarEpochBelieved) { EPOCH_MAX } else { EPOCH_AHEAD_MAX };
     let near = within(what, epoch.0, ours.0, ahead);
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;

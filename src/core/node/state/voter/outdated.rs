@@ -39,9 +39,10 @@ pub fn poll_outdated(cx: &mut Context) {
 
 /// The mark is on the disk.
 pub fn on_outdated_marked(cx: &mut Context) {
-    let why = match matches!(cx.voter.trust, Trust::Superseded(_)) {
-        true => "its cluster was given up, and has a successor",
-        false => "its disk lacks what this node has said",
+    let why = if matches!(cx.voter.trust, Trust::Superseded(_)) {
+        "its cluster was given up, and has a successor"
+    } else {
+        "its disk lacks what this node has said"
     };
     cx.start_again(&format!("{why}: it begins with an empty Raft log"));
 }
@@ -86,9 +87,12 @@ pub fn is_of_successor(beat: &Beat, cx: &Context) -> bool {
 /// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.
 fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
     let voters = cx.control.voters();
-    let has_data = |id: &&NodeId| match **id == cx.setup.id {
-        true => cx.voter.recovering.is_none(),
-        false => cx.peers.health().beat(**id).is_none_or(|beat| beat.quarantined.is_none()),
+    let has_data = |id: &&NodeId| {
+        if **id == cx.setup.id {
+            cx.voter.recovering.is_none()
+        } else {
+            cx.peers.health().beat(**id).is_none_or(|beat| beat.quarantined.is_none())
+        }
     };
     let others = voters.iter().filter(|id| **id != gone);
     others.filter(has_data).count() >= reports_needed(voters.len(), cx.control.may_shrink())

@@ -89,13 +89,14 @@ pub fn on_restored_after_loss(cx: &mut Context) {
 
 /// The mark is removed.
 pub fn on_rejoining_ended(cx: &mut Context) {
-    match cx.voter.is_new() {
-        true => slog::info!(cx.log, "this node was let in, and has the cluster's state"),
-        false => slog::warn!(
+    if cx.voter.is_new() {
+        slog::info!(cx.log, "this node was let in, and has the cluster's state")
+    } else {
+        slog::warn!(
             cx.log,
             "this disk had no Raft log that remembers what this node has said; the other nodes have \
             everything that was in it, and this node takes part again"
-        ),
+        )
     }
     voter::take_part(Change::Rejoined, cx);
     cx.heartbeat_soon();

@@ -200,9 +200,10 @@ impl Dialler {
 
     /// A failover may wait for the first attempt after the control connection was lost.
     async fn dial_watching(&self) -> Result<Socket, Failure> {
-        match self.lane == Lane::Control && self.up {
-            true => self.routes.present().unless_refused(self.dial()).await,
-            false => self.dial().await,
+        if self.lane == Lane::Control && self.up {
+            self.routes.present().unless_refused(self.dial()).await
+        } else {
+            self.dial().await
         }
     }
 

@@ -49,13 +49,14 @@ impl FileLayer for FlakyFile {
     }
 
     fn on_read(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        match self.fails.load(Ordering::Relaxed) {
-            true => Err(DiskError::Io {
+        if self.fails.load(Ordering::Relaxed) {
+            Err(DiskError::Io {
                 verb: "read",
                 name: self.name().into(),
                 source: std::io::Error::other("this disk is flaky"),
-            }),
-            false => self.file.read_at(offset, buf),
+            })
+        } else {
+            self.file.read_at(offset, buf)
         }
     }
 }

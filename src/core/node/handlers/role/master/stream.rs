@@ -89,12 +89,11 @@ impl Role {
             AppendPayload::Nothing => Ok((Bytes::new(), None)),
             AppendPayload::Whole { bytes_max, one_at_least } => {
                 let fits = one_at_least || cx.file.shelf().has_short(prev.offset, bytes_max);
-                match fits && prev.offset < cx.file.tip().offset {
-                    true => {
-                        let bytes_max = bytes_max.min(sound);
-                        read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
-                    }
-                    false => Ok((Bytes::new(), None)),
+                if fits && prev.offset < cx.file.tip().offset {
+                    let bytes_max = bytes_max.min(sound);
+                    read_back(prev.offset, bytes_max, cx).map(|data| (data, None))
+                } else {
+                    Ok((Bytes::new(), None))
                 }
             }
             AppendPayload::Piece { offset, bytes } => cx
@@ -110,13 +109,11 @@ impl Role {
                 return 0;
             }
         };
-        let upto = match data.is_empty() {
-            true => prev,
-            false => last_tip(prev.offset, &data),
-        };
-        let commit = match mutants::broken(Mutant::LocalAnnounced) {
-            true => cx.file.committed().max(cx.acknowledged.upto()),
-            false => cx.file.committed(),
+        let upto = if data.is_empty() { prev } else { last_tip(prev.offset, &data) };
+        let commit = if mutants::broken(Mutant::LocalAnnounced) {
+            cx.file.committed().max(cx.acknowledged.upto())
+        } else {
+            cx.file.committed()
         };
         let commit = cx.file.shelf().tip_at(commit).ok().flatten().unwrap_or_default();
         let Role::Master(master) = self else { return 0 };

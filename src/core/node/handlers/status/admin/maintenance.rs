@@ -30,9 +30,10 @@ pub(super) fn ask_pause(
     if !set.node.is_empty() {
         let node = member_named(&set.node, cx)?.id.0;
         let state = if set.paused { "paused" } else { "resumed" };
-        return Ok(match wanted == maintenance.paused.get(&node).copied() {
-            true => Plan::Already(format!("{} is {state} already", set.node)),
-            false => Plan::For(Kind::NodePause(NodePause { node, pause: Some(pause) })),
+        return Ok(if wanted == maintenance.paused.get(&node).copied() {
+            Plan::Already(format!("{} is {state} already", set.node))
+        } else {
+            Plan::For(Kind::NodePause(NodePause { node, pause: Some(pause) }))
         });
     }
     if wanted != cx.control.paused().then_some(maintenance.pause_until_wall_us) {
@@ -94,19 +95,18 @@ pub(super) fn ask_schedule(
     let (target, after) = (if cancel { 0 } else { id }, seen.pause_changed);
     let kind =
         Kind::PromoteSchedule(PromoteSchedule { target, at_wall_us, asked_by, reason, after });
-    match dry_run {
-        true => try_out(kind, format!("{node} would take over {}", when(at_wall_us)), cx),
-        false => Ok(Plan::For(kind)),
+    if dry_run {
+        try_out(kind, format!("{node} would take over {}", when(at_wall_us)), cx)
+    } else {
+        Ok(Plan::For(kind))
     }
 }
 
 pub(super) fn paused(pause: &Pause) -> String {
-    match pause.paused {
-        true => format!(
-            "automatic elections are paused{}; `packmaster ctl resume` ends that",
-            until(pause)
-        ),
-        false => "automatic elections are on".into(),
+    if pause.paused {
+        format!("automatic elections are paused{}; `packmaster ctl resume` ends that", until(pause))
+    } else {
+        "automatic elections are on".into()
     }
 }
 
@@ -122,9 +122,10 @@ pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
 
 pub(super) fn drained(drain: &NodeDrain, cx: &Context) -> String {
     let name = cx.control.name_of(NodeId(drain.node));
-    match drain.drained {
-        true => format!("{name} is being drained"),
-        false => format!("{name} is no longer drained: it accepts clients, and may be elected"),
+    if drain.drained {
+        format!("{name} is being drained")
+    } else {
+        format!("{name} is no longer drained: it accepts clients, and may be elected")
     }
 }
 

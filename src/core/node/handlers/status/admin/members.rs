@@ -74,9 +74,8 @@ pub(super) fn ask_replace_disk(
     let (node, reason) = (id.0, replace.reason.clone());
     let replaced = DiskReplaced { node, was, disk_uuid, asked_by, reason };
     let kind = CommandKind::DiskReplaced(replaced);
-    match replace.dry_run {
-        false => Ok(Plan::For(kind)),
-        true => try_change(
+    if replace.dry_run {
+        try_change(
             kind,
             format!(
                 "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
@@ -84,7 +83,9 @@ pub(super) fn ask_replace_disk(
             ),
             seen,
             cx,
-        ),
+        )
+    } else {
+        Ok(Plan::For(kind))
     }
 }
 
@@ -192,9 +193,10 @@ pub(super) fn ask_add_member(
     let peer = member.peer.clone();
     let (member, reason) = (Some(member), add.reason.clone());
     let kind = CommandKind::MemberAdded(MemberAdded { member, asked_by, after, reason });
-    match add.dry_run {
-        false => Ok(Plan::For(kind)),
-        true => try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx),
+    if add.dry_run {
+        try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx)
+    } else {
+        Ok(Plan::For(kind))
     }
 }
 
@@ -212,11 +214,10 @@ pub(super) fn ask_remove_member(
     }
     let (node, after, reason) = (id.0, seen.members_changed, remove.reason.clone());
     let kind = CommandKind::MemberLeaves(MemberLeaves { node, asked_by, after, reason });
-    match remove.dry_run {
-        false => Ok(Plan::For(kind)),
-        true => {
-            try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
-        }
+    if remove.dry_run {
+        try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
+    } else {
+        Ok(Plan::For(kind))
     }
 }
 
@@ -265,9 +266,10 @@ pub(super) fn ask_set_member(
     let (node, after, reason) = (id.0, seen.members_changed, set.reason.clone());
     let set_to = MemberSet { node, asked_by, after, reason, change: Some(change) };
     let kind = CommandKind::MemberSet(set_to);
-    match set.dry_run {
-        false => Ok(Plan::For(kind)),
-        true => try_change(kind, format!("{name} would be changed: {changes}"), seen, cx),
+    if set.dry_run {
+        try_change(kind, format!("{name} would be changed: {changes}"), seen, cx)
+    } else {
+        Ok(Plan::For(kind))
     }
 }
 
