@@ -78,6 +78,13 @@ impl Sessions {
         .filter(|commit| commit.seq.is_none_or(|seq| seq > self.log.last()))
     }
 
+    /// Whether this request is a commit whose transaction is visible, so that only its acknowledgement is missing.
+    pub fn is_stored(&self, id: u64) -> bool {
+        let waiting =
+            self.requests.get(&id).and_then(|conn| self.sessions.get(conn)?.waiting.as_ref());
+        matches!(waiting, Some(WaitState::Commit(_))) && self.undecided(id).is_none()
+    }
+
     /// The objects that undecided commits change, and that this session's client has in its cache or has just dropped
     /// for a hint. Each comes with the request id of its commit, the newest commit first.
     fn undecided_changes(&self, conn: ConnId) -> impl Iterator<Item = (u64, Oid)> {

@@ -138,6 +138,7 @@ impl Proxy {
         let pending = PendingWork {
             is_registered: self.nodes.epoch().is_some_and(|epoch| requests.is_registered(epoch)),
             oldest: [forwarded, loads.oldest()],
+            is_oldest_stored: forwarded.is_some_and(|id| sessions.is_stored(id)),
             commit_bytes: requests.iter().map(bytes).sum(),
             seq: sessions.newest_shown(),
         };

@@ -113,6 +113,8 @@ pub struct PendingWork {
     pub is_registered: bool,
     /// The ids of the oldest request and the oldest load.
     pub oldest: [Option<u64>; 2],
+    /// The oldest request is a commit that the feed has brought. With durability `all` it may wait for a voter.
+    pub is_oldest_stored: bool,
     pub commit_bytes: u64,
     pub seq: Seq,
 }
@@ -154,6 +156,7 @@ impl Progress {
 
     fn check_starved(&mut self, pending: &PendingWork, newest: Seq, now: Now) {
         let [request, load] = pending.oldest;
+        let request = request.filter(|_| !pending.is_oldest_stored);
         let awaited = [request, load, (pending.seq < newest).then_some(pending.seq.0)];
         for (unchanged, awaited) in self.unchanged.iter_mut().zip(awaited) {
             *unchanged = awaited

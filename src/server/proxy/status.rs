@@ -185,7 +185,11 @@ fn text(report: &Report) -> String {
         None => "Not ready: the proxy reaches no node, so its clients wait.".to_owned(),
     }];
     if let Some(node) = followed.filter(|_| !status.ready) {
-        lines.push(format!("next    packmaster ctl status --node {}", quoted(&node.address)));
+        // The proxy's certificate does not allow it to read the cluster's status.
+        lines.push(match node.name.as_ref().filter(|_| certificate_days_left.is_some()) {
+            Some(name) => format!("next    packmaster status  # on the host of {name}"),
+            None => format!("next    packmaster ctl status --node {}", quoted(&node.address)),
+        });
     }
     if status.other_cluster || status.nodes.iter().any(|it| it.state == "in another cluster") {
         lines.push(

@@ -55,6 +55,7 @@ impl Setting {
             let pending = PendingWork {
                 is_registered: true,
                 oldest: [self.waits.then_some(1), None],
+                is_oldest_stored: false,
                 commit_bytes: 0,
                 seq: Seq(0),
             };
@@ -119,4 +120,23 @@ fn a_node_of_another_cluster_is_not_even_the_last_choice() {
     assert_eq!((it.after(2000), it.nodes.epoch()), (Some(0), Some(Epoch(1))));
     it.nodes.on_closed(LinkId(0));
     assert_eq!(it.after(2000), None);
+}
+
+#[test]
+fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
+    for is_oldest_stored in [false, true] {
+        let mut progress = Progress::default();
+        let oldest = [Some(1), None];
+        let pending = PendingWork {
+            is_registered: true,
+            oldest,
+            is_oldest_stored,
+            commit_bytes: 0,
+            seq: Seq(0),
+        };
+        for ms in [0, STARVED_MS] {
+            progress.check_starved(&pending, Seq(0), Now { mono_us: ms * 1000, wall_us: 0 });
+        }
+        assert_eq!(progress.is_starved(), !is_oldest_stored);
+    }
 }
