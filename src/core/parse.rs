@@ -23,7 +23,7 @@ pub enum ParseError {
     TooLong,
     #[error("M may mean minutes or months: write {minutes} or {months}")]
     MinutesOrMonths { minutes: String, months: String },
-    #[error("the unit is missing: write {0}s, {0}min or {0}h")]
+    #[error("the unit is missing: write {0}ms, {0}s, {0}min or {0}h")]
     NoUnit(u64),
     #[error(
         "expected a time: 2026-12-19T14:00:00+01:00, \"2026-12-19 14:00\" (UTC), or a duration such as 2h"

@@ -99,3 +99,20 @@ fn a_staleness_without_a_unit_or_of_days_is_refused() {
         assert!(!output.status.success() && error.contains("max_staleness"), "{error}");
     }
 }
+
+#[test]
+fn config_check_reads_the_file_of_a_proxy() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (value, is_valid) in [("100ms", true), ("100", false)] {
+        std::fs::write(
+            &file,
+            format!("max_staleness = \"{value}\"\nnodes = [\"127.0.0.1:3972\"]\n"),
+        )
+        .unwrap();
+        let output =
+            Command::new(packmaster()).args(["config", "check"]).arg(file.path()).output().unwrap();
+        let text = String::from_utf8_lossy(if is_valid { &output.stdout } else { &output.stderr });
+        assert_eq!(output.status.success(), is_valid, "{text}");
+        assert!(text.contains(if is_valid { "valid; a proxy" } else { "write 100ms" }), "{text}");
+    }
+}

@@ -1,11 +1,11 @@
 //! `packmaster config`: print an example, check a file.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use super::single::{self, Single};
-use super::{Config, EXAMPLE, Finding, Host};
+use super::{Config, ConfigError, EXAMPLE, Finding, Host, RawProxy};
 use crate::system::fail;
 use crate::{errln, outln};
 
@@ -24,7 +24,7 @@ enum Verb {
     /// Print the configuration for a single node, from the options of `durus -s`
     #[command(after_help = single::HELP)]
     Single(Single),
-    /// Check a configuration file for this host and report what is wrong with it
+    /// Check the configuration file of a node or a proxy for this host, and report what is wrong with it
     #[command(after_help = "Example: packmaster config check /etc/packmaster.toml")]
     Check {
         file: PathBuf,
@@ -42,34 +42,50 @@ pub fn run(args: Args) -> ExitCode {
             Ok(text) => print(&text),
             Err(error) => fail("packmaster", error),
         },
-        Verb::Check { file, overrides } => match Config::load(&file, &overrides) {
-            Ok(config) => {
-                let findings = config.findings(&Host::this());
-                let mut wrong = false;
-                for finding in findings {
-                    match finding {
-                        Finding::Odd(text) => outln!("{}: note: {text}", file.display()),
-                        Finding::Wrong(text) => {
-                            errln!("packmaster: {}: {text}", file.display());
-                            wrong = true;
-                        }
-                    }
-                }
-                if wrong {
-                    return ExitCode::FAILURE;
-                }
-                let (me, count) = (config.me(), config.members.len());
-                let (name, cluster) = (&me.name, &config.cluster);
-                let what = match config.join {
-                    None => format!("{name} ({}) of cluster {cluster} with {count} members", me.id),
-                    Some(_) => format!("{name} of cluster {cluster}, at {}", me.peer),
-                };
-                outln!("{}: valid; node {what}", file.display());
-                ExitCode::SUCCESS
-            }
+        Verb::Check { file, overrides } => match examine(&file, &overrides) {
+            Ok((what, findings)) => report(&file, &what, findings),
             Err(error) => fail("packmaster", error),
         },
     }
+}
+
+/// Loads a configuration. Returns what it describes, and what is unusual or wrong about it on this host.
+fn examine(file: &Path, overrides: &[String]) -> Result<(String, Vec<Finding>), ConfigError> {
+    // Only a proxy has the key `nodes`, and only a node has `node`.
+    let table = super::file::read(file)?.parse::<toml::Table>().unwrap_or_default();
+    if table.contains_key("nodes") && !table.contains_key("node") {
+        let config = RawProxy::load(Some(file), overrides)?.check()?;
+        return Ok((
+            format!("a proxy for {}", config.nodes.join(", ")),
+            config.findings(&Host::this()),
+        ));
+    }
+    let config = Config::load(file, overrides)?;
+    let (me, count) = (config.me(), config.members.len());
+    let (name, cluster) = (&me.name, &config.cluster);
+    let what = match config.join {
+        None => format!("node {name} ({}) of cluster {cluster} with {count} members", me.id),
+        Some(_) => format!("node {name} of cluster {cluster}, at {}", me.peer),
+    };
+    Ok((what, config.findings(&Host::this())))
+}
+
+fn report(file: &Path, what: &str, findings: Vec<Finding>) -> ExitCode {
+    let mut is_wrong = false;
+    for finding in findings {
+        match finding {
+            Finding::Odd(text) => outln!("{}: note: {text}", file.display()),
+            Finding::Wrong(text) => {
+                errln!("packmaster: {}: {text}", file.display());
+                is_wrong = true;
+            }
+        }
+    }
+    if is_wrong {
+        return ExitCode::FAILURE;
+    }
+    outln!("{}: valid; {what}", file.display());
+    ExitCode::SUCCESS
 }
 
 /// Not `print!`, which panics if the reader has left.
