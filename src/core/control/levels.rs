@@ -17,6 +17,7 @@
 use packmaster_proto::control::command::Kind;
 
 use super::State;
+use super::settings::definition;
 use super::state::{Member, Reason};
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
@@ -35,7 +36,7 @@ pub(super) fn level_of(kind: &Kind) -> u32 {
     // Without a wildcard, so that a new command does not compile before it has a level.
     match kind {
         Kind::Fence(fence) if fence.reason() == Reason::Recover => RECOVER_LEVEL,
-        Kind::Setting(setting) if setting.name.starts_with(super::ARCHIVE) => 2,
+        Kind::Setting(setting) => definition(&setting.name).map_or(0, |known| known.level),
         Kind::RestoreStart(_) | Kind::RestoreSeal(_) | Kind::ArchiverNamed(_) => 2,
         Kind::MemberUp(_)
         | Kind::Fence(_)
@@ -48,7 +49,6 @@ pub(super) fn level_of(kind: &Kind) -> u32 {
         | Kind::PackCancel(_)
         | Kind::OidBlock(_)
         | Kind::Pause(_)
-        | Kind::Setting(_)
         | Kind::NodePause(_)
         | Kind::NodeDrain(_)
         | Kind::PromoteSchedule(_)

@@ -69,6 +69,9 @@ Kind::Recipients => "public keys as `age-keygen -y FILE` prints them, which begi
 #[derive(Debug)]
 pub struct Definition {
     pub name: &'static str,
+    /// The command level that has introduced the setting (`levels`). A new setting needs a new level, since an older
+    /// member would refuse its name while the others apply it.
+    pub level: u32,
     pub kind: Kind,
     /// Unit of the value.
     pub unit: &'static str,
@@ -78,13 +81,14 @@ pub struct Definition {
     pub help: &'static str,
 }
 
-/// Declares [`TABLE`] and [`Settings`]. A row is `name, kind, unit, default, help => field: type = conversion;`. It has
-/// no field if another row's conversion reads it.
+/// Declares [`TABLE`] and [`Settings`]. A row is `name, level, kind, unit, default, help => field: type = conversion;`.
+/// It has no field if another row's conversion reads it.
 macro_rules! settings {
-    ($($name:expr, $kind:expr, $unit:literal, $default:literal, $help:literal $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
+    ($($name:expr, level $level:literal, $kind:expr, $unit:literal, $default:literal, $help:literal
+        $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
         /// All settings, in the order in which they are shown.
         pub const TABLE: [Definition; [$($name),*].len()] =
-            [$(Definition { name: $name, kind: $kind, unit: $unit, default: $default, help: $help }),*];
+            [$(Definition { name: $name, level: $level, kind: $kind, unit: $unit, default: $default, help: $help }),*];
 
         /// All settings, typed. A field's name has its unit if that is not the unit of the setting.
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -102,64 +106,64 @@ macro_rules! settings {
 }
 
 settings! {
-    "pack.garbage_share", Kind::Number { min: 0, max: 99 }, "percent", "0",
+    "pack.garbage_share", level 0, Kind::Number { min: 0, max: 99 }, "percent", "0",
         "start a pack automatically when this share of the file is garbage; 0: never"
         => garbage_share: u64 = |given| given.number();
-    "pack.bytes", Kind::Bytes, "bytes", "0",
+    "pack.bytes", level 0, Kind::Bytes, "bytes", "0",
         "start a pack automatically when this much was committed since the last pack; 0: never"
         => pack_bytes: u64 = |given| given.number();
-    "pack.hours", Kind::Hours, "UTC hours", "",
+    "pack.hours", level 0, Kind::Hours, "UTC hours", "",
         "hours in which packs may start automatically, such as 22-5 or 1-3,12-13; empty: all"
         => hours: Hours = |given| given.hours();
-    "pack.min_distance", Kind::Duration, "time", "1h",
+    "pack.min_distance", level 0, Kind::Duration, "time", "1h",
         "shortest time between the end of a pack and the next automatic one"
         => min_distance_ms: u64 = |given| given.number() * 1000;
-    "pack.builders", Kind::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
+    "pack.builders", level 0, Kind::Number { min: 1, max: BUILDERS_MAX }, "slaves", "1",
         "number of slaves that build the new generation at the same time; the master builds last"
         => builders: usize = |given| given.number() as usize;
-    "pack.master", Kind::Choice(&["last", HAND_OVER]), "", "last",
+    "pack.master", level 0, Kind::Choice(&["last", HAND_OVER]), "", "last",
         "last: the master builds after the slaves, and stays master; hand_over: a slave becomes master of the new \
          generation, and the old master builds afterwards"
         => hand_over: bool = |given| given.word() == HAND_OVER;
-    "pack.rate", Kind::Bytes, "bytes a second", "0",
+    "pack.rate", level 0, Kind::Bytes, "bytes a second", "0",
         "limit for what a pack reads and writes on each node; 0: no limit"
         => rate: u64 = |given| given.number();
-    "keep.generations", Kind::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
+    "keep.generations", level 0, Kind::Number { min: 1, max: GENERATIONS_MAX }, "files", "",
         "number of older generations to keep; default: keep_generations in each node's configuration"
         => keep_generations: Option<u64> = |given| Some(given.number()).filter(|count| *count > 0);
-    "keep.age", Kind::Duration, "time", "0s",
+    "keep.age", level 0, Kind::Duration, "time", "0s",
         "also keep older generations for this time after they were replaced; 0s: do not keep any for their age"
         => keep_age_us: u64 = |given| given.number() * 1_000_000;
-    "keep.bytes", Kind::Bytes, "bytes", "0",
+    "keep.bytes", level 0, Kind::Bytes, "bytes", "0",
         "limit for the total size of older generations on each node; 0: no limit"
         => keep_bytes: u64 = |given| given.number();
-    "scrub.every", Kind::Duration, "time", "1day",
+    "scrub.every", level 0, Kind::Duration, "time", "1day",
         "time between two complete verifications of each node's file; 0s: only when `ctl verify` asks for one"
         => scrub_every_ms: u64 = |given| given.number() * 1000;
-    "scrub.rate", Kind::Bytes, "bytes a second", "16777216",
+    "scrub.rate", level 0, Kind::Bytes, "bytes a second", "16777216",
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
-    REPLACED_DISK, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
+    REPLACED_DISK, level 0, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
         "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters are in step";
-    "repair.replace_after", Kind::Duration, "time", "10m",
+    "repair.replace_after", level 0, Kind::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is let in automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
             |given| (SettingText { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
-    DURABILITY, Kind::Choice(&DURABILITIES), "", "majority",
+    DURABILITY, level 0, Kind::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
-    ARCHIVE_URL, Kind::Place, "", "",
+    ARCHIVE_URL, level 2, Kind::Place, "", "",
         "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one of them writes every commit; empty: none"
         => archive_url: String = |given| given.text();
-    "archive.every", Kind::Duration, "time", "10s",
+    "archive.every", level 2, Kind::Duration, "time", "10s",
         "time between two updates of the archive; at least 1s"
         => archive_every_ms: u64 = |given| given.number().max(1) * 1000;
-    ARCHIVE_RECIPIENT, Kind::Recipients, "", "",
+    ARCHIVE_RECIPIENT, level 2, Kind::Recipients, "", "",
         "public keys of age to which the archive is encrypted, with commas between them; empty: it is not encrypted"
         => archive_recipients: String = |given| given.text();
-    "archive.keep", Kind::Duration, "time", "0s",
+    "archive.keep", level 2, Kind::Duration, "time", "0s",
         "remove from the archive what no restore within this time needs; 0s: remove nothing"
         => archive_keep_us: u64 = |given| given.number() * 1_000_000;
 }
@@ -209,7 +213,7 @@ impl SettingText<'_> {
     }
 }
 
-fn definition(name: &str) -> Option<&'static Definition> {
+pub(super) fn definition(name: &str) -> Option<&'static Definition> {
     TABLE.iter().find(|definition| definition.name == name)
 }
 
