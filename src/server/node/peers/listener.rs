@@ -543,6 +543,8 @@ fn make_printable(request: &mut AdminRequest) {
     let reason = match &mut request.verb {
         Some(Verb::Promote(it)) => &mut it.reason,
         Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,
+        Some(Verb::Drain(drain)) => &mut drain.reason,
+        Some(Verb::SchedulePromote(promote)) => &mut promote.reason,
         Some(Verb::AddMember(it)) => &mut it.reason,
         Some(Verb::RemoveMember(it)) => &mut it.reason,
         Some(Verb::SetMember(it)) => &mut it.reason,

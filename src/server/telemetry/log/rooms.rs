@@ -30,7 +30,19 @@ const ROOMS: [(&str, &[&str]); 11] = [
     ("peers", &["dial", "listener", "join", "certificate", "context", "heartbeats"]),
     ("raft", &["consensus", "raft"]),
     ("replication", &["role", "cut_back", "tail_fetch"]),
-    ("storage", &["start", "prepare", "damage", "repair", "scrub", "file_check", "disk_space"]),
+    (
+        "storage",
+        &[
+            "start",
+            "prepare",
+            "damage",
+            "repair",
+            "reconstruct",
+            "scrub",
+            "file_check",
+            "disk_space",
+        ],
+    ),
 ];
 
 #[derive(Debug, thiserror::Error)]
