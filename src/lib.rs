@@ -1,20 +1,28 @@
 //! packmaster: a highly available storage server for Durus, the Python object database.
 //!
-//! The code is in the crates of `proto/`, `src/core/`, `src/server/` and `src/cli/`; see `ARCHITECTURE.md` in this
-//! directory. This library exports it under paths that do not change from one release to the next.
+//! New programs should use the command line and its JSON output, or the Python module. This library only keeps the
+//! paths working that earlier releases have exported, so it hides them from its documentation.
+//!
+//! The code is in the crates `packmaster-proto`, `packmaster-core`, `packmaster-server` and `packmaster-cli`; see
+//! `ARCHITECTURE.md` in this directory. Those four crates promise no stable interface.
 
+#[doc(hidden)]
 pub use packmaster_cli::{ctl, tools};
+#[doc(hidden)]
 pub use packmaster_core::{
     admin, control, delays, durus, milestones, mutants, pack, raft, recorder, replica, replication,
     shelf, storage, types, work,
 };
+#[doc(hidden)]
 pub use packmaster_proto as proto;
+#[doc(hidden)]
 pub use packmaster_server::{config, disk, enrolment, security, telemetry};
 
 #[cfg(test)]
 mod layout;
 
 /// One node: its state machine (`core`), and the process around it.
+#[doc(hidden)]
 pub mod node {
     pub use packmaster_core::datadir::rescue;
     pub use packmaster_core::{node as core, versions};
@@ -30,6 +38,7 @@ pub mod node {
 }
 
 /// A proxy: its state machine (`core`), and the process around it.
+#[doc(hidden)]
 pub mod proxy {
     pub use packmaster_core::proxy as core;
     pub use packmaster_server::proxy::*;

@@ -27,3 +27,7 @@ pub mod python;
 pub mod status;
 pub mod stock;
 pub mod usage;
+
+#[cfg(doc)]
+#[doc = include_str!("../released.txt")]
+pub mod released {}
