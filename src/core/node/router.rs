@@ -30,7 +30,7 @@ use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
-use super::handlers::status::{admin, copies, heartbeats};
+use super::handlers::{admin, copies, heartbeats};
 use crate::control::{ApplyOutcome, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;

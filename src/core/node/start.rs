@@ -52,7 +52,7 @@ use crate::node::handlers::clients::Clients;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leader::Leader;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::status::{admin, copies, heartbeats};
+use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
 use crate::node::state::{

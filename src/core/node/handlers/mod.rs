@@ -11,9 +11,12 @@
 //! * `indexer` saves the index by which the next start opens a large file.
 //! * `status`: heartbeats, and the answers to administrators and tools.
 
+pub(super) mod admin;
 pub(super) mod clients;
+pub(super) mod copies;
 pub(super) mod file_check;
 pub(super) mod generations;
+pub(super) mod heartbeats;
 pub(super) mod indexer;
 pub(super) mod leader;
 pub(super) mod proxies;
@@ -21,4 +24,3 @@ pub(super) mod reconstruct;
 pub(super) mod repair;
 pub(super) mod role;
 pub(super) mod scrub;
-pub(super) mod status;

@@ -3,7 +3,7 @@
 use packmaster_proto::control::Beat;
 
 use super::Core;
-use crate::node::handlers::status::heartbeats;
+use crate::node::handlers::heartbeats;
 use crate::node::state::{archive, time, way_back};
 
 /// The heartbeat that elections and packs need. Each machine fills in its own fields.

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Member, RaftMessage};
 
-use crate::node::handlers::status::heartbeats;
+use crate::node::handlers::heartbeats;
 use crate::node::state::voter;
 use crate::node::testing::{carry_out, says, setup_of};
 use crate::node::{Action, Core, Input, Setup, start};

@@ -1,5 +1,7 @@
 //! Heartbeats: what this node says about itself, and how often.
 
+mod lag;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -7,7 +9,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport};
 use serde::{Deserialize, Serialize};
 
-use super::lacking::OldestMissing;
+use self::lag::OldestMissing;
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
 };

@@ -12,7 +12,7 @@ use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerStatus;
-use crate::node::handlers::status::admin::{member_named, try_out};
+use crate::node::handlers::admin::{member_named, try_out};
 use crate::node::state::{Context, consensus, members, peers};
 use crate::policy::quorums::{self, Voters};
 use crate::types::{NodeId, Now};

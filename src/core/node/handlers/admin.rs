@@ -23,7 +23,7 @@ use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGO
 use crate::failover::controller::{PromoteRequest, may_promote, preflight};
 use crate::failover::health::PeerStatus;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::status::admin::members::{
+use crate::node::handlers::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
 };
 use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
