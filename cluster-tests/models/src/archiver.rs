@@ -1,7 +1,7 @@
 //! The archiver of three nodes, through kills, elections and packs.
 //!
-//! The Raft leader names one node. That node lists its files, looks at the archive, and uploads what the archive lacks.
-//! These are three steps, and a node that was replaced goes on with them until it learns of that.
+//! The Raft leader names one node as archiver. That node lists its files, inspects the archive, and uploads what is
+//! missing. These are three steps, and a replaced archiver continues with them until it learns that it was replaced.
 //!
 //! * There is one committed history, and the nodes that run have all of it: `election` and `switch` show that. A file
 //!   or a folder is therefore a generation and the seq at which it ends.
@@ -18,14 +18,14 @@ use super::{Checked, Protocol};
 
 const NODES: usize = 3;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// The leader replaces an archiver that is down.
     SilentReplaced,
     /// A node keeps older generations until the report says that the archive is beyond them.
     KeptForArchive,
-    /// Every node does so, and not only the archiver.
+    /// Every node keeps those generations, not only the archiver.
     AllNodesKeep,
     /// An archiver reports a generation after it has uploaded it.
     ReportAfterUpload,
@@ -47,9 +47,9 @@ pub struct Scope {
     pub packs: u8,
     pub elections: u8,
     pub kills: u8,
-    /// Times that the leader replaces an archiver that runs, because it does not hear it.
+    /// How often the leader replaces a running archiver because it does not hear from it.
     pub suspicions: u8,
-    /// Times that a node starts with a fetched base, and so without files of older generations.
+    /// How often a node starts with a fetched base, and so without files of older generations.
     pub fetches: u8,
 }
 
@@ -74,7 +74,7 @@ impl From<Point> for u32 {
 pub enum Step {
     Append,
     Commit,
-    /// The master's transaction is lost if it is not committed.
+    /// Elects this node. The old master's uncommitted transaction is lost.
     Elect(usize),
     Pack {
         cut: u8,
@@ -88,7 +88,7 @@ pub enum Step {
     Name(usize),
     /// The leader names this node, because it does not hear the archiver.
     Suspect(usize),
-    /// A node learns that it was replaced. Its upload goes on.
+    /// A node learns that it was replaced. Its upload continues.
     Learn(usize),
     List(usize),
     Look(usize),
@@ -105,7 +105,7 @@ struct Files {
     older: u8,
 }
 
-/// The newest folder has the greatest name.
+/// The name of a folder in the archive. The newest folder has the greatest name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 struct Folder {
     number: u8,
@@ -128,11 +128,11 @@ enum Upload {
 struct Node {
     is_down: bool,
     generation: u8,
-    /// As in `Files`.
+    /// The older generations whose files the node has, as bits.
     older: u8,
     believes_named: bool,
     has_failed: bool,
-    /// Set only without `ArchiveDecides`, where it decides.
+    /// This process has uploaded something. Set only when `ArchiveDecides` is off.
     has_uploaded: bool,
     upload: Upload,
 }
@@ -150,7 +150,7 @@ enum Fitness {
 pub struct World {
     /// The last committed seq.
     seq: u8,
-    /// The master has one more transaction.
+    /// The master has one uncommitted transaction.
     is_pending: bool,
     master: usize,
     /// By generation: the seq of its base.
@@ -392,7 +392,7 @@ impl Archiver {
         }
     }
 
-    /// While there is a master and the archive lacks something, the cluster has a step to take for it.
+    /// While there is a master and the archive is incomplete, some archiving step is possible.
     fn catches_up(&self, w: &World) -> bool {
         let mut steps = Vec::new();
         self.of_archiving(w, &mut steps);

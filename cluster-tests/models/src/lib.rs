@@ -1,4 +1,4 @@
-//! The protocol as small machines, searched exhaustively.
+//! The protocol as small state machines, searched exhaustively.
 //!
 //! The simulator runs the production code through some of what can happen; a model is searched through all of it, in a
 //! small scope: three nodes, three epochs, three transactions, messages lost, doubled and out of order, crashes. The
@@ -86,13 +86,13 @@ impl<Scope, Rule: Debug, Point> Display for Protocol<Scope, Rule, Point> {
     }
 }
 
-/// A model that can tell what happened in it.
+/// A model that can describe its states and steps in a counterexample.
 pub trait Checked: Model + Display {
     /// One line of a counterexample.
     fn trace(&self, state: &Self::State, step: Option<&Self::Action>) -> String;
 }
 
-/// What a search came to; prints as a row of the table.
+/// The statistics of a search, printed as a row of the table.
 pub struct Searched {
     pub states: usize,
     pub depth: usize,
@@ -115,7 +115,7 @@ fn print_row(model: &str, rule: &str, searched: &Searched, by: &str) {
     println!("{model:<22} {rule:<22} {states:>10} {depth:>6} {seconds:>8.2}  {by}");
 }
 
-/// Searches everything: every property holds everywhere, and what must happen sometimes does.
+/// Searches all states, and panics unless every invariant holds and every `sometimes` property is reached.
 pub fn hold<M>(name: &str, model: M) -> M
 where
     M: Checked + Clone + Send + Sync + 'static,

@@ -49,7 +49,7 @@ impl Log {
         Log((self.0 & ((1 << (8 * len)) - 1)) | u64::from(len) << LEN_SHIFT)
     }
 
-    /// How many transactions both begin with.
+    /// The length of the common prefix of the two logs.
     pub fn common(self, other: Log) -> u8 {
         let differ = (self.0 ^ other.0) & ENTRIES;
         (differ.trailing_zeros() as u8 / 8).min(self.len()).min(other.len())
@@ -64,7 +64,7 @@ impl Log {
         self.last_epoch() << 4 | self.len()
     }
 
-    /// Is the transaction of this order in it?
+    /// Whether the log contains the transaction at the position `order`.
     pub fn has(self, order: u8) -> bool {
         let seq = order & 15;
         self.len() >= seq && self.prefix(seq).order() == order

@@ -1,13 +1,13 @@
 //! A restore on a running cluster of three nodes, with one object and one client.
 //!
-//! A restore is a pack whose base is an earlier state. Commits go on after the cut, and the new file has them without
-//! their objects. The election of the new generation decides the restore, and any other election cancels it.
+//! A restore is a pack whose base is an earlier state. Commits continue after the cut, and the new file has them
+//! without their objects. The election of the new generation decides the restore, and any other election cancels it.
 //!
 //! * An election is one step, and appends are durable at once: `election` takes both apart. A slave takes all that the
 //!   master has in one step, which commits it, since the two are a majority.
 //! * To build the base and to fetch it are one step: `switch` and `packs` show that all nodes get the same one. The
 //!   next file follows the current one whenever anybody could look.
-//! * The search begins with an open master and one commit, which the restore gives up. There is one restore.
+//! * The search begins with a serving master and one commit, which the restore discards. There is one restore.
 
 use stateright::{Model, Property};
 
@@ -19,14 +19,14 @@ const CLIENT_NODE: usize = 1;
 /// The object's value in the earlier state. Commits write 1, 2 and so on.
 const EARLIER: u8 = 0;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// The transactions after the cut lose their objects in the new file.
     TailEmptied,
-    /// They also do on a node that builds the new file after the election.
+    /// Those transactions also lose their objects on a node that builds the new file after the election.
     LateTailEmptied,
-    /// They keep their places in the new file.
+    /// The transactions after the cut keep their seqs in the new file.
     TailKeepsNumbers,
     /// Any election but that of the new generation cancels the restore.
     OtherElectionsCancel,
@@ -40,7 +40,7 @@ pub enum Rule {
     ReusedOidsClose,
     /// A commit conflicts if its base is before the start of the restore's epoch.
     OldBaseConflicts,
-    /// Until Raft has the seq of that start, a master uses the start of its own epoch.
+    /// Until Raft has the seq of the restore's epoch start, a master uses the start of its own epoch.
     OwnStartUntilOpened,
 }
 
@@ -107,11 +107,11 @@ enum Broken {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Transaction {
     epoch: u8,
-    /// None if it stores no object.
+    /// The value written, or `None` if the transaction stores no object.
     value: Option<u8>,
 }
 
-/// The base of the new file is its transactions up to the cut, without their objects.
+/// A data file. The base of a restored file is modelled as its transactions up to the cut, without their objects.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct File {
     is_restored: bool,
@@ -146,7 +146,7 @@ enum Base {
     Missing,
     Written,
     Durable,
-    /// A crash has taken a part of it after the flip.
+    /// A crash after the flip has lost part of the base.
     Torn,
 }
 
@@ -154,7 +154,7 @@ enum Base {
 struct Node {
     file: File,
     base: Base,
-    /// It has built the base after the election of the new generation.
+    /// The node has built the base after the election of the new generation.
     is_late: bool,
 }
 
@@ -164,7 +164,7 @@ enum Phase {
     Unasked,
     Sealed,
     Cancelled,
-    /// `given_up`: the last value written before. `opened`: the seq of the first epoch start that Raft has since.
+    /// `given_up`: the last value written before the election. `opened`: seq of the first later epoch start in Raft.
     Elected {
         given_up: u8,
         opened: Option<usize>,
@@ -180,7 +180,7 @@ struct Master {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Session {
-    /// It was told of all changes up to this seq.
+    /// The session was notified of all changes up to this seq.
     base: usize,
     cached: u8,
     /// Its next sync invalidates everything.
@@ -227,7 +227,7 @@ impl World {
 pub type Restore = Protocol<Scope, Rule, Point>;
 
 impl Restore {
-    /// None if the step is not possible.
+    /// Performs the step. Returns `None` if it is not possible.
     fn perform(&self, w: &mut World, step: Step) -> Option<()> {
         match step {
             Step::Seal => {

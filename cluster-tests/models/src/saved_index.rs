@@ -1,10 +1,10 @@
-//! Nodes that start by a saved index, and vote before they have read their whole file.
+//! Nodes that start from a saved index, and vote before they have read their whole file.
 //!
 //! * There is one history, and a file is a prefix of it: `election` shows that. A transaction is one block.
 //! * Files are damaged or replaced only while their node is down, since only that is new. Damage under a running node is
 //!   found by the same reads.
-//! * A start that reads everything cuts its file at the first damage, and does not vote until it has all again.
-//! * Files are damaged in different bytes. So if all nodes have cut off a block, they can restore it together.
+//! * A start that reads everything truncates its file at the first damage, and does not vote until it has recovered.
+//! * Files are damaged in different bytes. So if all nodes have cut off a block, they can reconstruct it together.
 
 use stateright::{Model, Property};
 
@@ -12,7 +12,7 @@ use super::{Checked, Protocol};
 
 const NODES: usize = 3;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// An index counts only if the file has its chain.
@@ -70,7 +70,7 @@ pub enum Step {
 struct Node {
     is_down: bool,
     len: u8,
-    /// It does not vote before its file has this length again.
+    /// The node does not vote before its file has this length again.
     bound: u8,
     is_foreign: bool,
     /// Damaged blocks, and those of them that the process knows of, as bits.
@@ -78,7 +78,7 @@ struct Node {
     known: u8,
     /// The length of the prefix that the saved index covers.
     indexed: u8,
-    /// The start has not read the prefix, and the scrub has not either.
+    /// Neither the start nor the scrub has read the indexed prefix yet.
     is_owed: bool,
     says_verified: bool,
 }

@@ -13,7 +13,7 @@ use super::{Checked, Protocol};
 const NODES: usize = 4;
 const EPOCHS: usize = 3;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// Only answers to questions that were sent after the sync arrived count.
@@ -22,7 +22,7 @@ pub enum Rule {
     MasterOpen,
     /// A node confirms only the epoch that it has promised last.
     SameEpoch,
-    /// A node with this doubt confirms nothing.
+    /// A node whose promise is uncertain for this reason confirms nothing.
     Excluded(Doubt),
     /// Learners and witnesses do not count.
     OnlyVoters,
@@ -38,7 +38,7 @@ pub enum Doubt {
     Unproved,
     Quarantined,
     Accused,
-    /// It is the process of a disk that was replaced, which the master does not list.
+    /// The process runs on a replaced disk, which the master does not list.
     Replaced,
 }
 
@@ -82,7 +82,7 @@ pub enum Step {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Master {
     node: usize,
-    /// A bit for each node.
+    /// The voters of this epoch, one bit each.
     voters: u8,
     is_open: bool,
     committed: u8,
@@ -93,7 +93,7 @@ struct Round {
     epoch: u8,
     /// What was acknowledged when the sync arrived.
     floor: u8,
-    /// A bit for each node.
+    /// The nodes that have confirmed, one bit each.
     confirmed_by: u8,
     /// The master's answer.
     position: Option<Master>,
@@ -101,7 +101,7 @@ struct Round {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct State {
-    /// Epochs count from 0.
+    /// By node: the promised epoch. Epochs count from 0.
     promised: [u8; NODES],
     doubts: [Option<Doubt>; NODES],
     masters: [Option<Master>; EPOCHS],
@@ -116,7 +116,7 @@ pub struct State {
 }
 
 impl State {
-    /// Whether a majority of these voters takes part with this promise.
+    /// Whether a majority of these voters has promised exactly this epoch and is sure of its promise.
     fn have_promised(&self, voters: u8, epoch: u8) -> bool {
         let counts = |node: &usize| self.promised[*node] == epoch && self.doubts[*node].is_none();
         is_majority((0..NODES).filter(counts).map(|node| 1 << node).sum(), voters)

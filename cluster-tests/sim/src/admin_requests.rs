@@ -11,9 +11,9 @@ use serde_json::Value;
 
 /// The name of an administrator in the simulation, followed by the number of the request.
 const NAME: &str = "asker ";
-/// Only so many requests of a run are checked, since a script may make hundreds to fill the Raft log.
+/// Only this many requests of a run are checked, since a script may make hundreds to fill the Raft log.
 const LOOKED_INTO_MAX: u64 = 100;
-/// Decisions about planned work. Each must name the last of them.
+/// The kinds of decision about planned work. Each such decision must refer to the latest earlier one.
 const PLANNED: [&str; 6] =
     ["pause", "resume", "drain", "drain undone", "promote scheduled", "promote cancelled"];
 
@@ -40,7 +40,7 @@ pub struct AdminRequests {
     refused: BTreeSet<u64>,
     /// Changes that were reported as done.
     done: BTreeSet<u64>,
-    /// Reads of the history at the end of the run, with the changes that each lacks. `None`: not answered yet.
+    /// Reads of the history at the end of the run, with the changes missing from each. `None`: not answered yet.
     last_reads: BTreeMap<u64, Option<BTreeSet<u64>>>,
     /// Reads of the history, each with the change that it must show.
     reads: BTreeMap<u64, u64>,
@@ -94,7 +94,7 @@ impl AdminRequests {
         self.seen.insert(request, seen);
     }
 
-    /// The rescued disk need not have the last decisions, and may have some that were never committed.
+    /// Forgets the expected changes: a rescued disk may miss the last decisions, or have uncommitted ones.
     pub fn on_rescue(&mut self) {
         self.done.clear();
         self.changes.clear();
@@ -134,7 +134,7 @@ impl AdminRequests {
         self.last_reads.insert(read, None);
     }
 
-    /// The changes that the read history lacks. `None`: not answered yet.
+    /// The changes that are missing from the history which `read` returned. `None`: not answered yet.
     pub fn lacks(&self, read: u64) -> Option<&BTreeSet<u64>> {
         self.last_reads.get(&read).and_then(|lacks| lacks.as_ref())
     }

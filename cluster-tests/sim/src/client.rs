@@ -39,7 +39,7 @@ enum Wait {
 enum Todo {
     /// Send the data of the commit.
     Data,
-    /// Send no data, and so give up the commit.
+    /// Send no data, which aborts the commit.
     Decline,
     /// Ask for oids for the objects of a new root.
     Oids,
@@ -47,7 +47,7 @@ enum Todo {
     Root,
 }
 
-/// Size of an object to which nothing refers, in the data of a commit, without its share of a large commit.
+/// Size of an unreferenced object in the data of a commit, without its share of a large commit.
 pub const HEAP_BYTES: usize = 60;
 /// Size of an object without references and filler.
 const SHORTEST: usize = 4 + 8 + 4 + MAGIC.len() + size_of::<Tag>() + 8;
@@ -65,33 +65,33 @@ pub struct Client {
     wait: Wait,
     cache: BTreeMap<u64, (Tag, Object)>,
     pool: Vec<u64>,
-    /// The number of oids that it has asked for.
+    /// The number of oids that the client has asked for.
     new_asked: u8,
     plan: Option<Plan>,
     reads: BTreeMap<u64, Tag>,
     writes: Vec<(u64, Object)>,
     tag: Tag,
     count: u64,
-    /// The time of the present question on the book's clock.
+    /// The time of the current request, on the clock of the `ClientLog`.
     asked: Time,
     /// The oids of a bulk load that are not answered yet.
     bulk: Vec<u64>,
-    /// What it must do next, before it continues its plan.
+    /// What the client must do next, before it continues its plan.
     todo: Option<Todo>,
-    /// A journal entry that it has unlinked from its head, and will link again elsewhere.
+    /// A journal entry that the client has unlinked from its head, and will link again elsewhere.
     hand: Option<u64>,
-    /// How often in a row it could not load an object that should exist.
+    /// How often in a row the client could not load an object that should exist.
     missing: u32,
     /// Set for clients that only test whether commits work on this node.
     pub probing: Option<usize>,
     pub packs: bool,
-    /// It uses a stateless object (`computed`), and creates one with the root.
+    /// The client uses a stateless object (`computed`), and creates one with the root.
     pub computes: bool,
     /// The oid of that object, once the client has seen a reference to it.
     stateless: Option<u64>,
-    /// The version of it that the client has just begun to use. The book does not have this yet.
+    /// The version of the stateless object that the client has just begun to use. Not yet in the `ClientLog`.
     computed: Option<(u64, Tag)>,
-    /// How often it has used the computed value while it did not have the source.
+    /// How often the client has used the computed value without having the source.
     pub uses_without_source: u64,
     pub commits_here: u64,
     /// Number of bytes by which each object of its next commit is longer.
@@ -102,23 +102,23 @@ pub struct Client {
     pub heap: usize,
     /// Size of the data of its last commit in bytes.
     pub sending_bytes: u64,
-    /// The greatest number of changes that one answer has told it.
+    /// The greatest number of invalidations that the client has received in one answer.
     pub told_most: usize,
-    /// It reads its answers slowly.
+    /// The client reads its answers slowly.
     pub reads_slowly: bool,
-    /// It changes this counter, and reads no other.
+    /// The client changes this counter, and reads no other.
     pub only_counter: Option<usize>,
-    /// The plans that a script gives it. It does nothing else, and stays connected in between.
+    /// The plans given by a script. Such a client does nothing else, and stays connected in between.
     directed: Option<VecDeque<Plan>>,
-    /// It finishes its present plan and then leaves.
+    /// The client finishes its current plan and then leaves.
     pub quiet: bool,
-    /// The newest committed seq when it sent its last sync.
+    /// The newest committed seq when the client sent its last sync.
     pub committed_before: u64,
-    /// When it has sent its last sync, by the ledger's clock. None if that ledger's history was given up.
+    /// When the client sent its last sync, by the ledger's clock. `None` if that ledger's history was discarded.
     pub sync_sent: Option<u64>,
     /// The time at which the last answer on its way reaches the client.
     last_arrival: u64,
-    /// The time at which the last message from it reaches its node.
+    /// The time at which the client's last message reaches its node.
     last_sent: u64,
     /// The number of its next turn. Events of older turns are ignored.
     pub turn: u64,
@@ -231,7 +231,7 @@ impl Client {
         self.last_arrival - now
     }
 
-    /// The same for what the client sends.
+    /// The delay after which a request that the client sends now arrives. Requests keep their order.
     pub fn departure(&mut self, now: u64, after_us: u64) -> u64 {
         self.last_sent = (now + after_us).max(self.last_sent);
         self.last_sent - now
@@ -248,7 +248,7 @@ impl Client {
         self.pool.iter().copied().find(|oid| *oid != 0 && other.pool.contains(oid))
     }
 
-    /// How often it has begun a commit.
+    /// How many commits the client has begun.
     pub fn commits_begun(&self) -> u64 {
         self.count
     }
@@ -420,7 +420,7 @@ impl Client {
         Ok(())
     }
 
-    /// Gives up the transaction. The next one begins with a sync.
+    /// Aborts the transaction. The next one begins with a sync.
     fn give_up(&mut self) {
         self.plan = None;
         self.reads.clear();
@@ -514,7 +514,7 @@ impl Client {
 
     // ---- what to do ----
 
-    /// Decides what to send next, if no question is open.
+    /// Decides what to send next, if no request is outstanding.
     pub fn next(&mut self, rng: &mut Rng, book: &mut ClientLog) -> Next {
         if self.wait != Wait::Nothing || self.connection.is_none() {
             return Next::Think;

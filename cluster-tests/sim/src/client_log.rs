@@ -1,5 +1,5 @@
-//! The *book* records what each transaction of the clients has read (by tags), what each session has loaded, and when it
-//! has synced. At the end the history is checked against it.
+//! The client log records what each transaction of the clients has read (by tags), what each session has loaded, and
+//! when it has synced. At the end the history is checked against it.
 
 use std::collections::BTreeMap;
 
@@ -28,13 +28,13 @@ pub struct SentCommit {
     pub writes: Vec<u64>,
     pub outcome: Outcome,
     pub asked: Time,
-    /// The seq that the disks had for it when it was acknowledged, or 0.
+    /// The transaction's seq on the disks when it was acknowledged, or 0.
     pub seq: u64,
     /// The time of its acknowledgement on the checker's clock.
     pub answered: Time,
     /// Durability may have been `local`, so clients of other nodes need not see it yet.
     pub local: bool,
-    /// Only the disk of the client's own node had it at that time, so it may be lost.
+    /// Only the disk of the client's own node had the transaction when it was acknowledged, so it may be lost.
     pub alone: bool,
 }
 
@@ -93,7 +93,7 @@ impl ClientLog {
         self.now_us * TICKS_PER_US + 2 * self.answers + 1
     }
 
-    /// The newest session is at a proxy with `max_staleness`.
+    /// Records that the newest session is at a proxy with `max_staleness`.
     pub fn allow_local_reads(&mut self, proxy: usize, max_staleness_us: u64) {
         let local_reads = LocalReads { proxy, max_staleness: max_staleness_us * TICKS_PER_US };
         self.sessions.last_mut().expect("a session was opened").local_reads = Some(local_reads);
@@ -119,8 +119,9 @@ impl ClientLog {
         }
     }
 
-    /// Commits after the seq `kept` may be lost, and all sessions so far belong to the history that ends in `tip`. Returns how many of
-    /// these commits were acknowledged. `revived`: the remaining file has it, although the lost history has cut it off.
+    /// Records that commits after seq `kept` may be lost and that all sessions so far saw the history ending in `tip`.
+    /// Returns how many of those commits were acknowledged. `revived` tests whether the remaining file has a commit
+    /// that the lost history had cut off.
     pub fn give_up_after(&mut self, kept: u64, tip: Hash, revived: impl Fn(&Tag) -> bool) -> u64 {
         // A client that still waits for its first answer from a proxy has seen nothing.
         self.homes.iter_mut().filter(|home| home.is_served).for_each(|home| home.tip = Some(tip));
@@ -142,7 +143,7 @@ impl ClientLog {
         lost
     }
 
-    /// What the sessions so far have seen was judged, and belongs to no later history. Their commits still count.
+    /// Marks the sessions that saw a dropped history as checked, and so as part of no later one. Their commits count.
     pub fn close_judged(&mut self) {
         for (home, session) in self.homes.iter_mut().zip(&mut self.sessions) {
             session.elsewhere |= home.tip.take().is_some();

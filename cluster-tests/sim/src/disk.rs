@@ -106,7 +106,7 @@ pub struct DiskState {
     synced: VecDeque<damage::Synced>,
     /// Number of reads that returned bits which had flipped under a running process.
     rotten_reads: u64,
-    /// The file to which this process's handles of another file lead, since it has given the name back.
+    /// Redirects this process's handles from one inode to another, after it has given the file's name back.
     led: BTreeMap<u64, u64>,
 }
 
@@ -228,7 +228,7 @@ impl DiskState {
         if self.broken { Err(dead(verb, name)) } else { Ok(()) }
     }
 
-    /// The file to which a handle of file `number` leads now.
+    /// The inode that a handle of file `number` now refers to, after redirections.
     fn led_to(&self, mut number: u64) -> u64 {
         while let Some(to) = self.led.get(&number) {
             number = *to;

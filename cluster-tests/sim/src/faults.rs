@@ -1,4 +1,4 @@
-//! What goes wrong, and when. Faults are drawn from the seed one by one while the run goes on.
+//! What goes wrong, and when. Faults are drawn from the seed one by one during the run.
 //!
 //! The promised properties hold as long as a majority of the disks keep their synced data. So at the start of a run, a
 //! minority of the nodes is chosen whose disks may be damaged, reset or replaced. All other faults can happen to every
@@ -72,7 +72,7 @@ pub enum Fault {
         us_max: u64,
         us: u64,
     },
-    /// Every line carries only this many bytes per second. With `large`, one client also stores many bytes at once.
+    /// Every link carries only this many bytes per second. With `large`, one client also stores many bytes at once.
     Narrow {
         bytes_per_s: u64,
         large: Option<(usize, u64)>,
@@ -99,9 +99,9 @@ pub enum Fault {
         cancel_us: u64,
         again_us: u64,
     },
-    /// Of the messages that lead to a decision (proposals, administrators' requests, turns of a pack, reports), this
-    /// share is delayed by up to `us_max`, past later messages on the same line. Of the delayed ones, this share is
-    /// also delivered at once.
+    /// Of the messages that lead to a decision (proposals, administrators' requests, turns of a pack, reports),
+    /// `permille` are delayed by up to `us_max`, past later messages on the same link. Of the delayed ones,
+    /// `twice_permille` are also delivered at once.
     Late {
         permille: u64,
         twice_permille: u64,
@@ -186,7 +186,7 @@ pub enum Fault {
     Image {
         node: usize,
     },
-    /// An administrator restores that image.
+    /// An administrator resets the disk to the image made earlier.
     Rollback {
         node: usize,
     },
@@ -283,7 +283,7 @@ impl Schedule {
         for (which, weight) in &options.favour {
             weights[*which] = *weight;
         }
-        // It counts on the first members being the voters.
+        // This fault assumes that the first members are the voters.
         if (options.witness && !options.rot_all) || options.two_stay || options.rescue {
             weights[weight::ROT_MOST] = 0;
         }

@@ -154,8 +154,8 @@ pub fn forged(message: &PeerMessage, rng: &mut Rng) -> Option<(PeerMessage, Stri
     Some((forged, format!("{:?} = {far}", chosen.path)))
 }
 
-/// Nodes tell the requests of administrators apart by their `Asked`. With another one, the copy is a second request,
-/// which the forger has made. It gets the forger's name, so that its result is not taken for that of the first.
+/// Nodes identify an administrator's request by its `Asked`. If that was forged, the copy is a second request. It
+/// gets the forger's name, so that its result is not mistaken for that of the original.
 fn sign_new_request(original: &PeerMessage, forged: &mut PeerMessage) {
     if let (Some(Kind::AdminForward(original)), Some(Kind::AdminForward(forged))) =
         (&original.kind, &mut forged.kind)

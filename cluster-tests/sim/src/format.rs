@@ -55,7 +55,7 @@ pub struct ValidFile {
     pub links: Vec<Link>,
     /// The chained transactions before that seal.
     pub earlier: Vec<Link>,
-    /// Offset of the last transaction without a chain that follows a seal. Stock Durus appends such ones.
+    /// Offset of the last transaction after a seal that has no chain, as stock Durus appends them.
     pub unchained: Option<usize>,
 }
 
@@ -245,7 +245,7 @@ fn follows(whole: &ValidFile, link: &Link) -> CheckResult<()> {
     must(link.epoch >= last.epoch && link.time_us >= last.time_us, "epoch or time goes back")
 }
 
-/// Fills in only what the record says.
+/// Parses a chain record. Fills in only the fields of the `Link` that the record contains.
 fn chain_record(record: &[u8]) -> CheckResult<Link> {
     let mut fields = Fields { bytes: record, at: 0 };
     must(fields.number("inner oid")? == RESERVED, "another oid in a chain record")?;

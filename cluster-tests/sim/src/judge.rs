@@ -1,5 +1,5 @@
-//! Gives what the simulated clients saw and what the simulated disks have to the checker of histories that real
-//! processes use too.
+//! Passes what the simulated clients saw and what the simulated disks hold to the history checker, which the tests with
+//! real processes use too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,7 +122,7 @@ fn switch(followers: &BTreeMap<Hash, Vec<&Tx>>, previous: Hash, after_cut: &[&Tx
     epoch_starts.find(|tx| !before.contains(&tx.data_hash)).map(|tx| tx.seq)
 }
 
-/// The sessions of the book. Transactions that a client has sent and never heard acknowledged are added at the end.
+/// The sessions of the client log. Transactions that were sent but never acknowledged to their client come last.
 fn sessions(book: &ClientLog) -> Vec<Session> {
     let mut sessions = book.sessions.clone();
     let heard: BTreeSet<Tag> = sessions

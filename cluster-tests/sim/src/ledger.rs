@@ -66,13 +66,13 @@ use super::parse::{self, Hash, Kind, Object, Tx};
 /// What a node said about itself in its last heartbeat.
 #[derive(Clone, Default)]
 pub struct ReportedState {
-    /// The first word of its phase in a pack, or empty.
+    /// The first word of the node's phase in a pack, or empty.
     pub phase: String,
     pub is_master: bool,
     pub leads: bool,
-    /// Whether elections count its reports: it has lost nothing, or has recovered everything.
+    /// Whether elections count the node's reports: it has lost nothing, or has recovered everything.
     pub counts: bool,
-    /// It knows that its file lacks something, and fetches that.
+    /// The node knows that its file is missing data, and is fetching it.
     pub recovers: bool,
     pub boot: u64,
 }
@@ -86,34 +86,34 @@ pub enum DiskCondition {
     Damaged,
     /// The whole disk was reset to an older state.
     RolledBack,
-    /// It has lost its identity, so the node does not start.
+    /// The disk has lost its identity, so the node does not start.
     Forgotten,
-    /// It was replaced by an empty disk.
+    /// The disk was replaced by an empty one.
     Replaced,
 }
 
 #[derive(Default)]
 struct DiskView {
     fate: DiskCondition,
-    /// It has replaced another disk, and nothing has happened to it since.
+    /// This disk has replaced another one, and nothing has happened to it since.
     is_sound_replacement: bool,
-    /// What it had before it was damaged, as pairs of seq and data hash, and the seq up to which it had everything.
+    /// What the disk had before it was damaged, as pairs of seq and data hash. Up to `had_below` it had everything.
     had: BTreeSet<(u64, Hash)>,
     had_below: u64,
-    /// The seq of the newest committed transaction that it had. It must keep that transaction.
+    /// The seq of the newest committed transaction that the disk has had. It must keep that transaction.
     held: u64,
     files: BTreeMap<u64, File>,
     /// The durable names of the data files, and the target of the durable link.
     named: BTreeMap<String, u64>,
     current: Option<u64>,
     promise: u64,
-    /// A disk operation has failed, perhaps after a part of a write. The process is about to end.
+    /// A disk operation has failed, perhaps after a part of a write. The process is about to exit.
     hurt: bool,
     /// A base that was built on this node was wrong.
     spoilt: bool,
-    /// A read of it has failed or gone astray.
+    /// A read of this disk has failed or been misdirected.
     has_misread: bool,
-    /// It has received a forged message in another node's name.
+    /// The node has received a forged message in another node's name.
     deceived: bool,
     /// The cluster has continued without this disk, and knows another one under its id.
     given_up: bool,
@@ -121,7 +121,7 @@ struct DiskView {
     left: Vec<Hash>,
     /// Epoch and seq at the end of the file when it was damaged. Reset when the node counts again.
     ended: Option<(u64, u64)>,
-    /// Epoch and seq of its newest acknowledgement that counts.
+    /// Epoch and seq of the node's newest acknowledgement that counts.
     acknowledged: (u64, u64),
     /// The node's last heartbeat.
     says: ReportedState,
@@ -136,7 +136,7 @@ pub struct Ledger {
     started: Vec<started::ProcessFacts>,
     fresh: fresh::Confirmations,
     resent: resent::LargeCommits,
-    /// The messages that no node has sent.
+    /// The forged messages, which no node has sent.
     forged: Vec<PeerMessage>,
     /// The base hashes of the files in which nodes have reported positions for elections, by epoch and node.
     reported: BTreeMap<(u64, u64), BTreeSet<Vec<u8>>>,
@@ -184,7 +184,7 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A ledger for the disks as they are now, with only the voters, the damaged disks and the ends of their files.
+    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions and damaged files' ends.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();
@@ -194,8 +194,8 @@ impl Ledger {
         ledger
     }
 
-    /// All disks are put back, so seqs, epochs and Raft indexes will occur again. Of what has happened since `snapshots`,
-    /// only the transactions stay known.
+    /// Resets the ledger after all disks were reset to their snapshots, so seqs, epochs and Raft indexes will recur. Of
+    /// what has happened since `snapshots`, only the transactions stay known.
     pub fn begin_again(&mut self, snapshots: Ledger) {
         let old = std::mem::replace(self, snapshots);
         (self.txs, self.bases, self.tags, self.sometimes) =
@@ -206,7 +206,7 @@ impl Ledger {
         }
     }
 
-    /// Whether a majority of the epoch's voters are like that.
+    /// Whether `like_that` holds for a majority of the epoch's voters.
     fn most_are(&self, epoch: u64, like_that: impl Fn(usize) -> bool) -> bool {
         self.voters.of(epoch).iter().any(|voters| voters::most(voters, &like_that))
     }
@@ -295,7 +295,7 @@ impl Ledger {
             let before = file.txs.clone();
             let known = &self.txs;
             let is_known =
-                |seal: &Tx| known.get(&seal.chain).is_some_and(|it| it.data_hash == seal.data_hash);
+                |seal: &Tx| known.get(&seal.chain).is_some_and(|tx| tx.data_hash == seal.data_hash);
             let found = read_on(file, inode.durable(), from.unwrap_or(0) as usize, is_known);
             file.len = inode.durable().len();
             if before.iter().any(|tx| is_cut(file, tx)) {
@@ -313,8 +313,10 @@ impl Ledger {
             }
             for (mut tx, base) in found {
                 // A node may hear of a later epoch of the old generation before it hears that the restore is cancelled.
-                let is_old =
-                    self.generations.get(&tx.epoch).is_some_and(|it| *it < file.generation);
+                let is_old = self
+                    .generations
+                    .get(&tx.epoch)
+                    .is_some_and(|generation| *generation < file.generation);
                 let is_given_up = file.gives_up.is_some_and(|epoch| epoch == tx.epoch || is_old);
                 if is_given_up && !matches!(tx.kind, Kind::Seal { .. }) {
                     assert!(
@@ -323,7 +325,7 @@ impl Ledger {
                         node + 1,
                         tx.seq
                     );
-                    // It stands for the whole transaction in the file before, unless a crash has left only this.
+                    // The emptied transaction stands for the complete one in the previous file, unless a crash lost that.
                     let Some(whole) = self.txs.values().find(|whole| {
                         (whole.epoch, whole.seq, whole.commit_id)
                             == (tx.epoch, tx.seq, tx.commit_id)
@@ -455,8 +457,7 @@ impl Ledger {
         let tip = view.current.and_then(|number| view.files.get(&number)).and_then(File::tip);
         view.left.extend(tip);
         let end = tip.and_then(|tip| self.txs.get(&tip)).map(|tx| (tx.epoch, tx.seq));
-        // Until it counts again, the node acknowledges nothing. So what it fetches meanwhile does not extend this bound
-        // (hunt for ChainNotCompared, seed 18).
+        // Until it counts again, the node acknowledges nothing. So what it fetches meanwhile does not extend this bound.
         view.ended = view.ended.or(end);
         if let Some(current) = view.current.and_then(|number| view.files.get(&number)) {
             view.had_below = view.had_below.max(current.cut);
@@ -518,10 +519,11 @@ impl Ledger {
             }
         }
         let current = |seq: &u64, data: &Hash| {
-            let file = self.disks[node].current.and_then(|it| self.disks[node].files.get(&it));
+            let file =
+                self.disks[node].current.and_then(|number| self.disks[node].files.get(&number));
             file.and_then(|file| file.at(*seq)).is_some_and(|at| self.txs[&at].data_hash == *data)
         };
-        // Only a node that is or was master since then acknowledges what it has alone.
+        // Only a node that has been master since the transaction's epoch acknowledges what it alone has.
         let is_masters = |seq: &u64, data: &Hash| {
             let epochs = self.txs.values().filter(|tx| tx.seq == *seq && tx.data_hash == *data);
             let epoch = epochs.map(|tx| tx.epoch).min().unwrap_or(u64::MAX);
@@ -632,7 +634,7 @@ impl Ledger {
         states.collect()
     }
 
-    /// Whether a restore has been built of a state from before a pack. Only then may an oid have been given out since.
+    /// Whether a restore was built from a state before a pack. Only then may an oid have been reused in between.
     pub fn has_revived(&self) -> bool {
         let seals = Vec::from_iter(self.bases.keys().filter_map(|hash| self.txs.get(hash)));
         let crosses =

@@ -63,7 +63,7 @@ impl Report {
         self.trace.last(lines).join("\n")
     }
 
-    /// The failure for a person: the faults and elections, then the last lines of the trace, then the violation.
+    /// A readable failure report: the faults and elections, then the last lines of the trace, then the violation.
     pub fn story(&self, lines: usize) -> String {
         let violation = self.violation.as_deref().unwrap_or("no violation");
         format!(

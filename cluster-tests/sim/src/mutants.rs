@@ -300,7 +300,7 @@ impl Hunt {
             M::LocalMasterReplaced => Options::with_hindrance(Hindrance::LocalMaster),
             M::SlowLineIsStalled => Options::with_hindrance(Hindrance::SlowLine),
             M::PackWithoutPatience => Options::with_hindrance(Hindrance::Pauses),
-            // Machines with a speed. The situations for these rules occur at the end of a run.
+            // These need machines with limited speeds. The situations for these rules occur at the end of a run.
             M::ToldWhatItNeverHad | M::ToldAllAtOnce => {
                 Options { faults: false, last_pack_permille: 1000, ..with_speed(Physics::FAST) }
             }
@@ -486,7 +486,7 @@ fn noting_panics<T>(run: impl FnOnce() -> T) -> (T, String) {
     (result, PANICKED_AT.take())
 }
 
-/// A line for people: the mutant, what noticed it, and after how many seeds.
+/// One readable line: the mutant, what noticed it, and after how many seeds.
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Verdict { mutant, seeds, seconds, reached, kill, found } = self;

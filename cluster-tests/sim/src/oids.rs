@@ -1,5 +1,5 @@
-//! Checks OidUnique: while an object exists, no client may create another object under its oid. And NoObjectMistaken: a client that
-//! has stored an object commits nothing after a restore has given its oid to another one.
+//! Checks OidUnique: while an object exists, no client may create another object under its oid. And NoObjectMistaken: a
+//! client that has stored an object commits nothing after a restore has given that oid to another object.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ pub fn judge(ledger: &Ledger, book: &ClientLog, tip: Hash) {
     }
 }
 
-/// `life`: the seqs from the creation of the object to the restore that has given its oid to another one.
+/// Checks NoObjectMistaken. `life`: the seqs from the object's creation to the restore that has reassigned its oid.
 fn check_holders_are_gone(book: &ClientLog, oid: u64, life: std::ops::Range<u64>) {
     let seq_of = |tag| book.sent.get(tag).filter(|sent| !sent.alone).map_or(0, |sent| sent.seq);
     for session in &book.sessions {

@@ -1,18 +1,18 @@
-//! What a run consists of.
+//! The options of a simulated run.
 
 use super::faults::weight;
 use super::physics::{Physics, mb};
 use super::rng::Rng;
 
-/// In this many of 1,000 seeds, lines, disks and processors have a speed.
+/// In this many of 1,000 seeds, links, disks and processors have limited speeds.
 const PHYSICS_PERMILLE: u64 = 50;
 
-/// What hinders the data at the end of a run (`world/progress.rs`).
+/// What keeps data from flowing at the end of a run (`world/progress.rs`).
 #[derive(Clone, Copy, Debug)]
 pub enum Hindrance {
     /// An obstacle between the master and all others.
     Master,
-    /// The same without clients, for one master after the other.
+    /// Like `Master`, but without clients, and for one master after the other.
     IdleMaster,
     /// An obstacle around a slave.
     Slave,
@@ -40,22 +40,22 @@ pub struct Options {
     pub loses_disk: bool,
     /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
     pub rescue: bool,
-    /// Commits are given up: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
+    /// Commits are discarded: by the rescue of a disk that is behind, or beside a witness by `promote --accept-loss`.
     pub gives_up: bool,
     /// Every process has a flight recorder, and its recording is replayed when it ends.
     pub records: bool,
-    /// Processes send pulses, so that the limit for silence adapts, and does so after a second.
+    /// Processes send pulses, so that the silence timeout adapts. It does so after a second.
     pub pulses: bool,
-    /// The pulses are not those of 0.2.0, so a silent master is asked.
+    /// The pulses are newer than those of 0.2.0, so a silent master is probed.
     pub asks_master: bool,
-    /// Nodes and proxies judge by progress. Otherwise they judge by heartbeats alone, as in 0.3.0.
+    /// Nodes and proxies assess their peers by progress. Otherwise they use heartbeats alone, as in 0.3.0.
     pub judges_progress: bool,
     /// The faults include obstacles, which stop data and let heartbeats pass.
     pub obstacles: bool,
     pub hindrance: Option<Hindrance>,
     /// Proxies fetch ahead, and take long records in pieces.
     pub fetches_ahead: bool,
-    /// A load balancer asks the nodes during a pack, and while some are cut off.
+    /// A load balancer queries the nodes during a pack, and while some are cut off.
     pub cuts: bool,
     /// The second node runs a version that knows only the first level of commands.
     pub older_version: bool,
@@ -68,11 +68,11 @@ pub struct Options {
     pub max_staleness_us: Option<u64>,
     /// Silent proxies are forgotten sooner than some faults last.
     pub forgets_proxies: bool,
-    /// How often all disks are put back from snapshots during the faults. No single disk is reset or replaced.
+    /// How often all disks are reset to snapshots during the faults. No single disk is reset or replaced.
     pub rollbacks: u64,
-    /// With `rollbacks`: the disks of a minority may rot, also before the snapshots.
+    /// With `rollbacks`: the disks of a minority may be corrupted, also before the snapshots.
     pub rot_in_snapshots: bool,
-    /// With `rollbacks`: several elections are among what is lost.
+    /// With `rollbacks`: a rollback undoes several elections.
     pub loses_epochs: bool,
     /// Simulated milliseconds with faults. Afterwards all faults end, and the cluster must settle.
     pub faults_ms: u64,
@@ -96,7 +96,7 @@ pub struct Options {
     pub wait_max_ms: u64,
     /// One node starts with another first file, and faults begin before all nodes have the same file.
     pub differing_files: bool,
-    /// In this many of 1,000 runs, a long period of narrow lines follows the faults.
+    /// In this many of 1,000 runs, a long period of low bandwidth follows the faults.
     pub siege_permille: u64,
     /// Raft entries between two snapshots. `None`: the usual number.
     pub compact_every: Option<u64>,
@@ -117,9 +117,9 @@ pub struct Options {
     pub last_pack_permille: u64,
     /// At the end, a client of each node and proxy stores a large commit beside fast writers of the same object.
     pub starving: bool,
-    /// At the end, all nodes restart, and heartbeats of the ended processes arrive late.
+    /// At the end, all nodes restart, and heartbeats of the old processes arrive late.
     pub late_beats: bool,
-    /// The speeds of lines, disks and processors. `None`: everything is unlimited and takes no time by its size.
+    /// The speeds of links, disks and processors. `None`: all are unlimited, so the size of data costs no time.
     pub physics: Option<Physics>,
 }
 
@@ -179,7 +179,7 @@ impl Default for Options {
 }
 
 impl Options {
-    /// The same as `with_witness`, and the master is given up while it is alone.
+    /// Like `with_witness`, and the master is abandoned while it is the only voter.
     pub fn with_accepted_loss() -> Options {
         Options { gives_up: true, durability: Some("majority"), ..Options::with_witness() }
     }
@@ -201,13 +201,13 @@ impl Options {
         Options { indexes: true, siege_permille: 0, favour, ..Options::default() }
     }
 
-    /// Two proxies, and many deaths of nodes and packs.
+    /// Two proxies, and many node crashes and packs.
     pub fn with_proxies() -> Options {
         let favour = vec![(weight::CRASH, 20), (weight::PACK, 20)];
         Options { proxies: 2, clients: 6, siege_permille: 0, favour, ..Options::default() }
     }
 
-    /// The same with `max_staleness`.
+    /// Like `with_proxies`, and the proxies have `max_staleness`.
     pub fn with_local_reads() -> Options {
         Options { max_staleness_us: Some(50_000), ..Options::with_proxies() }
     }
@@ -217,7 +217,7 @@ impl Options {
         Options { restores: true, favour: vec![(weight::PACK, 20)], ..Options::with_proxies() }
     }
 
-    /// The same while the clock of one node jumps far.
+    /// Like `with_restores`, and the clock of one node jumps far.
     pub fn with_wrong_clock() -> Options {
         Options { wrong_clock: true, ..Options::with_restores() }
     }
@@ -233,21 +233,21 @@ impl Options {
         Options { favour, ..Options::with_restores() }
     }
 
-    /// Two proxies, under which all disks are put back twice. Packs are rare, since they remove what proves a position, and
-    /// elections frequent, so that epochs are taken back too.
+    /// Two proxies, while all disks are rolled back twice. Packs are rare, since they remove what proves a position, and
+    /// elections are frequent, so that epochs are rolled back too.
     pub fn with_rollbacks() -> Options {
         let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0), (weight::PROMOTE, 40)];
         Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
     }
 
-    /// The same, and bits often flip on one disk.
+    /// Like `with_rollbacks`, and bits often flip on one disk.
     pub fn with_rotten_rollbacks() -> Options {
         let mut options = Options { rot_in_snapshots: true, ..Options::with_rollbacks() };
         options.favour.push((weight::ROT, 40));
         options
     }
 
-    /// One node of an older version, and many lost files: after those, the newest command would be proposed.
+    /// One node of an older version, and many lost files, after which the newest kind of command would be proposed.
     pub fn with_older_version() -> Options {
         let favour = vec![(weight::LOSE, 60)];
         Options { older_version: true, siege_permille: 0, favour, ..Options::default() }
@@ -259,12 +259,12 @@ impl Options {
         Options { pulses: true, faults: false, faults_ms: 2000, last_pack_permille: 0, ..usual }
     }
 
-    /// The same, and a silent master is asked.
+    /// Like `with_stalls`, and a silent master is probed.
     pub fn with_questions() -> Options {
         Options { asks_master: true, ..Options::with_stalls() }
     }
 
-    /// No faults except this one at the end.
+    /// No faults except this hindrance at the end.
     pub fn with_hindrance(hindrance: Hindrance) -> Options {
         Options {
             judges_progress: true,
@@ -306,7 +306,7 @@ impl Options {
         Options { starving: true, proxies: 1, physics, ..calm }
     }
 
-    /// No faults but the cuts that a load balancer has to notice.
+    /// No faults but the partitions that a load balancer has to notice.
     pub fn with_cuts() -> Options {
         let usual = Options::default();
         Options { cuts: true, faults: false, faults_ms: 1000, last_pack_permille: 0, ..usual }
@@ -323,12 +323,12 @@ impl Options {
         Options { nodes, spares, away: true, ..Options::around_a_scenario("majority") }
     }
 
-    /// Two data nodes and a witness, and one of the two loses its disk.
+    /// Two data nodes and a witness, and one of the data nodes loses its disk.
     pub fn with_disk_lost_beside_witness(durability: &'static str) -> Options {
         Options { witness: true, loses_disk: true, ..Options::around_a_scenario(durability) }
     }
 
-    /// A scenario takes long, and decides itself which disks are damaged.
+    /// The base options for a scenario, which takes long and itself decides which disks are damaged.
     fn around_a_scenario(durability: &'static str) -> Options {
         let (durability, favour) = (Some(durability), vec![(weight::ROT_MOST, 0)]);
         Options {
@@ -388,7 +388,7 @@ impl Options {
             judges_progress: options.judges_progress || !seed.is_multiple_of(7),
             ..options
         };
-        // Otherwise as in 0.2.0.
+        // In a third of the seeds, these features behave as in 0.2.0.
         let is_new = !seed.is_multiple_of(3);
         let computed_values = seed % 5 < 2;
         let max_staleness_us = (seed % 11 < 3).then_some(10_000 << (seed % 11 * 3));
@@ -421,7 +421,7 @@ impl Options {
         };
         // A node whose Raft log is damaged in both copies, so that it must give up, is the rarest situation.
         let favour = if rng.chance(60) { vec![(weight::ROT, 100)] } else { Vec::new() };
-        // Drawn after the others, so that seeds without it give the same runs as before this option existed.
+        // Drawn after the others, so that it does not change the random numbers that they get.
         let physics = rng.chance(PHYSICS_PERMILLE).then(|| Physics::new(&mut rng));
         // Without pulses, nodes behave as they do with a configured `silence_ms`.
         let (clients, pulses) = (clients as usize, rng.chance(400));

@@ -1,4 +1,4 @@
-//! The speeds of lines, disks and processors, in proportion to the amounts of data in the simulation.
+//! The speeds of links, disks and processors, in proportion to the amounts of data in the simulation.
 //!
 //! Objects, files and transactions are `SCALE` times smaller than in production, but timeouts are the same. So
 //! everything also carries `SCALE` times fewer bytes per second, which keeps the proportion between transfers and
@@ -25,11 +25,11 @@ pub const TRANSACTION_BYTES_MAX: u64 = (128 << 20) / SCALE;
 pub const LARGE_BYTES: u64 = 10_000_000 / SCALE;
 /// The largest transaction that clients store: 51 MB in production.
 pub const LARGEST_BYTES: u64 = 51_000_000 / SCALE;
-/// More than the size of everything else in an object.
+/// An upper bound on the size of an object apart from its large content.
 const SHORT_BYTES: u64 = 4000;
 
-/// What a step does in a second. These come from measurements: a transaction of 51 MB took 416 ms, and a list of 5
-/// million removed oids took 208 ms.
+/// The rates at which a step of the core works. They come from measurements: a transaction of 51 MB took 416 ms, and a
+/// list of 5 million removed oids took 208 ms.
 const HASHED_BYTES_PER_S: u64 = 200_000_000 / SCALE;
 const COPIED_BYTES_PER_S: u64 = 1_000_000_000 / SCALE;
 pub const TOLD_PER_S: u64 = 25_000_000 / SCALE;
@@ -97,8 +97,8 @@ pub fn us(bytes: u64, bytes_per_s: u64) -> u64 {
     bytes * 1_000_000 / bytes_per_s
 }
 
-/// The new time of arrival of a message that would have arrived at `at` while lines carried only `narrow` bytes per
-/// second.
+/// The new arrival time of a message once the bandwidth limit is lifted. At `narrow` bytes per second it would have
+/// arrived at `at`.
 pub fn when_wide(physics: Option<Physics>, now: u64, at: u64, narrow: u64) -> u64 {
     match physics {
         Some(Physics { line, .. }) => now + at.saturating_sub(now) * narrow.min(line) / line,
@@ -116,7 +116,7 @@ pub fn stored_us(bytes: u64) -> u64 {
     us(bytes, HASHED_BYTES_PER_S) + 3 * us(bytes, COPIED_BYTES_PER_S)
 }
 
-/// The time that a step spent on telling clients of changes, which must be short.
+/// The time that a step spent on sending invalidations to clients, which must be short.
 pub fn told_us(work: Work) -> u64 {
     us(work.told_oids, TOLD_PER_S)
 }

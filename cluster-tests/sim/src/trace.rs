@@ -46,7 +46,7 @@ impl Trace {
         self.lock().now_us = now_us;
     }
 
-    /// Changes only the hash.
+    /// Mixes an event into the hash, without adding a line.
     pub fn note(&self, a: u64, b: u64) {
         let mut inner = self.lock();
         let now = inner.now_us;

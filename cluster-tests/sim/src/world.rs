@@ -2,9 +2,9 @@
 //!
 //! A node is the production core in a shell that is made of events. The shell steps the node's inputs in batches, as
 //! the real run loop does. Disk tasks go through the production `perform`, and Raft records through the production
-//! `RaftLog`, each after some time. This file has the queue, `events` what can be in it, and `host` the state of a machine. The other submodules
-//! handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups), `inject` (faults), `siege` (narrow lines), `machines` (speeds) and `liveness` (the
-//! end of a run).
+//! `RaftLog`, each after some time. This file has the queue, `events` what can be in it, and `host` the state of a
+//! machine. The other submodules handle the events: `process`, `disks`, `network`, `clients`, `copies` (backups),
+//! `inject` (faults), `siege` (low bandwidth), `machines` (speeds) and `liveness` (the end of a run).
 
 mod away;
 mod clients;
@@ -85,9 +85,9 @@ pub struct World {
     links: Vec<Link>,
     clients: Vec<Client>,
     proxies: proxies::Proxies,
-    /// All disks were put back at least once.
+    /// All disks were rolled back at least once.
     has_rolled_back: bool,
-    /// The connections whose commit was forged with a session that could exist. The master believes that (`plausible.rs`).
+    /// The connections whose commit was forged with a plausible session, which the master accepts (`plausible.rs`).
     false_sessions: Vec<u64>,
     conns_made: u64,
     askers: AdminRequests,
@@ -106,7 +106,7 @@ pub struct World {
     late: LateMessages,
     /// The rate of each lane in bytes per second. `None`: unlimited.
     narrow: Option<u64>,
-    /// The run is in its long period of narrow lines: see `siege`.
+    /// The run is in its long period of low bandwidth: see `siege`.
     besieged: bool,
     loss: Loss,
     /// No new faults are injected before this time.
@@ -118,7 +118,7 @@ pub struct World {
     mending: bool,
     /// When all faults were last healed.
     repaired_at: u64,
-    /// After its damage, the cluster need not heal: see `sound`.
+    /// The damage is such that the cluster is not required to heal: see `sound`.
     unprovable: bool,
     soundness: sound::Soundness,
     /// Most files were damaged. No further damage is done until all are repaired.
@@ -129,7 +129,7 @@ pub struct World {
     keep_generations: u32,
     /// Size of the blocks in which bases are fetched, which is small here.
     block_bytes: u64,
-    /// None, a few or all records stay in memory. Without a cache, loads meet more damage.
+    /// Size of the record cache, which holds no, a few or all records. Without a cache, loads meet more damage.
     record_cache_bytes: usize,
     /// Transactions are fetched in short pieces, and repeated commits are sent with their id only, as if all were long.
     short_pieces: bool,
@@ -149,7 +149,7 @@ pub struct World {
     fences: Vec<(u64, bool)>,
     /// With `late_beats`: the last heartbeat of each process, by node and boot.
     last_heartbeats: BTreeMap<(usize, u64), PeerMessage>,
-    /// When the commits were sent that are not answered yet.
+    /// The send times of the commits that are not answered yet.
     sent_at: BTreeMap<Tag, u64>,
     /// Since when durability is `all` on every running node.
     all_since: Option<u64>,
@@ -164,7 +164,7 @@ pub struct World {
     /// The last request for a status, and the members that it has shown.
     status_asked: Option<u64>,
     members: Option<BTreeSet<String>>,
-    /// The replies since a load balancer has asked, while it waits.
+    /// The replies since a load balancer's query, while it waits for them.
     balancer: Option<Vec<packmaster_proto::admin::AdminReply>>,
     /// The client whose slowest commit is measured in `slowest_us`.
     watched: Option<usize>,
@@ -221,7 +221,7 @@ impl World {
         let equal = rng.chance(500);
         let priorities = (0..nodes).map(|_| if equal { 0 } else { rng.below(3) as i64 }).collect();
         // A hole in unsynced data looks like damage, and has the same consequences. So there are no holes if other
-        // disks may be damaged (seed 439).
+        // disks may be damaged.
         let loss = match rng.chance(500) {
             _ if !schedule.unlucky.is_empty() || options.damages_sole_voter => Loss::Ordered,
             true => Loss::Ordered,

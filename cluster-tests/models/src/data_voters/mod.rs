@@ -9,9 +9,9 @@
 //!   its `Opened`, which is proposed when w of its voters have its epoch start. A change that never opens is as if it had
 //!   never been.
 //!
-//! So sets that follow each other need not differ by one, nor even have a member in common, and a change need not wait for
-//! the one before it to open: a replacement is one election. (`election` shows that both are needed without the gate.) Two
-//! data nodes with a witness are the scope with two voters: there w = 2 and r = 1.
+//! So successive voter sets need not differ by one, nor even share a member, and a change need not wait for the previous
+//! one to open: a replacement is one election. (`election` shows that both limits are needed without the wait for
+//! `Opened`.) Two data nodes with a witness are the scope with two voters: there w = 2 and r = 1.
 //!
 //! What is reduced, and why nothing is lost by it:
 //!
@@ -19,8 +19,8 @@
 //! * `election` has shown how one file and its acknowledgements come to agree: an append is durable before it is acknowledged,
 //!   promise and position are one step, epochs commit by their own transactions. Here a slave's append, sync and
 //!   acknowledgement are one step; only a master has something that is not synced, and only in scopes with crashes.
-//! * The elected writes its epoch start in the step that elects it. In between nobody could see a difference, and one that dies
-//!   there leaves nothing but promises, which only restrict.
+//! * The winner writes its epoch start in the step that elects it. Nobody could see a difference in between, and a
+//!   winner that dies in between leaves nothing but promises, which only restrict.
 //! * Acknowledgements arrive at once, and masters acknowledge to their clients as early as they may. Both could be later: then
 //!   less is acknowledged, and the same must hold. The master remembers acknowledgements of nodes that have lost their data
 //!   since: that is an acknowledgement under way.
@@ -31,9 +31,9 @@
 //!   moment of its loss; that Raft learns of it later changes nothing. It stays a voter until an election leaves it out.
 //! * Nodes are interchangeable: states are sorted.
 //!
-//! **Looked at, and found not to be needed** for what is acknowledged: that the elected has reported, or is whole (it fetches
-//! everything first); that an election by the newest master's word alone keeps the voters; that a fence stops `Opened`, as long
-//! as the next election is checked against the voters that are settled when it is applied.
+//! **Rules found to be unnecessary** for the safety of acknowledged data: that the winner has reported, or is undamaged
+//! (it fetches everything first); that an election on the newest master's report alone keeps the voters; that a fence
+//! stops `Opened`, as long as the next election is checked against the voters that are settled when it is applied.
 
 mod rules;
 mod state;
@@ -97,53 +97,53 @@ impl DataVoters {
     }
 
     fn of_a_voter(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
+        let voter = &w.nodes[usize::from(node)];
         let may_count =
-            it.votes & (bit(w.settled) | bit(w.epoch)) != 0 || !self.on(Rule::SettledReport);
-        if w.fenced && it.promise <= w.epoch && may_count && self.claim(w, node).is_some() {
+            voter.votes & (bit(w.settled) | bit(w.epoch)) != 0 || !self.on(Rule::SettledReport);
+        if w.fenced && voter.promise <= w.epoch && may_count && self.claim(w, node).is_some() {
             out.push(Step::Report(node));
         }
     }
 
     fn of_a_master(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        let is_synced = it.acks[usize::from(it.master)] == it.log.len();
+        let master = &w.nodes[usize::from(node)];
+        let is_synced = master.acks[usize::from(master.master)] == master.log.len();
         if !is_synced {
             out.push(Step::Sync(node));
             if w.crashes < self.scope.crashes {
                 out.push(Step::Crash(node));
             }
         }
-        let start = it.log.start_of(it.master).expect("written when it was elected");
-        let is_serving = w.opened & bit(it.master) != 0 && self.quorum_has(w, node) >= start;
+        let start = master.log.start_of(master.master).expect("written when it was elected");
+        let is_serving = w.opened & bit(master.master) != 0 && self.quorum_has(w, node) >= start;
         if is_serving && w.written < self.scope.writes {
             out.push(Step::Write(node));
         }
     }
 
     fn of_a_slave(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if it.disk == Disk::Retired && self.on(Rule::RetiredSilent) {
+        let slave = &w.nodes[usize::from(node)];
+        if slave.disk == Disk::Retired && self.on(Rule::RetiredSilent) {
             return;
         }
-        for epoch in it.promise.max(1)..=w.epoch {
+        for epoch in slave.promise.max(1)..=w.epoch {
             let sent = w.sent[usize::from(epoch)];
-            let hears = it.votes & bit(epoch) != 0 || self.scope.learners;
-            if hears && it.master != epoch && !sent.is_empty() && it.log != sent {
+            let hears = slave.votes & bit(epoch) != 0 || self.scope.learners;
+            if hears && slave.master != epoch && !sent.is_empty() && slave.log != sent {
                 out.push(Step::Follow { node, epoch });
             }
         }
     }
 
     fn of_a_disk(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if w.losses >= self.scope.losses || it.disk == Disk::Retired {
+        let member = &w.nodes[usize::from(node)];
+        if w.losses >= self.scope.losses || member.disk == Disk::Retired {
             return;
         }
-        if self.scope.loses_data && it.disk == Disk::Whole {
-            let durable = match it.master {
-                0 => it.log.len(),
-                epoch => it.acks[usize::from(epoch)],
+        if self.scope.loses_data && member.disk == Disk::Whole {
+            let durable = match member.master {
+                0 => member.log.len(),
+                epoch => member.acks[usize::from(epoch)],
             };
             for upto in 0..durable {
                 out.push(Step::Damage { node, upto, bound: false });
@@ -151,18 +151,18 @@ impl DataVoters {
             }
         }
         let has_stopped =
-            w.nodes.iter().all(|it| it.master == 0) || !self.on(Rule::GivenUpHasStopped);
+            w.nodes.iter().all(|other| other.master == 0) || !self.on(Rule::GivenUpHasStopped);
         if self.scope.accepts_loss
-            && it.votes & bit(w.settled) == 0
+            && member.votes & bit(w.settled) == 0
             && has_stopped
             && w.epoch + 1 < self.scope.epochs
         {
             out.push(Step::AcceptLoss(node));
         }
-        if self.scope.loses_promise && it.promise > 0 {
+        if self.scope.loses_promise && member.promise > 0 {
             out.push(Step::LosePromise(node));
         }
-        if self.scope.loses_memory && (it.promise > 0 || !it.log.is_empty()) {
+        if self.scope.loses_memory && (member.promise > 0 || !member.log.is_empty()) {
             out.push(Step::Retire { node, transfer_target: None });
             let blank = Node::default();
             let spare = (0..self.scope.nodes as u8)
@@ -252,24 +252,24 @@ impl DataVoters {
         w.nodes[..self.scope.nodes].iter().filter(|node| node.votes & bit(w.settled) != 0)
     }
 
-    /// What was acknowledged is on a write quorum of the settled voters, but for those that are known to have lost something.
+    /// Acknowledged data is on a write quorum of the settled voters. Voters with a known loss count as having it.
     fn acked_is_durable(&self, w: &World) -> bool {
         let size = self.settled(w).count() as u32;
         let have = |node: &&Node| node.disk != Disk::Whole || w.committed.begins(node.log);
         self.settled(w).filter(have).count() as u32 >= write_quorum(size)
     }
 
-    /// No election can be made by nodes that all lack something acknowledged, nor prefer one that does.
+    /// The voters that miss acknowledged data are too few for a read quorum, and each of them reports a lower position.
     fn quorums_overlap(&self, w: &World) -> bool {
         let size = self.settled(w).count() as u32;
         let lacks = |node: &u8| {
-            let it = &w.nodes[usize::from(*node)];
+            let voter = &w.nodes[usize::from(*node)];
             let position = self.claim(w, *node);
-            let has = match it.disk {
-                Disk::Whole => w.committed.begins(it.log),
+            let has = match voter.disk {
+                Disk::Whole => w.committed.begins(voter.log),
                 _ => position >= Some(w.committed.order()),
             };
-            it.votes & bit(w.settled) != 0 && position.is_some() && !has
+            voter.votes & bit(w.settled) != 0 && position.is_some() && !has
         };
         let lacking: Vec<u8> = (0..self.scope.nodes as u8).filter(lacks).collect();
         let all_lower = lacking.iter().all(|node| self.claim(w, *node) < Some(w.committed.order()));
@@ -281,8 +281,8 @@ impl DataVoters {
         (1..=w.epoch).all(|epoch| nodes.iter().filter(|node| node.master == epoch).count() <= 1)
     }
 
-    /// Nobody has acknowledged more to the last master that it followed than it says it can have. To earlier ones it may have:
-    /// what the last one made it cut was not committed.
+    /// No node has acknowledged more than its bound to the last master that it followed. To earlier masters it may
+    /// have: what the last master made it truncate was not committed.
     fn bounds_are_honest(&self, w: &World) -> bool {
         w.nodes[..self.scope.nodes].iter().all(|node| match node.disk {
             Disk::Damaged { since, bound } if bound != 0 => {

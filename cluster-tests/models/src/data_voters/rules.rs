@@ -1,6 +1,6 @@
-//! What a search is told: which rule is off, how far it goes, and what must happen in it.
+//! The parameters of a search: the rules to switch off, the bounds, and the points that it must reach.
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// A master whose voters are not the settled ones acknowledges nothing before Raft has its `Opened`.
@@ -17,7 +17,7 @@ pub enum Rule {
     SettledReport,
     /// A retired voter is silent, and still counts in the size of its set.
     RetiredStaysInSize,
-    /// Whoever lost its memory never speaks again under its old id.
+    /// A node that has lost its Raft log never sends anything under its old id again.
     RetiredSilent,
     /// `Opened` of a mastership that another election has replaced is refused.
     LateOpenedRefused,
@@ -25,13 +25,13 @@ pub enum Rule {
     UnknownNotCounted,
     /// A damaged file is counted with the end that it had, not with what is left.
     BoundIsEnd,
-    /// Nobody is elected unless somebody has the greatest position in a verified file.
+    /// No master is elected unless some node has the greatest position in a verified file.
     FloorHeld,
     /// A damaged file whose end is not known counts again in a later epoch, not in the same.
     RecoveredLater,
     /// A lost promise is replaced by the epoch of the agreed state.
     PromiseByBarrier,
-    /// The word of the newest master suffices only while the elected process lives.
+    /// The newest master's report suffices alone only while the elected process lives.
     BootCounts,
     /// An administrator accepts a loss only when no master runs.
     GivenUpHasStopped,
@@ -41,23 +41,23 @@ pub enum Rule {
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub nodes: usize,
-    /// Voters at first; the others are learners without data.
+    /// The initial number of voters. The other nodes are learners without data.
     pub voters: usize,
     pub epochs: u8,
-    /// Clients' transactions; each epoch's start comes on top.
+    /// Client transactions, not counting the epoch starts.
     pub writes: u8,
     /// Elections that change the voters.
     pub changes: u8,
     /// Masters that lose what their disk has not synced.
     pub crashes: u8,
-    /// Disks that lose something, in all; and what they can lose.
+    /// The total number of disk losses. The following flags select their kinds.
     pub losses: u8,
-    /// A part of the data, or all of it.
+    /// A disk can lose some or all of its data.
     pub loses_data: bool,
-    /// The Raft log: the member comes back as a new incarnation.
+    /// A disk can lose the Raft log. The member then comes back as a new incarnation.
     pub loses_memory: bool,
     pub loses_promise: bool,
-    /// An administrator gives up what a dropped voter lacks. This counts as a loss.
+    /// An administrator can discard what a dropped voter is missing. This counts as a loss.
     pub accepts_loss: bool,
     /// Nodes receive data before they are voters.
     pub learners: bool,
@@ -83,25 +83,25 @@ impl Scope {
 /// Steps that must happen somewhere in the search, or it proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Point {
-    /// A set without a member in common with the one before has opened.
+    /// A voter set that shares no member with the previous set has opened.
     AllReplaced,
     /// An election followed a change of voters that had not opened.
     UnopenedIgnored,
-    /// Two voters became one, and it opened.
+    /// Two voters were reduced to one, and that mastership opened.
     Shrunk,
-    /// One voter became more, and they opened.
+    /// A single voter was joined by more, and that mastership opened.
     Grown,
     /// One report was enough: that of the newest master.
     ElectedAlone,
     /// An election counted a damaged file by the end that it had.
     BoundCounted,
-    /// The greatest position is in nobody's verified file: no election.
+    /// No verified file has the greatest position, so no master can be elected.
     FloorMissing,
     /// A damaged file is whole again.
     Recovered,
     /// A retired voter is no settled voter any more.
     RetiredReplaced,
-    /// Acknowledged transactions were given up.
+    /// Acknowledged transactions were discarded.
     GivenUp,
 }
 

@@ -1,4 +1,4 @@
-//! What the model's world consists of, and the steps that change it.
+//! The state of the model, and the steps that change it.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use super::super::election::Name;
 use super::super::log::Log;
 
 pub const NODES_MAX: usize = 5;
-/// Epochs from 1, which has been elected when the search begins.
+/// Epochs count from 1. The master of epoch 1 is already elected when the search begins.
 pub const EPOCHS_MAX: usize = 5;
 
 /// What has become of a node's disk.
@@ -30,9 +30,9 @@ pub enum Disk {
 pub struct Node {
     pub log: Log,
     pub promise: u8,
-    /// Of which epoch this process is the elected master; 0: of none.
+    /// The epoch for which this process is the elected master, or 0.
     pub master: u8,
-    /// Data voter of these epochs, a bit each.
+    /// The epochs in which this node is a data voter, one bit each.
     pub votes: u8,
     /// By epoch: how much of its history this node has acknowledged to its master. The master's own entry is what its disk has.
     pub acks: [u8; EPOCHS_MAX + 1],
@@ -54,7 +54,7 @@ pub struct World {
     pub sent: [Log; EPOCHS_MAX + 1],
     /// The newest election.
     pub epoch: u8,
-    /// The next one is under way.
+    /// The next election is under way.
     pub fenced: bool,
     /// The epoch whose voters are the settled ones.
     pub settled: u8,
@@ -72,7 +72,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// Properties that can only be seen at the moment they break.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Broken {
@@ -81,12 +81,12 @@ pub enum Broken {
     NothingBeforeOpened = 4,
 }
 
-/// Nodes are places in `World::nodes`; sets of them have a bit each.
+/// A step of the model. Nodes are indices into `World::nodes`; sets of nodes are bit masks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Raft agrees on the next epoch.
     Fence,
-    /// A node promises it, stops being master, and reports.
+    /// A node promises the fenced epoch, stops being master, and reports its position.
     Report(u8),
     /// Raft agrees on a master and its voters, by the reports of these nodes. The master fetches what it lacks and writes its
     /// epoch start.
@@ -97,22 +97,22 @@ pub enum Step {
     Write(u8),
     /// The master's disk has everything.
     Sync(u8),
-    /// The next thing that an append of that epoch's master does to a node's file: a cut, or one more transaction.
+    /// A node applies the next part of an append from that epoch's master: a truncation, or one more transaction.
     Follow { node: u8, epoch: u8 },
-    /// The master's process ends; what its disk has not synced is gone.
+    /// The master's process dies, and its unsynced data is lost.
     Crash(u8),
-    /// The data file is damaged, and ends at `upto` now. `bound`: it is known where it ended.
+    /// The data file is damaged and now ends at `upto`. With `bound`, its former end is known.
     Damage { node: u8, upto: u8, bound: bool },
     /// The promise is lost, and replaced.
     LosePromise(u8),
     /// A dropped voter becomes the only settled one, and the next epoch is fenced.
     AcceptLoss(u8),
-    /// The Raft log is lost: the incarnation is retired. `transfer_target` is its next one, and begins with its file.
+    /// The Raft log is lost and the incarnation retired. `transfer_target` is the next one, and starts with its file.
     Retire { node: u8, transfer_target: Option<u8> },
 }
 
 impl World {
-    /// The step with nodes by name.
+    /// Describes the step, using node names.
     pub fn describe(&self, step: &Step) -> String {
         let name = |place: u8| format!("{:?}", self.nodes[usize::from(place)].name);
         let set = |mask: u8| {

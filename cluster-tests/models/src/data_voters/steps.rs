@@ -8,12 +8,12 @@ pub fn bit(number: u8) -> u8 {
     1 << number
 }
 
-/// Acknowledgements that commit, of `size` voters.
+/// How many of `size` voters must acknowledge a commit.
 pub fn write_quorum(size: u32) -> u32 {
     size / 2 + 1
 }
 
-/// Reports that elect: they meet every write quorum.
+/// How many reports an election needs in order to overlap every write quorum.
 pub fn read_quorum(size: u32) -> u32 {
     size + 1 - write_quorum(size)
 }
@@ -66,25 +66,25 @@ impl DataVoters {
 
     /// The position that a node reports to an election, if it counts.
     pub(super) fn claim(&self, w: &World, node: u8) -> Option<u8> {
-        let it = &w.nodes[usize::from(node)];
-        match it.disk {
-            Disk::Whole => Some(it.log.order()),
+        let member = &w.nodes[usize::from(node)];
+        match member.disk {
+            Disk::Whole => Some(member.log.order()),
             Disk::Damaged { bound: 0, .. } if self.on(Rule::UnknownNotCounted) => None,
             Disk::Damaged { bound, .. } if bound != 0 && self.on(Rule::BoundIsEnd) => {
                 Some(bound - 1)
             }
-            Disk::Damaged { .. } => Some(it.log.order()),
+            Disk::Damaged { .. } => Some(member.log.order()),
             Disk::Retired => None,
         }
     }
 
-    /// The report of the newest master suffices alone.
+    /// Whether this node is the newest master, whose report suffices alone.
     pub(super) fn is_newest_master(&self, w: &World, node: u8) -> bool {
-        let it = &w.nodes[usize::from(node)];
+        let member = &w.nodes[usize::from(node)];
         if self.on(Rule::BootCounts) {
-            it.master == w.epoch
+            member.master == w.epoch
         } else {
-            it.was_master == w.epoch && it.log.last_epoch() == w.epoch
+            member.was_master == w.epoch && member.log.last_epoch() == w.epoch
         }
     }
 
@@ -92,16 +92,17 @@ impl DataVoters {
     fn report(&self, w: &mut World, node: u8) {
         let position = self.claim(w, node).expect("enabled");
         let is_newest = self.is_newest_master(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        (it.report, it.report_newest) = (position + 1, is_newest);
-        (it.promise, it.master) = (w.epoch + 1, 0);
+        let voter = &mut w.nodes[usize::from(node)];
+        (voter.report, voter.report_newest) = (position + 1, is_newest);
+        (voter.promise, voter.master) = (w.epoch + 1, 0);
     }
 
     /// The greatest position that was reported, and a file that has it.
     pub(super) fn floor(&self, w: &World, reports: u8) -> Option<Log> {
         let counted = (0..).zip(&w.nodes).filter(|(node, _)| reports & bit(*node) != 0);
-        let positions = counted
-            .map(|(_, it)| if self.on(Rule::FloorHeld) { it.report - 1 } else { it.log.order() });
+        let positions = counted.map(|(_, voter)| {
+            if self.on(Rule::FloorHeld) { voter.report - 1 } else { voter.log.order() }
+        });
         let floor = positions.max()?;
         let files = w.nodes[..self.scope.nodes].iter().filter(|node| node.disk != Disk::Retired);
         files.map(|node| node.log).find(|log| log.has(floor)).map(|log| log.prefix(floor & 15))
@@ -114,10 +115,10 @@ impl DataVoters {
         w.epoch += 1;
         w.fenced = false;
         let epoch = w.epoch;
-        for (place, it) in (0..).zip(&mut w.nodes[..self.scope.nodes]) {
-            (it.report, it.report_newest) = (0, false);
+        for (place, member) in (0..).zip(&mut w.nodes[..self.scope.nodes]) {
+            (member.report, member.report_newest) = (0, false);
             if voters & bit(place) != 0 {
-                it.votes |= bit(epoch);
+                member.votes |= bit(epoch);
             }
         }
         if voters == settled {
@@ -129,12 +130,12 @@ impl DataVoters {
         if !w.committed.begins(floor) {
             self.broke(w, Broken::LeaderCompleteness);
         }
-        let it = &mut w.nodes[usize::from(winner)];
-        (it.disk, it.log) = (Disk::Whole, floor);
-        (it.promise, it.master) = (epoch, epoch);
-        it.acks[usize::from(epoch)] = floor.len();
+        let elected = &mut w.nodes[usize::from(winner)];
+        (elected.disk, elected.log) = (Disk::Whole, floor);
+        (elected.promise, elected.master) = (epoch, epoch);
+        elected.acks[usize::from(epoch)] = floor.len();
         if !self.on(Rule::BootCounts) {
-            it.was_master = epoch;
+            elected.was_master = epoch;
         }
         self.push(w, winner);
     }
@@ -172,58 +173,58 @@ impl DataVoters {
         }
     }
 
-    /// The master's next transaction: to its disk and to everybody at once.
+    /// Appends the master's next transaction to its file and sends it to all nodes, in one step.
     fn push(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = it.log.push(it.master);
-        w.sent[usize::from(it.master)] = it.log;
+        let master = &mut w.nodes[usize::from(node)];
+        master.log = master.log.push(master.master);
+        w.sent[usize::from(master.master)] = master.log;
         if self.scope.crashes == 0 {
             self.sync(w, node);
         }
     }
 
     fn sync(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.acks[usize::from(it.master)] = it.log.len();
+        let master = &mut w.nodes[usize::from(node)];
+        master.acks[usize::from(master.master)] = master.log.len();
     }
 
     fn follow(&self, w: &mut World, node: u8, epoch: u8) {
         let sent = w.sent[usize::from(epoch)];
-        let it = &mut w.nodes[usize::from(node)];
-        it.promise = epoch;
-        it.master = 0;
-        let common = it.log.common(sent);
-        it.log = sent.prefix(if it.log.len() > common { common } else { common + 1 });
-        if let Disk::Damaged { since, bound } = it.disk {
-            let has_bound = bound != 0 && it.log.has(bound - 1);
+        let slave = &mut w.nodes[usize::from(node)];
+        slave.promise = epoch;
+        slave.master = 0;
+        let common = slave.log.common(sent);
+        slave.log = sent.prefix(if slave.log.len() > common { common } else { common + 1 });
+        if let Disk::Damaged { since, bound } = slave.disk {
+            let has_bound = bound != 0 && slave.log.has(bound - 1);
             let is_later = epoch > since || !self.on(Rule::RecoveredLater);
-            let is_whole = has_bound || (is_later && it.log.start_of(epoch).is_some());
+            let is_whole = has_bound || (is_later && slave.log.start_of(epoch).is_some());
             if !is_whole {
                 return;
             }
-            it.disk = Disk::Whole;
+            slave.disk = Disk::Whole;
             self.saw(Point::Recovered);
         }
-        let acked = &mut it.acks[usize::from(epoch)];
-        *acked = it.log.len().max(*acked);
+        let acked = &mut slave.acks[usize::from(epoch)];
+        *acked = slave.log.len().max(*acked);
     }
 
-    /// The end of a master's process, and of what its disk has not synced.
+    /// Kills a master's process, which loses its unsynced data.
     fn crash(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        if it.master != 0 {
-            it.log = it.log.prefix(it.acks[usize::from(it.master)]);
-            it.master = 0;
+        let member = &mut w.nodes[usize::from(node)];
+        if member.master != 0 {
+            member.log = member.log.prefix(member.acks[usize::from(member.master)]);
+            member.master = 0;
         }
     }
 
     fn damage(&self, w: &mut World, node: u8, upto: u8, bound: bool) {
         w.losses += 1;
         self.crash(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        let bound = if bound { it.log.order() + 1 } else { 0 };
-        it.disk = Disk::Damaged { since: it.promise, bound };
-        it.log = it.log.prefix(upto);
+        let member = &mut w.nodes[usize::from(node)];
+        let bound = if bound { member.log.order() + 1 } else { 0 };
+        member.disk = Disk::Damaged { since: member.promise, bound };
+        member.log = member.log.prefix(upto);
     }
 
     /// The new settled set gets an epoch without a master. The other disks keep their files, and come back as slaves.
@@ -231,40 +232,41 @@ impl DataVoters {
         w.losses += 1;
         w.epoch += 1;
         (w.settled, w.fenced) = (w.epoch, true);
-        for it in &mut w.nodes {
-            (it.report, it.report_newest) = (0, false);
+        for member in &mut w.nodes {
+            (member.report, member.report_newest) = (0, false);
         }
-        let it = &mut w.nodes[usize::from(node)];
-        it.votes |= bit(w.epoch);
-        if !w.committed.begins(it.log) {
+        let survivor = &mut w.nodes[usize::from(node)];
+        survivor.votes |= bit(w.epoch);
+        if !w.committed.begins(survivor.log) {
             self.saw(Point::GivenUp);
         }
-        w.committed = w.committed.prefix(w.committed.common(it.log));
+        w.committed = w.committed.prefix(w.committed.common(survivor.log));
     }
 
     fn retire(&self, w: &mut World, node: u8, transfer_target: Option<u8>) {
         w.losses += 1;
         self.crash(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        let file = it.log;
-        it.disk = Disk::Retired;
-        (it.promise, it.report, it.report_newest) = (0, 0, false);
+        let member = &mut w.nodes[usize::from(node)];
+        let file = member.log;
+        member.disk = Disk::Retired;
+        (member.promise, member.report, member.report_newest) = (0, 0, false);
         if self.on(Rule::RetiredSilent) {
-            it.log = Log::default();
+            member.log = Log::default();
         }
         if let Some(transfer_target) = transfer_target {
             w.nodes[usize::from(transfer_target)].log = file;
         }
     }
 
-    /// How much of its history a master's voters have durably, as far as that is enough.
+    /// The length of the master's history that is durable on a write quorum of its voters.
     pub(super) fn quorum_has(&self, w: &World, node: u8) -> u8 {
         let epoch = w.nodes[usize::from(node)].master;
-        let voters = w.nodes[..self.scope.nodes].iter().filter(|it| it.votes & bit(epoch) != 0);
+        let voters =
+            w.nodes[..self.scope.nodes].iter().filter(|member| member.votes & bit(epoch) != 0);
         let mut has = [0u8; super::state::NODES_MAX];
         let mut size = 0;
-        for it in voters {
-            has[size] = it.acks[usize::from(epoch)];
+        for voter in voters {
+            has[size] = voter.acks[usize::from(epoch)];
             size += 1;
         }
         has[..size].sort_unstable();
@@ -278,24 +280,25 @@ impl DataVoters {
         has[size - enough]
     }
 
-    /// Every master acknowledges what it may, at once: later would be less.
+    /// Every master acknowledges all that it may at once. A delay would only acknowledge less.
     fn commit(&self, w: &mut World) {
         for node in 0..self.scope.nodes as u8 {
-            let it = w.nodes[usize::from(node)];
-            let Some(start) = it.log.start_of(it.master).filter(|_| it.master != 0) else {
+            let member = w.nodes[usize::from(node)];
+            let Some(start) = member.log.start_of(member.master).filter(|_| member.master != 0)
+            else {
                 continue;
             };
             let upto = self.quorum_has(w, node);
             if upto < start {
                 continue;
             }
-            w.ready |= bit(it.master);
-            let is_open = w.opened & bit(it.master) != 0;
+            w.ready |= bit(member.master);
+            let is_open = w.opened & bit(member.master) != 0;
             if is_open || !self.on(Rule::NothingBeforeOpened) {
                 if !is_open {
                     self.broke(w, Broken::NothingBeforeOpened);
                 }
-                self.commit_upto(w, it.master, it.log.prefix(upto));
+                self.commit_upto(w, member.master, member.log.prefix(upto));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Election, commit and cut-back, of three nodes or four.
+//! Election, commit and truncation, with three or four nodes.
 //!
 //! What is reduced, and why nothing is lost by it:
 //!
@@ -15,13 +15,13 @@
 //! * Nodes are interchangeable: states are sorted. Whom an election prefers among those it may elect is left open.
 //! * A second fence of an election that is still under way is left out, since the controller never makes one.
 //!
-//! **Two marks.** What a master acknowledges to its own clients (`replication::quorum`) is another mark than what is
-//! committed, and with durability `local` above it. No other rule looks at it: it needs no state here, and
-//! `CommittedAnnounced` shows what happens if slaves are told of it as committed. With `all` it is below, and changes
-//! nothing for elections.
+//! **Two watermarks.** What a master acknowledges to its own clients (`replication::quorum`) is distinct from what is
+//! committed, and with durability `local` it is ahead. No other rule reads that watermark, so it needs no state here;
+//! `CommittedAnnounced` shows what happens if it is announced to slaves as committed. With `all` it is behind, and
+//! changes nothing for elections.
 //!
-//! **Change of voters**, if elections read the voters of the newest election. `data_voters` has what is to be built: there
-//! elections read the settled voters, and the first two of these rules are not needed. Here each is:
+//! **Change of voters**, if elections read the voters of the newest election. `data_voters` models the intended design,
+//! in which elections read the settled voters and the first two of these rules are not needed. Here all three are:
 //!
 //! 1. The election that changes the voters takes reports of a majority of the voters before it, and the new set
 //!    differs from theirs by one node that came or went (`DifferByOne`): majorities of the two overlap. A node is
@@ -30,21 +30,21 @@
 //!    (`OpenedBeforeChange`). Two elections that never opened would be a step by two.
 //! 3. The new epoch commits, and so opens, by a majority of its own voters (`NewVotersCommit`).
 //!
-//! That a new voter has caught up first is *not* needed: it is asked for so that a commit need not wait for it.
+//! A new voter need *not* have caught up first. That is required only so that commits do not wait for it.
 //!
-//! **Looked at, and found not to be needed** (each is kept in production, where it saves work or explains itself):
-//! that a recovering node's acknowledgements do not count (it keeps its promise, and what it says is durable is); that
-//! a slave knows what is committed and refuses to be cut below (nobody asks it to).
+//! **Rules found to be unnecessary** (production keeps them, because they save work or are easier to understand): that
+//! a recovering node's acknowledgements do not count (it keeps its promise, and what it reports as durable is durable);
+//! that a slave knows what is committed and refuses to truncate below that (nobody asks it to).
 //!
-//! **A part of a file is lost** (`scope.damages`): the file was damaged and is cut there, or is gone. What its node may
-//! have acknowledged is its *bound*: the end of the file, if that can still be read; otherwise it is not known. A
-//! node with a bound counts in elections with that, though it has less; then the election needs somebody who has
-//! all of it (`FloorHeld`). One report alone suffices if it is of the very process that was elected last
-//! (`scope.lives`): nobody has anything of its epoch that it has not.
+//! **A part of a file is lost** (`scope.damages`): the file is truncated at the damage, or is gone. The most that its
+//! node may have acknowledged is its *bound*: the end of the file, if that can still be read; otherwise it is unknown.
+//! In elections a node counts with its bound, though it has less; the election then needs a node that has all of that
+//! data (`FloorHeld`). A single report suffices if it comes from the very process that was elected last
+//! (`scope.lives`), because no other node has more of that epoch.
 //!
-//! **A disk that goes back in time**: the model shows that a node with an earlier image must be silent like one with
-//! an empty disk (`RollBackNoticed`). How it finds out is `src/core/node/state/voter/rollback_check.rs`: the others know, if one that does
-//! is there to be heard. That somebody is, is assumed here.
+//! **Disk rollback**: the model shows that a node with an earlier disk image must be as silent as one with an empty
+//! disk (`RollBackNoticed`). `src/core/node/state/voter/rollback_check.rs` detects a rollback by asking the other
+//! nodes, which works if a node that knows better is reachable. The model assumes that one is.
 
 mod properties;
 mod rules;
@@ -61,7 +61,7 @@ use super::{Checked, Protocol};
 pub type Election = Protocol<Scope, Rule, Point>;
 
 impl Election {
-    /// Old messages may be forgotten, unless a rule is off that makes them harmless.
+    /// Whether old messages may be forgotten: only if all the rules that make them harmless are on.
     fn forgets(&self) -> bool {
         !matches!(
             self.off[..],
@@ -84,7 +84,7 @@ impl Election {
         world
     }
 
-    /// The state after a seed's steps. Each must be possible: it stays a state that can be reached.
+    /// The state after a seed's steps. Each step must be enabled, so the result is a reachable state.
     fn walk(&self, seed: &[Step]) -> World {
         seed.iter().fold(self.beginning(), |world, step| {
             let step = step.map(|name| world.place_of(name, self.scope.nodes));
@@ -109,7 +109,7 @@ impl Election {
 
     // ---- which steps are possible ----
 
-    /// The newest epoch above its promise whose appends this node could hear.
+    /// The newest epoch above this node's promise whose appends it could receive.
     fn newest_to_follow(&self, w: &World, node: u8) -> Option<u8> {
         let promise = w.nodes[usize::from(node)].promise;
         (promise + 1..=w.epoch).rev().find(|epoch| !w.sent[usize::from(*epoch)].log.is_empty())
@@ -175,7 +175,7 @@ impl Election {
         }
     }
 
-    /// The sets of voters that an election may make.
+    /// The voter sets that an election may choose.
     fn voters_to_be(&self, w: &World, voters: u8) -> Vec<u8> {
         let mut sets = vec![voters];
         let settled = w.opened || !self.on(Rule::OpenedBeforeChange);
@@ -193,36 +193,37 @@ impl Election {
     }
 
     fn of_a_node(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if it.promise < w.epoch && w.last != w.epoch {
+        let member = &w.nodes[usize::from(node)];
+        if member.promise < w.epoch && w.last != w.epoch {
             out.push(Step::Promise(node));
-            if !self.on(Rule::PositionWithPromise) && it.early == 0 && self.may_report(w, node) {
+            if !self.on(Rule::PositionWithPromise) && member.early == 0 && self.may_report(w, node)
+            {
                 out.push(Step::AskPosition(node));
             }
         }
-        if it.durable < it.log.len() || it.kept < it.promise {
+        if member.durable < member.log.len() || member.kept < member.promise {
             out.push(Step::Sync(node));
         }
         let has_something_to_lose =
-            it.durable < it.log.len() || it.kept < it.promise || it.master != 0;
+            member.durable < member.log.len() || member.kept < member.promise || member.master != 0;
         if has_something_to_lose && w.crashes < self.scope.crashes {
             out.push(Step::Crash(node));
         }
-        match it.master {
+        match member.master {
             0 => {}
             epoch => self.of_a_master(w, node, epoch, out),
         }
-        if it.master == 0 || !self.on(Rule::FenceStopsMaster) {
+        if member.master == 0 || !self.on(Rule::FenceStopsMaster) {
             self.of_a_slave(w, node, out);
         }
         self.of_a_disk(w, node, out);
     }
 
     fn of_a_master(&self, w: &World, node: u8, epoch: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
+        let master = &w.nodes[usize::from(node)];
         let sent = &w.sent[usize::from(epoch)];
-        let Some(start) = it.log.start_of(epoch) else {
-            let has_floor = it.log.order() >= sent.floor;
+        let Some(start) = master.log.start_of(epoch) else {
+            let has_floor = master.log.order() >= sent.floor;
             if !has_floor && self.holder(w, epoch).is_some() {
                 out.push(Step::Pull(node));
             }
@@ -239,7 +240,7 @@ impl Election {
         if upto >= first && upto > sent.commit {
             out.push(Step::Commit(node));
         }
-        let alone = it.durable.min(it.log.len());
+        let alone = master.durable.min(master.log.len());
         if !self.on(Rule::CommittedAnnounced) && sent.commit >= start && alone > sent.commit {
             out.push(Step::AnnounceAlone(node));
         }
@@ -249,71 +250,81 @@ impl Election {
     }
 
     fn of_a_slave(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if it.lost == Lost::Disk && self.on(Rule::WipedNotAcked) {
+        let slave = &w.nodes[usize::from(node)];
+        if slave.lost == Lost::Disk && self.on(Rule::WipedNotAcked) {
             return; // it may take what it likes: nobody hears of it
         }
-        let lowest = if self.on(Rule::PromiseStopsAppends) { it.promise.max(1) } else { 1 };
+        let lowest = if self.on(Rule::PromiseStopsAppends) { slave.promise.max(1) } else { 1 };
         for epoch in lowest..=w.epoch {
             let sent = &w.sent[usize::from(epoch)];
-            if sent.log.is_empty() || it.master == epoch {
+            if sent.log.is_empty() || slave.master == epoch {
                 continue;
             }
-            let is_part = it.log.begins(sent.log);
-            let longer = sent.log.len() > it.log.len();
+            let is_part = slave.log.begins(sent.log);
+            let longer = sent.log.len() > slave.log.len();
             if longer && (is_part || !self.on(Rule::AppendNamesTip)) {
                 out.push(Step::Take { node, epoch });
             }
-            if !is_part && epoch >= it.promise {
+            if !is_part && epoch >= slave.promise {
                 out.push(Step::Cut { node, epoch });
             }
-            if !self.on(Rule::WatermarkAfterMatch) && epoch >= it.promise {
+            if !self.on(Rule::WatermarkAfterMatch) && epoch >= slave.promise {
                 out.push(Step::Adopt { node, epoch });
             }
         }
-        if it.late != 0 && it.late - 1 < it.log.len() {
+        if slave.late != 0 && slave.late - 1 < slave.log.len() {
             out.push(Step::CutLate(node));
         }
         if !self.on(Rule::CutAtDivergence) && self.newest_to_follow(w, node).is_some() {
-            out.extend((0..it.log.len()).map(|upto| Step::CutToWatermark { node, upto }));
+            out.extend((0..slave.log.len()).map(|upto| Step::CutToWatermark { node, upto }));
         }
     }
 
     fn of_a_disk(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if it.lost == Lost::Tail {
-            let sent = &w.sent[usize::from(it.promise)];
-            let durable = it.log.prefix(it.durable);
-            let has_bound = it.bound != 0 && durable.has(it.bound - 1);
-            // By number only, and as of any word of this epoch's master on what is committed, which is not below its start: what
-            // is durable here may still have to be cut.
-            let told = sent.log.start_of(it.promise).filter(|start| sent.commit >= *start);
-            let same_epoch = told.is_some_and(|start| it.durable >= start)
-                && it.lost_len > 0
-                && it.durable >= it.lost_len;
-            // A later one begins on everything that was committed before.
+        let member = &w.nodes[usize::from(node)];
+        if member.lost == Lost::Tail {
+            let sent = &w.sent[usize::from(member.promise)];
+            let durable = member.log.prefix(member.durable);
+            let has_bound = member.bound != 0 && durable.has(member.bound - 1);
+            // Compares by seq only, and accepts any commit position that this epoch's master has announced, which is
+            // never below its epoch start. What is durable here may still have to be truncated.
+            let told = sent.log.start_of(member.promise).filter(|start| sent.commit >= *start);
+            let same_epoch = told.is_some_and(|start| member.durable >= start)
+                && member.lost_len > 0
+                && member.durable >= member.lost_len;
+            // A later epoch starts on top of everything that was committed before.
             let proved = durable.begins(sent.log);
-            let later_epoch = it.lost_len == 0 && durable.start_of(it.promise).is_some();
+            let later_epoch = member.lost_len == 0 && durable.start_of(member.promise).is_some();
             if same_epoch || (proved && later_epoch) || has_bound {
                 out.push(Step::Recover(node));
             }
         }
         if w.losses < self.scope.damages {
-            if it.lost == Lost::Nothing {
-                out.extend((0..it.durable).map(|upto| Step::Damage { node, upto, bound: false }));
+            if member.lost == Lost::Nothing {
+                out.extend((0..member.durable).map(|upto| Step::Damage {
+                    node,
+                    upto,
+                    bound: false,
+                }));
             }
-            if self.scope.bounds && it.lost != Lost::Disk {
-                out.extend((0..it.durable).map(|upto| Step::Damage { node, upto, bound: true }));
+            if self.scope.bounds && member.lost != Lost::Disk {
+                out.extend((0..member.durable).map(|upto| Step::Damage {
+                    node,
+                    upto,
+                    bound: true,
+                }));
                 out.push(Step::LoseFile(node));
             }
         }
-        if w.losses < self.scope.roll_backs && it.lost == Lost::Nothing && it.promise > 0 {
+        if w.losses < self.scope.roll_backs && member.lost == Lost::Nothing && member.promise > 0 {
             let image = |upto| Step::RollBack { node, upto };
             out.extend(
-                (0..=it.durable).filter(|upto| it.log.epoch_at(*upto) < it.promise).map(image),
+                (0..=member.durable)
+                    .filter(|upto| member.log.epoch_at(*upto) < member.promise)
+                    .map(image),
             );
         }
-        if w.losses < self.scope.wipes && it.lost == Lost::Nothing && it.promise > 0 {
+        if w.losses < self.scope.wipes && member.lost == Lost::Nothing && member.promise > 0 {
             out.push(Step::Wipe(node));
         }
     }

@@ -71,7 +71,7 @@ impl Election {
         w.committed.is_empty() || have.count() > size / 2
     }
 
-    /// No majority of those who will be asked next lacks something committed.
+    /// The voters of the next election have no majority that is missing committed data.
     fn quorums_overlap(&self, w: &World) -> bool {
         let voters =
             w.nodes[..self.scope.nodes].iter().filter(|node| node.votes & bit(w.last) != 0);
@@ -80,7 +80,7 @@ impl Election {
         lack.count() <= size / 2
     }
 
-    /// The same seq of the same epoch: the same history.
+    /// Two files with the same epoch at the same seq have the same history up to that seq.
     fn chains_match(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
         nodes.iter().enumerate().all(|(place, a)| {
@@ -101,14 +101,14 @@ impl Election {
         (1..log.len()).all(|seq| log.epoch_at(seq) <= log.epoch_at(seq + 1))
     }
 
-    /// Whoever told a position has promised the fence, and still does.
+    /// A node that reported a position has promised the fenced epoch, and still holds that promise.
     fn promises_stand(&self, w: &World) -> bool {
         w.nodes[..self.scope.nodes]
             .iter()
             .all(|node| node.report == 0 || node.promise >= w.epoch || node.lost == Lost::Disk)
     }
 
-    /// Nobody has acknowledged more than it says it can have.
+    /// No node has acknowledged more than its bound.
     fn bounds_are_honest(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
         let bounded = nodes.iter().filter(|node| node.lost == Lost::Tail && node.bound != 0);
@@ -118,7 +118,7 @@ impl Election {
         })
     }
 
-    /// Nobody leads who lost something. That it is not counted either shows in what would be lost.
+    /// No node that has lost data is master. Counting such a node would show up as lost data in other properties.
     fn amnesiac_is_silent(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
         nodes.iter().all(|node| node.lost == Lost::Nothing || node.master == 0)

@@ -1,69 +1,69 @@
-//! What a search is told: which rule is off, how far it goes, and what must happen in it.
+//! The parameters of a search: the rules to switch off, the bounds, and the points that it must reach.
 
 use super::Step;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// Written is not durable: a slave acknowledges after its sync.
+    /// A slave acknowledges only after its sync, because written data is not yet durable.
     AckAfterSync,
-    /// Nor is it on the master, whose own copy is one acknowledgement like any other.
+    /// The master's own copy counts as one acknowledgement, also only after its sync.
     OwnAckAfterSync,
     /// A node that promised an epoch takes no append of an earlier one.
     PromiseStopsAppends,
-    /// The promise is looked at again after the sync, before the acknowledgement.
+    /// The promise is checked again after the sync, before the acknowledgement.
     RecheckPromise,
-    /// Promise and position are one step: nothing is taken after the position was read.
+    /// Promise and position are one step: no append is accepted after the position was read.
     PositionWithPromise,
-    /// A promise is durable before it is told.
+    /// A promise is durable before it is sent.
     PromiseDurable,
-    /// A master that promises a later epoch is none any more.
+    /// A master that promises a later epoch stops being master.
     FenceStopsMaster,
     /// Elections take the reports of a majority of the voters.
     FenceMajority,
-    /// Of positions the greatest (epoch, seq) counts, not the longest.
+    /// The position with the greatest (epoch, seq) wins, not the longest file.
     GreatestByEpoch,
-    /// The elected has the greatest position before it starts.
+    /// The winner has the greatest position before it starts its epoch.
     FloorFirst,
-    /// One election an epoch: the command is refused if there was one.
+    /// Each epoch has one election: a second command is refused.
     ElectOnce,
-    /// A process is master if it is the one that was elected, not one that runs in its place.
+    /// Only the process that was elected is master, not a later process of the same node.
     BootChecked,
     MajorityCommits,
     /// What an earlier epoch wrote commits only through a transaction of this one.
     OwnEpochCommits,
     /// The master shows nothing before its epoch start is committed.
     ServeAfterStart,
-    /// Slaves are told of what a majority has, also if the master has acknowledged more to its clients, as its own disk alone
-    /// has it (durability `local`).
+    /// The commit position sent to slaves is what a majority has, even if the master has acknowledged more to its
+    /// clients on the strength of its own disk (durability `local`).
     CommittedAnnounced,
     AckCarriesEpoch,
     AckCarriesChain,
     /// An append is taken only onto the tip that it names, by chain.
     AppendNamesTip,
-    /// A slave believes what is said to be committed only of a file that matched.
+    /// A slave applies an announced commit position only if its file matches the master's.
     WatermarkAfterMatch,
     /// A file is cut at the proven divergence, not at what its node knows to be committed.
     CutAtDivergence,
     /// A cut that arrives again later finds nothing to cut.
     LateCutRefused,
-    /// A node that lost a part of its file does not count with what is left of it: not if it does not know how far its
-    /// file went ...
+    /// A node that has lost part of its file does not count with the remainder. If it does not know where the file
+    /// ended, it does not count at all.
     RecoveringNotCounted,
-    /// ... and if it does, it counts with that bound, the end its file had, and not with less.
+    /// A damaged node that knows where its file ended counts with that bound, not with less.
     BoundIsEnd,
     /// The greatest position of the reports and bounds is in the verified file of one that reported.
     FloorHeld,
-    /// The elected process's own word suffices only while that process lives, and not what runs in its place.
+    /// The elected process's report suffices alone only while that process lives, not after a restart.
     BootCounts,
-    /// It counts again when it has all that it may have acknowledged: not only what its master says is committed.
+    /// A damaged node counts again when it has all that it may have acknowledged, not just what is said to be committed.
     RecoveredWhole,
-    /// A node with another disk than it is known by is not believed: not its position, not its acknowledgements.
+    /// A node whose disk is not the one on record is ignored: both its position and its acknowledgements.
     WipedNotCounted,
     WipedNotAcked,
-    /// A node with an earlier image of its disk finds out, and is as one with another disk.
+    /// A node whose disk was rolled back detects that, and is treated like a node with a different disk.
     RollBackNoticed,
-    /// Sets of voters that follow each other differ by one.
+    /// Successive voter sets differ by one node.
     DifferByOne,
     /// The next change waits until the epoch that made the last one has committed its start.
     OpenedBeforeChange,
@@ -75,19 +75,19 @@ pub enum Rule {
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub nodes: usize,
-    /// Voters at first; the others are learners.
+    /// The initial number of voters. The other nodes are learners.
     pub voters: usize,
     pub epochs: u8,
-    /// Clients' transactions; each epoch's start comes on top.
+    /// Client transactions, not counting the epoch starts.
     pub writes: u8,
     pub crashes: u8,
     /// Disks damaged.
     pub damages: u8,
-    /// Some of these know how far their file went.
+    /// A damaged node may know where its file ended.
     pub bounds: bool,
-    /// The report of the process that was elected last, and lives, suffices.
+    /// The report of the last elected process suffices alone, while that process lives.
     pub lives: bool,
-    /// Elections read so many that they meet every majority, and no more: two of four.
+    /// Elections read only as many reports as needed to overlap every majority: two of four.
     pub few_reads: bool,
     /// Disks replaced by empty ones.
     pub wipes: u8,
@@ -126,9 +126,9 @@ pub enum Point {
     TailCut,
     UnsyncedLost,
     Recovered,
-    /// An election counted the bound of a node that has not all of it.
+    /// An election counted the bound of a node that has less data than its bound.
     BoundCounted,
-    /// The greatest bound is in nobody's verified file: no election.
+    /// No verified file reaches the greatest bound, so no master can be elected.
     FloorMissing,
     /// One report was enough: that of the elected process.
     ElectedAlone,

@@ -1,4 +1,4 @@
-//! What the election model's world consists of, and the steps that change it.
+//! The state of the election model, and the steps that change it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,8 +10,8 @@ pub const NODES_MAX: usize = 4;
 /// Epochs from 1; 0 is before the first election.
 pub const EPOCHS_MAX: usize = 4;
 
-/// Who a node is in a trace. Nodes are interchangeable: a state is sorted by what they hold, so who is who does not tell
-/// two states apart, and only one of up to 24 of them is searched.
+/// A node's name in traces. Nodes are interchangeable: a state is sorted by their contents and comparisons ignore
+/// names, so only one of up to 24 permutations is searched.
 #[derive(Clone, Copy, Default)]
 pub struct Name(pub u8);
 
@@ -45,7 +45,7 @@ impl fmt::Debug for Name {
 pub enum Lost {
     #[default]
     Nothing,
-    /// A damaged tail, found at the start and cut off: it is recovering.
+    /// A damaged tail was found at startup and truncated. The node is recovering.
     Tail,
     /// Everything: an empty disk under the old id, or an earlier image of its own.
     Disk,
@@ -54,23 +54,23 @@ pub enum Lost {
 /// One node: its file, its promise, its mastership, and what it has said that may still arrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Node {
-    /// What is written; up to `durable` a crash can't take it.
+    /// The written transactions. Those up to `durable` survive a crash.
     pub log: Log,
     pub durable: u8,
     pub promise: u8,
     /// The promise as the disk has it.
     pub kept: u8,
-    /// Of which epoch this process is the elected master; 0: of none.
+    /// The epoch for which this process is the elected master, or 0.
     pub master: u8,
-    /// Data voter of these epochs, a bit each.
+    /// The epochs in which this node is a data voter, one bit each.
     pub votes: u8,
-    /// The greatest position of these epochs' elections is here, a bit each.
+    /// The epochs in whose election this node had the greatest position, one bit each.
     pub holds: u8,
     /// By epoch: the longest acknowledgement this node has sent to its master.
     pub acks: [u8; EPOCHS_MAX + 1],
     /// Position reported to the election under way, plus one.
     pub report: u8,
-    /// In place of it, of a node that lost a part of its file: its bound, plus one.
+    /// Replaces `report` for a node that has lost part of its file: its bound, plus one.
     pub report_bound: u8,
     /// The report is of the process that was elected last, with a position of its own epoch.
     pub report_lives: bool,
@@ -79,7 +79,7 @@ pub struct Node {
     pub lost: Lost,
     /// Length of the file before its tail was lost, while the promise of that time stands.
     pub lost_len: u8,
-    /// The end of the file before that, plus one; 0: it is not known.
+    /// The end of the file before its tail was lost, plus one; 0 if unknown.
     pub bound: u8,
     /// Only while a rule is off: a position that was read too early, plus one; a cut that was asked for, plus one.
     pub early: u8,
@@ -94,7 +94,7 @@ pub struct Sent {
     pub log: Log,
     /// Newest commit position announced.
     pub commit: u8,
-    /// What the elected must have before it starts.
+    /// The position that the winner must have before it starts.
     pub floor: u8,
 }
 
@@ -103,8 +103,8 @@ pub struct World {
     /// Sorted; only the first `Scope::nodes` are used.
     pub nodes: [Node; NODES_MAX],
     pub sent: [Sent; EPOCHS_MAX + 1],
-    /// The agreed log of Raft comes down to: the newest fence, the newest election (the same, unless one is under way),
-    /// and whether that is known to have opened.
+    /// With `last` and `opened`, all that matters of the Raft log: the newest fence, the newest election (the same
+    /// epoch, unless an election is under way), and whether that mastership is known to have opened.
     pub epoch: u8,
     pub last: u8,
     pub opened: bool,
@@ -118,7 +118,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// Properties that can only be seen at the moment they break.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Broken {
@@ -130,23 +130,23 @@ pub enum Broken {
     FloorHeld = 32,
 }
 
-/// Nodes are places in `World::nodes`, or in a seed the numbers of their names.
+/// A step of the model. Nodes are indices into `World::nodes`; in a seed they are the numbers of their names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Raft agrees on the next epoch.
     Fence,
-    /// A voter learns of it, promises durably and reports its position.
+    /// A voter learns of the fence, promises durably and reports its position.
     Promise(u8),
-    /// Raft agrees on a master, who learns of it; `floor` is the greatest position, `voters` a bit a node.
+    /// Raft agrees on a master, which learns of it. `floor` is the greatest position, `voters` a bit mask of nodes.
     Elect {
         winner: u8,
         holder: u8,
         floor: u8,
         voters: u8,
     },
-    /// The elected fetches what the holder of the greatest position has.
+    /// The winner fetches the data from the holder of the greatest position.
     Pull(u8),
-    /// The elected writes its epoch start.
+    /// The winner writes its epoch start.
     Start(u8),
     /// The open master writes a client's transaction.
     Write(u8),
@@ -162,28 +162,28 @@ pub enum Step {
         node: u8,
         epoch: u8,
     },
-    /// The master counts a majority.
+    /// The master commits what a majority has.
     Commit(u8),
     /// The process dies and starts again; what was not durable is gone.
     Crash(u8),
-    /// The same, and the durable file ends at `upto` now. `bound`: it is known where it ended.
+    /// A crash after which the durable file ends at `upto`. With `bound`, its former end is known.
     Damage {
         node: u8,
         upto: u8,
         bound: bool,
     },
-    /// The same, and the file is gone: not even its length is known.
+    /// A crash after which the file is gone, and not even its length is known.
     LoseFile(u8),
     /// All that a damaged node lost is back.
     Recover(u8),
-    /// The same, with an empty disk.
+    /// A restart with an empty disk.
     Wipe(u8),
-    /// The same, with an earlier image of the disk: the file and the promise are of that time.
+    /// A restart with an earlier image of the disk, which has the file and the promise of that time.
     RollBack {
         node: u8,
         upto: u8,
     },
-    /// Only while a rule is off.
+    /// This step and the following ones occur only while a rule is off.
     AskPosition(u8),
     CutLate(u8),
     CutToWatermark {
@@ -199,7 +199,7 @@ pub enum Step {
 }
 
 impl World {
-    /// The place of each name, for a seed's steps and for traces.
+    /// The index of the node with this name, for a seed's steps and for traces.
     pub fn place_of(&self, name: u8, nodes: usize) -> u8 {
         let place = self.nodes[..nodes].iter().position(|node| node.name.0 == name);
         place.expect("a name of the scope") as u8

@@ -8,7 +8,7 @@ pub fn bit(number: u8) -> u8 {
     1 << number
 }
 
-/// (epoch, seq) the other way round: what `Rule::GreatestByEpoch` is about.
+/// Turns (epoch, seq) into (seq, epoch): the order used when `Rule::GreatestByEpoch` is off.
 fn by_seq(order: u8) -> u8 {
     order.rotate_right(4)
 }
@@ -45,8 +45,8 @@ impl Election {
             Step::Wipe(node) => self.wipe(w, node),
             Step::RollBack { node, upto } => self.roll_back(w, node, upto),
             Step::AskPosition(node) => {
-                let it = &mut w.nodes[usize::from(node)];
-                it.early = it.log.prefix(it.durable).order() + 1;
+                let voter = &mut w.nodes[usize::from(node)];
+                voter.early = voter.log.prefix(voter.durable).order() + 1;
             }
             Step::CutLate(node) => {
                 let upto = w.nodes[usize::from(node)].late - 1;
@@ -58,15 +58,15 @@ impl Election {
                 self.cut_to(w, node, upto);
             }
             Step::Adopt { node, epoch } => {
-                let it = &w.nodes[usize::from(node)];
-                let known = it.log.prefix(w.sent[usize::from(epoch)].commit);
+                let slave = &w.nodes[usize::from(node)];
+                let known = slave.log.prefix(w.sent[usize::from(epoch)].commit);
                 if !known.begins(w.committed) {
                     self.broke(w, Broken::ReadIsCommittedPrefix);
                 }
             }
             Step::AnnounceAlone(node) => {
-                let it = w.nodes[usize::from(node)];
-                w.sent[usize::from(it.master)].commit = it.durable;
+                let master = w.nodes[usize::from(node)];
+                w.sent[usize::from(master.master)].commit = master.durable;
             }
             Step::Expose(node) => self.commit_upto(w, w.nodes[usize::from(node)].log),
         }
@@ -76,7 +76,7 @@ impl Election {
         w.broken |= what as u8;
     }
 
-    /// Promise and position in one durable step. What was written before is durable before: the disk keeps the order.
+    /// Makes promise and position durable in one step. Earlier writes become durable first: the disk keeps the order.
     pub(super) fn promise(&self, w: &mut World, node: u8, epoch: u8) {
         let before = w.nodes[usize::from(node)];
         if before.promise >= epoch {
@@ -90,39 +90,40 @@ impl Election {
             self.acknowledge(w, node, before.log.last_epoch());
         }
         let counts = self.may_report(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        it.durable = it.log.len();
-        it.promise = epoch;
+        let voter = &mut w.nodes[usize::from(node)];
+        voter.durable = voter.log.len();
+        voter.promise = epoch;
         if self.on(Rule::PromiseDurable) {
-            it.kept = epoch;
+            voter.kept = epoch;
         }
-        if it.master != 0 && self.on(Rule::FenceStopsMaster) {
-            it.master = 0;
+        if voter.master != 0 && self.on(Rule::FenceStopsMaster) {
+            voter.master = 0;
             self.saw(Point::MasterFenced);
         }
-        it.lost_len = 0;
-        it.late = 0;
-        let position = if it.early != 0 { it.early } else { it.log.order() + 1 };
-        it.early = 0;
+        voter.lost_len = 0;
+        voter.late = 0;
+        let position = if voter.early != 0 { voter.early } else { voter.log.order() + 1 };
+        voter.early = 0;
         if epoch == w.epoch && w.last != w.epoch {
             if counts {
-                it.report = position;
-                it.report_lives = it.lives == w.last && it.log.last_epoch() == w.last && w.last > 0;
-            } else if it.lost == Lost::Tail && it.votes & bit(w.last) != 0 {
-                it.report_bound = it.bound;
+                voter.report = position;
+                voter.report_lives =
+                    voter.lives == w.last && voter.log.last_epoch() == w.last && w.last > 0;
+            } else if voter.lost == Lost::Tail && voter.votes & bit(w.last) != 0 {
+                voter.report_bound = voter.bound;
             }
         }
     }
 
-    /// A voter whose word about its file counts.
+    /// Whether the node is a voter whose reported position counts.
     pub(super) fn may_report(&self, w: &World, node: u8) -> bool {
-        let it = &w.nodes[usize::from(node)];
-        let silent = match it.lost {
+        let voter = &w.nodes[usize::from(node)];
+        let silent = match voter.lost {
             Lost::Nothing => false,
             Lost::Tail => self.on(Rule::RecoveringNotCounted),
             Lost::Disk => self.on(Rule::WipedNotCounted),
         };
-        it.votes & bit(w.last) != 0 && !silent
+        voter.votes & bit(w.last) != 0 && !silent
     }
 
     fn elect(&self, w: &mut World, winner: u8, holder: u8, floor: u8, voters: u8) {
@@ -135,18 +136,19 @@ impl Election {
         if w.nodes[usize::from(holder)].report != floor + 1 {
             self.broke(w, Broken::FloorHeld);
         }
-        let reports = w.nodes.iter().filter(|it| it.report != 0 || it.report_bound != 0).count();
-        for (place, it) in (0..).zip(&mut w.nodes[..self.scope.nodes]) {
-            changed |= (it.votes & bit(before) != 0) != (voters & bit(place) != 0);
+        let reports =
+            w.nodes.iter().filter(|member| member.report != 0 || member.report_bound != 0).count();
+        for (place, member) in (0..).zip(&mut w.nodes[..self.scope.nodes]) {
+            changed |= (member.votes & bit(before) != 0) != (voters & bit(place) != 0);
             if voters & bit(place) != 0 {
-                it.votes |= bit(epoch);
+                member.votes |= bit(epoch);
             }
             if self.on(Rule::ElectOnce) {
-                bounds |= it.report_bound != 0;
-                if it.report_lives && reports == 1 {
+                bounds |= member.report_bound != 0;
+                if member.report_lives && reports == 1 {
                     self.saw(Point::ElectedAlone);
                 }
-                (it.report, it.report_bound, it.report_lives) = (0, 0, false);
+                (member.report, member.report_bound, member.report_lives) = (0, 0, false);
             }
         }
         if changed {
@@ -159,15 +161,15 @@ impl Election {
         let sent = &mut w.sent[usize::from(epoch)];
         sent.floor = floor;
         w.nodes[usize::from(holder)].holds |= bit(epoch);
-        let it = &mut w.nodes[usize::from(winner)];
-        // A process that died since it reported is not the one that was elected; nor is one that promised more since.
-        if it.lost == Lost::Nothing || !self.on(Rule::WipedNotCounted) {
-            it.master = epoch;
+        let elected = &mut w.nodes[usize::from(winner)];
+        // A process that died after reporting is not the elected one; nor is one that has promised a later epoch since.
+        if elected.lost == Lost::Nothing || !self.on(Rule::WipedNotCounted) {
+            elected.master = epoch;
             if self.scope.lives {
-                it.lives = epoch;
+                elected.lives = epoch;
             }
         }
-        if it.log.order() < floor {
+        if elected.log.order() < floor {
             self.saw(Point::ElectedBelowFloor);
         }
     }
@@ -183,7 +185,7 @@ impl Election {
         self.saw(Point::FloorFetched);
     }
 
-    /// The durable file of a node that has what `epoch`'s elected must have.
+    /// The durable file of a node that has the floor of `epoch`.
     pub(super) fn holder(&self, w: &World, epoch: u8) -> Option<Log> {
         let floor = w.sent[usize::from(epoch)].floor;
         let durable = |node: &super::state::Node| node.log.prefix(node.durable);
@@ -195,33 +197,33 @@ impl Election {
     }
 
     fn start(&self, w: &mut World, node: u8) {
-        let it = &w.nodes[usize::from(node)];
-        // One that is late, and superseded, knows nothing of what came after it.
-        let is_newest = w.committed.last_epoch() < it.master;
-        if is_newest && !w.committed.begins(it.log) {
+        let master = &w.nodes[usize::from(node)];
+        // A superseded master that starts late knows nothing of later epochs.
+        let is_newest = w.committed.last_epoch() < master.master;
+        if is_newest && !w.committed.begins(master.log) {
             self.broke(w, Broken::LeaderCompleteness);
         }
         self.push(w, node);
     }
 
-    /// The master's next transaction: to its disk and to everybody at once.
+    /// Appends the master's next transaction to its file and sends it to all nodes, in one step.
     fn push(&self, w: &mut World, node: u8) {
-        // A process that goes on in its predecessor's name writes something else at the same place.
+        // A restarted process that continues its predecessor's epoch writes something else at the same seq.
         let nonce = if self.on(Rule::BootChecked) { 0 } else { w.crashes };
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = it.log.push(it.master | nonce << 4);
-        w.sent[usize::from(it.master)].log = it.log;
+        let master = &mut w.nodes[usize::from(node)];
+        master.log = master.log.push(master.master | nonce << 4);
+        w.sent[usize::from(master.master)].log = master.log;
     }
 
     fn take(&self, w: &mut World, node: u8, epoch: u8) {
         self.promise(w, node, epoch);
         let sent = w.sent[usize::from(epoch)];
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = it.log.push(sent.log.at(it.log.len() + 1));
-        let known = it.log.prefix(sent.commit);
-        if it.promise > epoch || !self.on(Rule::AckAfterSync) {
-            if it.promise > epoch {
-                it.durable = it.log.len();
+        let slave = &mut w.nodes[usize::from(node)];
+        slave.log = slave.log.push(sent.log.at(slave.log.len() + 1));
+        let known = slave.log.prefix(sent.commit);
+        if slave.promise > epoch || !self.on(Rule::AckAfterSync) {
+            if slave.promise > epoch {
+                slave.durable = slave.log.len();
             }
             self.acknowledge(w, node, epoch);
         }
@@ -231,28 +233,28 @@ impl Election {
     }
 
     fn sync(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.durable = it.log.len();
-        it.kept = it.promise;
-        if it.master == 0 {
-            let epoch = it.promise;
+        let member = &mut w.nodes[usize::from(node)];
+        member.durable = member.log.len();
+        member.kept = member.promise;
+        if member.master == 0 {
+            let epoch = member.promise;
             self.acknowledge(w, node, epoch);
         }
     }
 
-    /// What is durable, to the epoch's master. It counts if it is a part of the master's file: the chain tells.
+    /// Acknowledges the durable data to the epoch's master. It counts only if, by its chain, it is in the master's file.
     fn acknowledge(&self, w: &mut World, node: u8, epoch: u8) {
-        let it = w.nodes[usize::from(node)];
+        let slave = w.nodes[usize::from(node)];
         let mutant = [Rule::PromiseStopsAppends, Rule::PromiseDurable];
-        if it.promise > epoch && mutant.iter().all(|rule| self.on(*rule)) {
+        if slave.promise > epoch && mutant.iter().all(|rule| self.on(*rule)) {
             self.broke(w, Broken::NoAckBelowPromise);
         }
-        // A damaged node keeps its promise, and what it says is durable is: believing it would do no harm.
-        if it.lost == Lost::Tail || (it.lost == Lost::Disk && self.on(Rule::WipedNotAcked)) {
+        // A damaged node keeps its promise and reports its durable data truthfully: counting it would do no harm.
+        if slave.lost == Lost::Tail || (slave.lost == Lost::Disk && self.on(Rule::WipedNotAcked)) {
             return;
         }
-        let upto = if self.on(Rule::AckAfterSync) { it.durable } else { it.log.len() };
-        let matches = it.log.prefix(upto).begins(w.sent[usize::from(epoch)].log);
+        let upto = if self.on(Rule::AckAfterSync) { slave.durable } else { slave.log.len() };
+        let matches = slave.log.prefix(upto).begins(w.sent[usize::from(epoch)].log);
         if matches || !self.on(Rule::AckCarriesChain) {
             let known = &mut w.nodes[usize::from(node)].acks[usize::from(epoch)];
             *known = upto.max(*known);
@@ -272,16 +274,16 @@ impl Election {
         self.saw(Point::TailCut);
     }
 
-    /// A node that is told by an old epoch's master to cut what only a later epoch has committed, without this node,
-    /// may do so: `AckedIsDurable` and `QuorumsOverlap` look after the copies that count.
+    /// Truncates the node's file. An old epoch's master may make it drop what a later epoch has committed without this
+    /// node: `AckedIsDurable` and `QuorumsOverlap` check the copies that count.
     fn cut_to(&self, w: &mut World, node: u8, upto: u8) {
         let committed = w.committed;
-        let it = &mut w.nodes[usize::from(node)];
-        let by = it.promise;
-        let lost = by >= committed.last_epoch() && it.log.common(committed) > upto;
-        it.log = it.log.prefix(upto);
+        let member = &mut w.nodes[usize::from(node)];
+        let by = member.promise;
+        let lost = by >= committed.last_epoch() && member.log.common(committed) > upto;
+        member.log = member.log.prefix(upto);
         // The disk keeps the order: what was appended before the cut is durable when the cut is.
-        it.durable = upto;
+        member.durable = upto;
         let direct = [Rule::CutAtDivergence, Rule::LateCutRefused];
         if lost && direct.iter().all(|rule| self.on(*rule)) {
             self.broke(w, Broken::CommittedNeverTruncated);
@@ -294,15 +296,15 @@ impl Election {
         let epoch = usize::from(master.master);
         let mut has = [0u8; super::state::NODES_MAX];
         let mut voters = 0;
-        for (place, it) in (0..).zip(&w.nodes[..self.scope.nodes]) {
-            if it.votes & bit(master.master) == 0 {
+        for (place, member) in (0..).zip(&w.nodes[..self.scope.nodes]) {
+            if member.votes & bit(master.master) == 0 {
                 continue;
             }
             has[voters] = match place == node {
-                true if self.on(Rule::OwnAckAfterSync) => it.durable,
-                true => it.log.len(),
-                false if self.on(Rule::AckCarriesEpoch) => it.acks[epoch],
-                false => it.acks.iter().copied().max().expect("epochs"),
+                true if self.on(Rule::OwnAckAfterSync) => member.durable,
+                true => member.log.len(),
+                false if self.on(Rule::AckCarriesEpoch) => member.acks[epoch],
+                false => member.acks.iter().copied().max().expect("epochs"),
             };
             voters += 1;
         }
@@ -316,19 +318,19 @@ impl Election {
 
     fn commit(&self, w: &mut World, node: u8) {
         let upto = self.majority_has(w, node);
-        let it = w.nodes[usize::from(node)];
-        let epoch = it.master;
-        if it.log.epoch_at(upto) != epoch && self.on(Rule::OwnEpochCommits) {
+        let master = w.nodes[usize::from(node)];
+        let epoch = master.master;
+        if master.log.epoch_at(upto) != epoch && self.on(Rule::OwnEpochCommits) {
             self.broke(w, Broken::CommitNeedsOwnEpoch);
         }
         w.sent[usize::from(epoch)].commit = upto;
         if w.epoch == epoch && w.last == epoch && self.scope.changes > 0 {
             w.opened = true;
         }
-        self.commit_upto(w, it.log.prefix(upto));
+        self.commit_upto(w, master.log.prefix(upto));
     }
 
-    /// Clients may know all of `log` from now on.
+    /// Records that clients may know all of `log` from now on.
     fn commit_upto(&self, w: &mut World, log: Log) {
         if !log.begins(w.committed) && !w.committed.begins(log) {
             self.broke(w, Broken::CommittedNeverTruncated);
@@ -339,71 +341,71 @@ impl Election {
     }
 
     fn crash(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        if it.durable < it.log.len() {
+        let member = &mut w.nodes[usize::from(node)];
+        if member.durable < member.log.len() {
             self.saw(Point::UnsyncedLost);
         }
-        it.log = it.log.prefix(it.durable);
-        it.promise = it.kept;
-        it.early = 0;
+        member.log = member.log.prefix(member.durable);
+        member.promise = member.kept;
+        member.early = 0;
         if self.on(Rule::BootChecked) {
-            it.master = 0;
+            member.master = 0;
         }
         if self.on(Rule::BootCounts) {
-            it.lives = 0;
+            member.lives = 0;
         }
     }
 
     fn damage(&self, w: &mut World, node: u8, upto: u8, bound: bool) {
         w.losses += 1;
         self.crash(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        // What is damaged again while it is being fetched was never acknowledged since: the first loss stands.
-        if it.lost == Lost::Nothing {
-            it.lost_len = it.log.len();
-            let end = if self.on(Rule::BoundIsEnd) { it.log } else { it.log.prefix(upto) };
-            it.bound = if bound { end.order() + 1 } else { 0 };
+        let member = &mut w.nodes[usize::from(node)];
+        // Nothing was acknowledged during the recovery, so on a second damage the first loss stands.
+        if member.lost == Lost::Nothing {
+            member.lost_len = member.log.len();
+            let end = if self.on(Rule::BoundIsEnd) { member.log } else { member.log.prefix(upto) };
+            member.bound = if bound { end.order() + 1 } else { 0 };
         }
-        it.lost = Lost::Tail;
-        it.lives = 0;
-        it.log = it.log.prefix(upto);
-        it.durable = upto;
+        member.lost = Lost::Tail;
+        member.lives = 0;
+        member.log = member.log.prefix(upto);
+        member.durable = upto;
         if !self.on(Rule::RecoveredWhole) {
-            it.lost_len = 0;
+            member.lost_len = 0;
         }
     }
 
     fn recover(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.lost = Lost::Nothing;
-        (it.lost_len, it.bound) = (0, 0);
-        let epoch = it.promise;
+        let member = &mut w.nodes[usize::from(node)];
+        member.lost = Lost::Nothing;
+        (member.lost_len, member.bound) = (0, 0);
+        let epoch = member.promise;
         self.acknowledge(w, node, epoch);
         self.saw(Point::Recovered);
     }
 
     fn wipe(&self, w: &mut World, node: u8) {
         w.losses += 1;
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = Log::default();
-        (it.durable, it.promise, it.kept, it.master) = (0, 0, 0, 0);
-        it.lives = 0;
-        it.lost = Lost::Disk;
+        let member = &mut w.nodes[usize::from(node)];
+        member.log = Log::default();
+        (member.durable, member.promise, member.kept, member.master) = (0, 0, 0, 0);
+        member.lives = 0;
+        member.lost = Lost::Disk;
     }
 
     /// The image has the file up to `upto`, and no promise above what is in the file.
     fn roll_back(&self, w: &mut World, node: u8, upto: u8) {
         let log = w.nodes[usize::from(node)].log.prefix(upto);
         self.wipe(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        (it.log, it.durable) = (log, upto);
-        (it.promise, it.kept) = (log.last_epoch(), log.last_epoch());
+        let member = &mut w.nodes[usize::from(node)];
+        (member.log, member.durable) = (log, upto);
+        (member.promise, member.kept) = (log.last_epoch(), log.last_epoch());
         if !self.on(Rule::RollBackNoticed) {
-            it.lost = Lost::Nothing;
+            member.lost = Lost::Nothing;
         }
     }
 
-    /// Whether the other rank of the same two numbers is greater.
+    /// Whether position `a` ranks above `b`: by epoch first, or by seq first if `Rule::GreatestByEpoch` is off.
     pub(super) fn greater(&self, a: u8, b: u8) -> bool {
         if self.on(Rule::GreatestByEpoch) { a > b } else { by_seq(a) > by_seq(b) }
     }

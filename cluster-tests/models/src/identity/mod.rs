@@ -1,14 +1,14 @@
-//! Who is who: founding, identities that are given and given up, and rescues.
+//! Identities: founding a cluster, granting and relinquishing identities, and rescues.
 //!
-//! Three members, each with a host and a disk in it, and one more disk on the shelf. What is in the files is left to the
-//! other models: here a disk is blank, or of a cluster, and knows all that its node has said, or not. The rules:
+//! Three members, each with a host and a disk in it, and one spare disk. File contents are left to the other models:
+//! here a disk is blank or belongs to a cluster, and may or may not remember all that its node has said. The rules:
 //!
 //! * The first host founds a cluster when every listed member has said that it is blank. The answer binds: whoever has
 //!   given it takes no earlier founding, which may still be under way.
-//! * Foundings and grants name the disk that they are for. Who was wiped since is not meant.
-//! * A node that has forgotten something gives up its identity durably before it says so. Where its Raft log is gone it would
-//!   find that again after a crash; where the disk went back in time only others could tell, and they may be away.
-//! * An incarnation has a node number that nobody had: what the one before has sent may still arrive.
+//! * Foundings and grants name the disk that they are for. They do not apply to a disk that was wiped since.
+//! * A node that has forgotten something gives up its identity durably before it says so. It would detect a lost Raft
+//!   log again after a crash, but only other nodes can detect a disk rollback, and they may be unreachable.
+//! * An incarnation gets an unused node number, because messages of the previous one may still arrive.
 //! * A rescue makes another cluster, with an id of its own.
 //!
 //! What is reduced, and why nothing is lost by it:
@@ -19,14 +19,14 @@
 //!   the order of changes, are in `data_voters` and `raft_voters`.
 //! * A node number stands for the disk it was given to. A disk that loses its identity counts as another, and what nobody
 //!   can refer to any more is forgotten.
-//! * An earlier image of a disk is believed unless somebody remembers more: that this can't be known is assumed.
+//! * An earlier image of a disk is trusted unless another node remembers more. It is assumed to be undetectable then.
 //!
-//! `nothing_is_for_ever` also shows that from every state there is a way to one cluster with all members on which nothing else
-//! goes wrong. It needs a command besides those to replace a disk and to rescue: after two rescues there may be two clusters,
+//! `nothing_is_for_ever` also shows that from every state, steps without further faults lead to one cluster with all
+//! members. That needs a command besides disk replacement and rescue: after two rescues there may be two clusters,
 //! each with a majority, and only a person can end one.
 //!
-//! One thing goes wrong. Two can be too much: if the only disk of a rescued cluster is on the shelf while another cluster is
-//! founded on blank disks, and comes back later, there are two clusters that no rescue divides. Nobody was there who knew.
+//! The search has one fault. Two can be too many: if the only disk of a rescued cluster is the spare while another
+//! cluster is founded on blank disks, and returns later, two clusters exist that no rescue divides. No node could know.
 
 mod state;
 
@@ -37,7 +37,7 @@ use stateright::{Model, Property};
 
 use super::{Checked, Protocol};
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// A cluster is founded when every listed member has said that it is blank, not a majority of them.
@@ -56,7 +56,7 @@ pub enum Rule {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
-    /// How many things go wrong, disks replaced and rescues too many included.
+    /// The number of faults, including replaced disks and needless rescues.
     pub faults: u8,
 }
 
@@ -90,7 +90,7 @@ impl Identity {
         let disk = &mut w.disks[host];
         let mut uuid = disk.uuid;
         if !disk.marker && disk.cluster != 0 {
-            // The word went out before the marker was durable, and the process has died.
+            // The request was sent before the marker was durable, and the process has died.
             (disk.told, uuid) = (true, GONE);
         }
         let member = &mut w.clusters[usize::from(cluster) - 1].members[host];
@@ -147,7 +147,7 @@ impl Identity {
     }
 
     fn tidy(&self, w: &mut World) {
-        // The founder forgets whom it has asked when it ends, or has an identity.
+        // The founder forgets whom it has asked when its process exits or it gets an identity.
         if w.disks[0].uuid != w.asked[0] || w.disks[0].cluster != 0 {
             w.asked = [0; HOSTS];
         }
@@ -169,7 +169,7 @@ impl Identity {
         }
     }
 
-    /// Clusters of which nothing is left make no difference.
+    /// Removes the clusters of which nothing is left, since they make no difference.
     fn forget(&self, w: &mut World) {
         for place in (0..CLUSTERS_MAX).rev() {
             let number = place as u8 + 1;
@@ -190,7 +190,7 @@ impl Identity {
         }
     }
 
-    /// Every state that can be reached has a way to a whole cluster on which nothing else goes wrong. Returns their number.
+    /// Checks that every reachable state can lead to a whole cluster without further faults. Returns the state count.
     pub fn nothing_is_for_ever(&self) -> usize {
         let mut numbers: HashMap<World, usize> = HashMap::new();
         let mut states = self.init_states();
@@ -232,7 +232,7 @@ impl Identity {
 }
 
 impl World {
-    /// The disk of `host` gets another uuid: what names the one before names nothing any more.
+    /// Gives the disk of `host` a new uuid, so that references to the old uuid match nothing.
     fn renew(&mut self, host: usize) {
         let uuid = self.disks[host].uuid;
         let members = self.clusters.iter_mut().flat_map(|cluster| &mut cluster.members);
@@ -274,7 +274,7 @@ impl World {
         clusters.into_iter().any(|(number, _)| self.has_majority(number))
     }
 
-    /// One cluster has all members.
+    /// Whether one cluster has all members.
     fn is_whole(&self) -> bool {
         let cluster = self.disks[0].cluster;
         cluster != 0 && (0..HOSTS).all(|host| self.speaks(host) && self.is_current(host, cluster))
@@ -389,7 +389,7 @@ impl Identity {
                 out.push(Step::Grant { host: number, cluster });
             }
         }
-        // It has forgotten something, is told that it is retired, or that its cluster is no more.
+        // A node relinquishes its identity if it has forgotten something, is retired, or its cluster is gone.
         if is_free {
             return;
         }

@@ -1,11 +1,11 @@
-//! What the model's world consists of, and the steps that change it.
+//! The state of the model, and the steps that change it.
 
 use std::fmt;
 
 /// Members, each with a host of its own.
 pub const HOSTS: usize = 3;
 pub const CLUSTERS_MAX: usize = 5;
-/// In place of a disk's identity: of one that is no more.
+/// Stands for the uuid of a disk that no longer exists.
 pub const GONE: u8 = 9;
 
 /// What a disk still knows of what its node has voted, promised and acknowledged.
@@ -13,31 +13,31 @@ pub const GONE: u8 = 9;
 pub enum Memory {
     #[default]
     Whole,
-    /// The disk went back in time: only others can tell.
+    /// The disk was rolled back, which only other nodes can detect.
     Old,
-    /// The Raft log is gone beside an identity: the node sees that itself.
+    /// The disk has an identity but no Raft log, which the node detects itself.
     Lost,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Disk {
-    /// A disk that is wiped or gives up its identity gets another one: then whatever named it before names `GONE`.
+    /// A disk that is wiped or gives up its identity gets a new uuid. References to the old one become `GONE`.
     pub uuid: u8,
-    /// Of which cluster it is; 0: it is blank.
+    /// The number of the disk's cluster, or 0 if it is blank.
     pub cluster: u8,
     pub memory: Memory,
     /// The marker says that this node has given up its identity, and waits for another.
     pub marker: bool,
-    /// Others were told that its memory is not whole.
+    /// Other nodes were informed that this disk has forgotten something.
     pub told: bool,
 }
 
 /// What a cluster's Raft log says of a member. Its node number stands for the disk that it was given to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Member {
-    /// 0: no member.
+    /// The uuid of the member's disk, or 0 if there is no member.
     pub uuid: u8,
-    /// It votes: since the founding, or since it has taken its identity.
+    /// The member votes: since the founding, or since it has taken its identity.
     pub votes: bool,
     /// A disk has taken this identity.
     pub taken: bool,
@@ -47,22 +47,22 @@ pub struct Member {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Cluster {
-    /// What its nodes call it; 0: it does not exist.
+    /// The id by which its nodes know the cluster, or 0 if it does not exist.
     pub id: u8,
     pub members: [Member; HOSTS],
     /// It was founded on blank disks, and not made by a rescue.
     pub founded: bool,
     /// It has had a majority, and so may have served clients.
     pub served: bool,
-    /// Another has taken its place: by a rescue, or because a person said so.
+    /// Another cluster has replaced this one, by a rescue or by an operator's decision.
     pub superseded: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct World {
-    /// Those in the hosts, and one on the shelf.
+    /// The disks in the hosts, and one spare.
     pub disks: [Disk; HOSTS + 1],
-    /// By number, from 1.
+    /// The clusters by number, counted from 1.
     pub clusters: [Cluster; CLUSTERS_MAX],
     /// The disks that have told the first host that they are blank, while it is blank itself; 0: none.
     pub asked: [u8; HOSTS],
@@ -71,7 +71,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// Properties that can only be seen at the moment they break.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Broken {
@@ -79,10 +79,10 @@ pub enum Broken {
     OneIncarnation = 2,
 }
 
-/// Hosts are numbers.
+/// A step of the model. Hosts are identified by number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// The first host hears of another that it is blank.
+    /// The first host learns that this host is blank.
     Ask(u8),
     /// The first host founds a cluster of those that it has asked.
     Found,
@@ -106,7 +106,7 @@ pub enum Step {
     Wipe(u8),
     LoseLog(u8),
     RollBack(u8),
-    /// The host's disk is replaced by the one on the shelf.
+    /// The host's disk is swapped with the spare.
     Swap(u8),
     /// A rescue while the old majority lives elsewhere.
     Misjudge(u8),

@@ -1,14 +1,14 @@
 //! Packs in the control log: commands that are late, come twice, or come in another order.
 //!
-//! Nothing of files and appends: `switch` has those. Here is what that model leaves out: a command that was proposed once is
-//! applied any time later, any number of times, or never. So it is with a line that stalls, with a proxy, with a Raft
-//! leader that is replaced. Of the data there is one object. It is garbage at first, a client still holds it and may link it
-//! again, unless the master knows it for dead.
+//! Files and appends are left to `switch`. This model has what that one omits: a command that was proposed once is
+//! applied at any later time, any number of times, or never. That happens with a stalled connection, a proxy, or a
+//! change of the Raft leader. The data is a single object. It is garbage at first, but a client still holds it and may
+//! link it again, unless the master knows that it is dead.
 //!
 //! * A command is refused if it was decided in another epoch; the model keeps that rule, and nothing it shows needs it off.
 //! * A mark with what it looks behind is one step (`switch` takes it apart), and so is an election: it cancels the pack, and
 //!   leaves the pack to begin again. The new master is another process or another node: it knows no mark.
-//! * A base is what it was made from: the pack whose mark the seal is of, and whether its builder's disk is broken.
+//! * A base is represented by its inputs: the pack whose mark the seal is of, and whether its builder's disk is broken.
 //! * The master is node 0. It may hand over where it has not built, but not where it did not make the seal itself.
 
 mod steps;
@@ -23,10 +23,10 @@ pub const NODES: usize = 3;
 /// The node whose disk is broken, in a scope with one: the first that builds.
 const BROKEN_NODE: u8 = 1;
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// A seal is taken for the pack that it names.
+    /// A seal is accepted only for the pack that it names.
     SealNamesPack,
     /// A master cancels a pack whose agreed seal it has not marked.
     ForeignSealCancelled,
@@ -34,20 +34,20 @@ pub enum Rule {
     StartNamesLast,
     /// A cancel ends the pack that it names.
     CancelNamesPack,
-    /// A base is taken for the pack that it names.
+    /// A base is accepted only for the pack that it names.
     BaseNamesPack,
     /// Two equal bases outvote the first.
     TwoOutvote,
     /// However often a node says what it has built, it is one vote.
     OneVoteEach,
-    /// Who is ready has the base that is agreed now.
+    /// A node counts as ready only if it has the currently agreed base.
     ReadyNamesBase,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub epochs: u8,
-    /// Packs that people ask for, and cancels.
+    /// How many packs operators request. `cancels` is how many they cancel.
     pub starts: u8,
     pub cancels: u8,
     /// Times that the object is linked or unlinked.
@@ -55,11 +55,11 @@ pub struct Scope {
     /// Nodes build bases and say so; otherwise a sealed pack can be switched to at once.
     pub builds: bool,
     pub broken_disk: bool,
-    /// That a foreign seal is agreed is no failure by itself: is the second wall enough?
+    /// Accept the seal of another pack, to test whether the master's own check suffices.
     pub second_wall_only: bool,
 }
 
-/// A command that was proposed. It is there for ever.
+/// A proposed command. It can be applied at any later time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Command {
     Start { epoch: u8, after: u8 },
@@ -80,16 +80,16 @@ pub enum Step {
     Mark,
     /// The master cancels a pack with a seal that is not its own.
     CancelForeign,
-    /// Another mastership.
+    /// An election starts a new mastership.
     Elect,
     Build(u8),
     SayReady(u8),
-    /// Once more, or for the first time.
+    /// Applies a proposed command, possibly not for the first time.
     Apply(Command),
     Switch,
 }
 
-/// Broken in a step, not to be seen in a state.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Broken {
     GenerationEquivalent = 1,
@@ -117,25 +117,25 @@ impl From<Point> for u32 {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Pack {
-    /// 0: there is none.
+    /// The pack's id, or 0 if no pack is in progress.
     pub id: u8,
     pub epoch: u8,
     /// The pack whose mark the seal is of; 0: not sealed.
     pub seal_of: u8,
     pub drops: bool,
-    /// By node: what it has built, by its own word; 0: nothing.
+    /// By node: the base that it has reported, or 0.
     pub builds: [u8; NODES],
-    /// Votes of right and wrong bases, where every word counts as one.
+    /// Votes for the right and the wrong base, counting every report, also a repeated one.
     pub words: [u8; 2],
     pub agreed: u8,
-    /// Nodes, as bits.
+    /// The nodes that are ready, as bits.
     pub ready: u8,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct World {
     pub epoch: u8,
-    /// Of the Raft log: of the newest command that was taken.
+    /// The Raft log index of the newest accepted command.
     pub index: u8,
     /// Index of the last command that began or ended a pack.
     pub changed: u8,
@@ -158,7 +158,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// What a healthy disk makes of a seal, and what a broken one does.
+/// The base that a healthy disk builds from a seal, or with `wrong` a broken disk.
 pub fn base(seal_of: u8, wrong: bool) -> u8 {
     2 * seal_of + u8::from(wrong)
 }

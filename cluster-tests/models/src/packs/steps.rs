@@ -168,7 +168,7 @@ impl Packs {
                     .sum();
             }
         }
-        // Everybody has spoken: what two of them have is what it comes to.
+        // Once all nodes have reported, the base that two of them have must be the agreed one.
         let right = pack.builds.iter().filter(|built| **built % 2 == 0).count();
         let all = pack.builds.iter().all(|built| *built != 0);
         if all && right >= 2 && !pack.agreed.is_multiple_of(2) {
@@ -182,7 +182,7 @@ impl Packs {
             w.broken |= Broken::GenerationEquivalent as u8;
         }
         if self.scope.builds {
-            // Who is ready follows in both files: what has to have the new generation is a majority of them.
+            // Ready nodes follow in both files. A majority of the nodes must be ready and have the new generation.
             let ready =
                 w.files.iter().enumerate().filter(|(node, _)| w.pack.ready & 1 << node != 0);
             let have = ready.filter(|(_, file)| **file == w.pack.agreed).count();

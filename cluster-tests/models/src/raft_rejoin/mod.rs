@@ -10,24 +10,24 @@
 //! * When the snapshot is durable (`DurableFirst`), the node is an ordinary voter in the sender's term (`SenderTerm`),
 //!   without a vote.
 //!
-//! Why that is safe: the entry is on a majority without the node, before the node speaks again. Whoever counts a
-//! forgotten vote started its campaign before the entry existed, and so needs a vote of that majority, which refuses.
+//! Why that is safe: before the node speaks again, the entry is on a majority of other nodes. A candidate that counts
+//! a forgotten vote began its campaign before the entry existed, and needs a vote from that majority, which refuses.
 //! What the node has acknowledged and forgotten is below the entry, and so on that majority, too.
 //!
-//! A snapshot of an applied state from before the entry (`SnapshotHasEntry`) seems to do, and does with three nodes. But
-//! the node has no vote in the sender's term, and so could vote for another candidate of that term: five nodes are
-//! enough for a second leader. With the entry in its log the node refuses.
+//! A snapshot of an applied state from before the entry (`SnapshotHasEntry`) seems sufficient, and is with three nodes.
+//! But the node has no vote recorded in the sender's term, so it could vote for another candidate of that term: with
+//! five nodes that allows a second leader. With the entry in its log the node refuses.
 //!
 //! `AcknowledgedIsKept` is not about agreement, but raft-rs relies on it: a leader never sends again what a node has
 //! acknowledged, and a node panics on a commit index beyond its log. So the leader need not forget what it knows about
 //! the node.
 //!
-//! **A disk that was replaced** may still run somewhere (`old_disk`): an administrator was wrong, or the host comes back. Then two nodes
-//! speak under one id, and some of the others still hear the old one.
+//! **A replaced disk** may still run somewhere (`old_disk`): an administrator was wrong, or the host comes back. Then
+//! two nodes speak under one id, and some of the others still accept messages from the old one.
 //!
-//! * The old disk neither proposes nor takes the command that replaces it, and so no rejoin entry of the new one (`OldDiskStops`).
-//! * The leader proposes the rejoin entry when it has applied that command, and sends its commit index along. A node campaigns only when it
-//!   has applied what it knows to be committed. So whoever has the rejoin entry hears the new disk only (`OldDiskRefused`).
+//! * The old disk neither proposes nor accepts the command that replaces it, nor the rejoin entry (`OldDiskStops`).
+//! * The leader proposes the rejoin entry after applying that command, with its commit index. A node campaigns only
+//!   after applying all it knows to be committed. So nodes with the entry ignore the old disk (`OldDiskRefused`).
 //!
 //! What is reduced:
 //!
@@ -53,34 +53,34 @@ use steps::bit;
 
 use super::{Checked, Protocol};
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// A node that has not rejoined does not vote.
     MuteVotes,
-    /// Nor does it acknowledge appends.
+    /// A node that has not rejoined does not acknowledge appends.
     MuteAcks,
-    /// A snapshot is sent when the rejoin entry is applied, not before there is one.
+    /// A snapshot is sent only after the rejoin entry is applied.
     EntryAwaited,
     /// The sender has applied the rejoin entry, not only appended it.
     EntryCommitted,
-    /// The snapshot has the rejoin entry: an older one will not do once the entry is applied.
+    /// The snapshot includes the rejoin entry. An older snapshot is not enough, even once the entry is applied.
     SnapshotHasEntry,
     /// The rejoin entry is appended after the loss, when the node is mute.
     EntryAfterLoss,
     /// A node takes only a snapshot for its last loss.
     BootCompared,
-    /// The snapshot is durable before the mark is removed.
+    /// The snapshot is durable before the rejoin marker is removed.
     DurableFirst,
     /// A node takes the term of the snapshot's sender.
     SenderTerm,
-    /// A disk does not take the entry with which another one replaces it.
+    /// A replaced disk does not accept the entry that replaces it.
     OldDiskStops,
-    /// A node that has the rejoin entry of the new disk does not hear the old one.
+    /// A node that has the rejoin entry of the new disk ignores messages from the old disk.
     OldDiskRefused,
 }
 
-/// What the search must have come across, or its scope is too small.
+/// Events that the search must reach, or its scope is too small.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Point {
     Rejoined,
@@ -88,10 +88,10 @@ pub enum Point {
     LateSnapshot,
     /// A commit needed an acknowledgement of something that its node had lost.
     LostAckCounted,
-    /// Two votes of one node in one term.
+    /// One node has voted twice in one term.
     VotedTwice,
     LostWhileRejoining,
-    /// These three need `marks`.
+    /// This point and the next two need `marks`.
     VotedAgain,
     AckedAgain,
     LostAgain,
@@ -110,14 +110,14 @@ impl From<Point> for u32 {
 pub struct Scope {
     pub nodes: u8,
     pub terms: u8,
-    /// Length of a log.
+    /// The maximum length of a log.
     pub entries: u8,
     pub losses: u8,
     /// The search begins with a leader in term 1 and an entry that it has appended.
     pub led: bool,
-    /// Nodes that have lost something are told from others for ever.
+    /// Nodes that have had a loss stay distinguishable from the others.
     pub marks: bool,
-    /// Worlds that differ only in the names of nodes are one. Traces are harder to read.
+    /// States that differ only in the names of nodes are merged. This makes traces harder to read.
     pub sorts: bool,
     /// One loss is a replaced disk, and the old one still runs.
     pub old_disk: bool,
@@ -126,12 +126,12 @@ pub struct Scope {
 pub type RaftRejoin = Protocol<Scope, Rule, Point>;
 
 impl RaftRejoin {
-    /// All that run: the nodes, and then the replaced disk.
+    /// The indices of all running processes: the nodes, and then the replaced disk.
     fn running(&self, w: &World) -> std::ops::Range<u8> {
         0..self.scope.nodes + u8::from(w.old_disk_of != 0)
     }
 
-    /// The id under which it speaks.
+    /// The node id under which this process speaks.
     fn id(&self, w: &World, running: u8) -> u8 {
         if running == self.scope.nodes { w.old_disk_of - 1 } else { running }
     }
@@ -143,7 +143,7 @@ impl RaftRejoin {
         self.id(w, from) != self.id(w, at) && !(is_old && knows && self.on(Rule::OldDiskRefused))
     }
 
-    /// Whether this is a disk that must not take this log, since it was replaced in it.
+    /// Whether this process is the old disk and must refuse `log`, because that contains its replacement.
     fn is_replaced_in(&self, w: &World, running: u8, log: Log) -> bool {
         let is_old = running == self.scope.nodes;
         is_old && log.rejoin(w.replaced).is_some() && self.on(Rule::OldDiskStops)
@@ -152,15 +152,16 @@ impl RaftRejoin {
     // ---- which steps are possible ----
 
     fn votes(&self, w: &World, voter: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(voter)];
-        for term in it.term..=self.scope.terms {
-            if it.voted && it.term == term {
+        let member = &w.nodes[usize::from(voter)];
+        for term in member.term..=self.scope.terms {
+            if member.voted && member.term == term {
                 continue;
             }
-            let heard = |it: &u8| self.is_heard(w, voter, *it) && self.is_heard(w, *it, voter);
+            let heard =
+                |other: &u8| self.is_heard(w, voter, *other) && self.is_heard(w, *other, voter);
             for candidate in self.running(w).filter(heard) {
                 let asked = w.nodes[usize::from(candidate)].asked[usize::from(term)];
-                if asked >= it.log.position() {
+                if asked >= member.log.position() {
                     out.push(Step::Vote { voter, candidate, term });
                 }
             }
@@ -168,13 +169,13 @@ impl RaftRejoin {
     }
 
     fn follows(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        for term in it.term.max(1)..=self.scope.terms {
+        let follower = &w.nodes[usize::from(node)];
+        for term in follower.term.max(1)..=self.scope.terms {
             let sent = w.sent[usize::from(term)].log;
-            if it.role == Role::Leader && it.term == term {
+            if follower.role == Role::Leader && follower.term == term {
                 continue;
             }
-            let common = it.log.common(sent);
+            let common = follower.log.common(sent);
             let uptos = common.max(1)..=sent.len();
             let uptos = uptos.filter(|upto| !self.is_replaced_in(w, node, sent.prefix(*upto)));
             out.extend(uptos.map(|upto| Step::Follow { node, term, upto }));
@@ -187,7 +188,7 @@ impl RaftRejoin {
             return;
         }
         out.push(Step::Propose { leader, loss: 0 });
-        let mut losses = w.nodes.map(|it| it.rejoining);
+        let mut losses = w.nodes.map(|node| node.rejoining);
         if self.scope.old_disk {
             // The slot of the old disk, which waits for nothing.
             losses[usize::from(self.scope.nodes)] = 0;
@@ -218,20 +219,20 @@ impl RaftRejoin {
         let committed = w.sent.iter().max_by_key(|sent| sent.commit);
         let committed = committed.map_or(Log::default(), |sent| sent.log.prefix(sent.commit));
         let nodes = &w.nodes[..usize::from(self.scope.nodes)];
-        let others = nodes.iter().filter(|it| it.rejoining == 0 && it.term > 0);
-        sent.extend(others.map(|it| (it.term, it.log.prefix(it.log.common(committed)))));
+        let others = nodes.iter().filter(|node| node.rejoining == 0 && node.term > 0);
+        sent.extend(others.map(|node| (node.term, node.log.prefix(node.log.common(committed)))));
         sent
     }
 
     fn rejoins(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
+        let member = &w.nodes[usize::from(node)];
         for (term, applied) in self.sent_snapshots(w) {
             let entry = if self.on(Rule::BootCompared) {
-                applied.rejoin(it.rejoining)
+                applied.rejoin(member.rejoining)
             } else {
                 // `lost` has the last loss, too.
                 (1..=w.losses)
-                    .filter(|loss| it.lost & bit(*loss) != 0)
+                    .filter(|loss| member.lost & bit(*loss) != 0)
                     .filter_map(|loss| applied.rejoin(loss))
                     .min()
             };
@@ -276,10 +277,10 @@ impl Model for RaftRejoin {
             return;
         }
         for node in self.running(w) {
-            let it = &w.nodes[usize::from(node)];
-            let mute = it.rejoining != 0;
+            let member = &w.nodes[usize::from(node)];
+            let mute = member.rejoining != 0;
             if !mute {
-                let terms = it.term + 1..=self.scope.terms;
+                let terms = member.term + 1..=self.scope.terms;
                 out.extend(terms.map(|term| Step::Campaign { node, term }));
             }
             if !mute || !self.on(Rule::MuteVotes) {
@@ -288,7 +289,7 @@ impl Model for RaftRejoin {
             if !mute || !self.on(Rule::MuteAcks) {
                 self.follows(w, node, out);
             }
-            if it.role == Role::Leader {
+            if member.role == Role::Leader {
                 self.proposals(w, node, out);
             }
             if mute {
@@ -323,14 +324,15 @@ impl Model for RaftRejoin {
     }
 }
 
-/// Every node that takes part has what its leader believes it has. raft-rs needs that: it panics on a commit index
-/// beyond the log, and ignores a node that refuses what it has acknowledged.
+/// Every participating node has what its leader believes it has. raft-rs needs that: it panics on a commit index
+/// beyond the log, and ignores a node that rejects entries which it has acknowledged.
 fn keeps_acknowledged(w: &World) -> bool {
-    let leaders = w.nodes.iter().filter(|it| it.role == Role::Leader);
+    let leaders = w.nodes.iter().filter(|node| node.role == Role::Leader);
     leaders.into_iter().all(|leader| {
-        let followers = w.nodes.iter().filter(|it| it.rejoining == 0 && it.term <= leader.term);
-        let acked = |it: &Node| it.acked[usize::from(leader.term)];
-        followers.into_iter().all(|it| acked(it) <= it.log.common(leader.log))
+        let followers =
+            w.nodes.iter().filter(|node| node.rejoining == 0 && node.term <= leader.term);
+        let acked = |node: &Node| node.acked[usize::from(leader.term)];
+        followers.into_iter().all(|node| acked(node) <= node.log.common(leader.log))
     })
 }
 

@@ -1,15 +1,15 @@
-//! What the model's world consists of.
+//! The state of the model.
 
 use std::fmt;
 
 pub const NODES_MAX: usize = 5;
 pub const TERMS_MAX: usize = 4;
 
-/// An entry of the Raft log. Its term and index tell which command it is, as a term has one leader.
+/// An entry of the Raft log. Its term and index identify the command, since a term has one leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Entry {
     pub term: u8,
-    /// The number of the loss whose node this entry lets rejoin, or 0: a command.
+    /// For a rejoin entry, the number of the loss. 0 for an ordinary command.
     pub loss: u8,
 }
 
@@ -40,7 +40,7 @@ impl Log {
         (1..=self.len()).map(move |index| (index, self.at(index)))
     }
 
-    /// Where the entry is that lets the node of this loss rejoin.
+    /// The index of the rejoin entry for this loss.
     pub fn rejoin(self, loss: u8) -> Option<u8> {
         self.entries().find(|(_, entry)| entry.loss == loss).map(|(index, _)| index)
     }
@@ -61,7 +61,7 @@ impl Log {
         Log(self.0 & ((1 << (ENTRY_BITS * u32::from(len))) - 1))
     }
 
-    /// How many entries both begin with.
+    /// The length of the common prefix of the two logs.
     pub fn common(self, other: Log) -> u8 {
         let same = (self.0 ^ other.0).trailing_zeros() / ENTRY_BITS;
         (same as u8).min(self.len()).min(other.len())
@@ -84,16 +84,16 @@ pub enum Role {
 pub struct Node {
     pub log: Log,
     pub term: u8,
-    /// It knows that it has voted in this term.
+    /// The node remembers that it has voted in this term.
     pub voted: bool,
     pub role: Role,
     /// The number of the loss after which this node has yet to rejoin, or 0.
     pub rejoining: u8,
-    /// All its losses, a bit each. Kept only where it makes a difference.
+    /// The numbers of all losses of this node, one bit each. Kept only where that makes a difference.
     pub lost: u8,
     /// By term: how much of its leader's log this node has ever acknowledged.
     pub acked: [u8; TERMS_MAX + 1],
-    /// By term: the position of the log with which this node has asked for votes; the greatest, if that was more than once.
+    /// By term: the greatest log position with which this node has requested votes.
     pub asked: [u8; TERMS_MAX + 1],
     /// By term: who has ever voted for this node, a bit each.
     pub votes: [u8; TERMS_MAX + 1],
@@ -119,7 +119,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// Properties that can only be seen at the moment they break.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Broken {
@@ -134,7 +134,7 @@ pub enum Step {
         node: u8,
         term: u8,
     },
-    /// With the last vote that it needs, the candidate leads.
+    /// A node votes. The candidate becomes leader with the last vote that it needs.
     Vote {
         voter: u8,
         candidate: u8,
@@ -159,7 +159,7 @@ pub enum Step {
         term: u8,
         snapshot: Log,
     },
-    /// Only while a rule is off: it crashes when the mark is removed and the snapshot is not durable.
+    /// Only while a rule is off: the node crashes after removing its rejoin marker, before the snapshot is durable.
     Tear(u8),
 }
 

@@ -13,9 +13,9 @@ impl RaftRejoin {
             Step::Campaign { node, term } => self.campaign(w, node, term),
             Step::Vote { voter, candidate, term } => self.vote(w, voter, candidate, term),
             Step::Propose { leader, loss } => {
-                let it = &mut w.nodes[usize::from(leader)];
-                it.log = it.log.push(Entry { term: it.term, loss });
-                w.sent[usize::from(it.term)].log = it.log;
+                let proposer = &mut w.nodes[usize::from(leader)];
+                proposer.log = proposer.log.push(Entry { term: proposer.term, loss });
+                w.sent[usize::from(proposer.term)].log = proposer.log;
             }
             Step::Follow { node, term, upto } => self.follow(w, node, term, upto),
             Step::Lose(node) => self.lose(w, node),
@@ -35,11 +35,11 @@ impl RaftRejoin {
 
     fn campaign(&self, w: &mut World, node: u8, term: u8) {
         let id = self.id(w, node);
-        let it = &mut w.nodes[usize::from(node)];
-        (it.term, it.voted, it.role) = (term, true, Role::Candidate);
-        let asked = &mut it.asked[usize::from(term)];
-        *asked = it.log.position().max(*asked);
-        it.votes[usize::from(term)] |= bit(id);
+        let candidate = &mut w.nodes[usize::from(node)];
+        (candidate.term, candidate.voted, candidate.role) = (term, true, Role::Candidate);
+        let asked = &mut candidate.asked[usize::from(term)];
+        *asked = candidate.log.position().max(*asked);
+        candidate.votes[usize::from(term)] |= bit(id);
         self.elect(w, node);
     }
 
@@ -48,9 +48,9 @@ impl RaftRejoin {
         if voter == self.scope.nodes {
             self.saw(Point::OldDiskHeard);
         }
-        let it = &mut w.nodes[usize::from(voter)];
-        (it.term, it.voted, it.role) = (term, true, Role::Follower);
-        if it.lost != 0 {
+        let member = &mut w.nodes[usize::from(voter)];
+        (member.term, member.voted, member.role) = (term, true, Role::Follower);
+        if member.lost != 0 {
             self.saw(Point::VotedAgain);
         }
         let others = w.nodes.iter().map(|other| other.votes[usize::from(term)]);
@@ -61,20 +61,22 @@ impl RaftRejoin {
         self.elect(w, candidate);
     }
 
-    /// A candidate leads as soon as it may.
+    /// Makes a candidate leader as soon as it has a majority.
     fn elect(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        let term = usize::from(it.term);
-        if it.role != Role::Candidate || !self.is_majority(it.votes[term].count_ones()) {
+        let candidate = &mut w.nodes[usize::from(node)];
+        let term = usize::from(candidate.term);
+        if candidate.role != Role::Candidate
+            || !self.is_majority(candidate.votes[term].count_ones())
+        {
             return;
         }
-        it.role = Role::Leader;
+        candidate.role = Role::Leader;
         // All that matters is that it has a majority.
-        it.votes[term] = bit(self.scope.nodes) - 1;
+        candidate.votes[term] = bit(self.scope.nodes) - 1;
         if w.sent[term].led {
             w.broken |= Broken::OneLeaderATerm as u8;
         }
-        let log = it.log;
+        let log = candidate.log;
         if w.sent[..term].iter().any(|sent| !sent.log.prefix(sent.commit).begins(log)) {
             w.broken |= Broken::LeaderCompleteness as u8;
         }
@@ -91,16 +93,17 @@ impl RaftRejoin {
             let it = &w.nodes[usize::from(*it)];
             it.role == Role::Leader && it.term == term
         };
-        let counts = self.running(w).find(leads).is_none_or(|it| self.is_heard(w, node, it));
-        let it = &mut w.nodes[usize::from(node)];
-        if it.term < term {
-            (it.term, it.voted) = (term, false);
+        let counts =
+            self.running(w).find(leads).is_none_or(|leader| self.is_heard(w, node, leader));
+        let follower = &mut w.nodes[usize::from(node)];
+        if follower.term < term {
+            (follower.term, follower.voted) = (term, false);
         }
-        it.role = Role::Follower;
-        if it.log.common(sent) < upto {
-            it.log = sent.prefix(upto);
+        follower.role = Role::Follower;
+        if follower.log.common(sent) < upto {
+            follower.log = sent.prefix(upto);
         }
-        let acked = &mut it.acked[usize::from(term)];
+        let acked = &mut follower.acked[usize::from(term)];
         *acked = if counts { upto.max(*acked) } else { *acked };
         if self.commit(w, term) && w.nodes[usize::from(node)].lost != 0 {
             self.saw(Point::AckedAgain);
@@ -118,8 +121,9 @@ impl RaftRejoin {
         let log = w.nodes[usize::from(leader)].log;
         let own_id = self.id(w, leader);
         let acks = |index: u8| {
-            let acked = self.running(w).filter(|it| w.nodes[usize::from(*it)].acked[at] >= index);
-            let ids = acked.map(|it| self.id(w, it)).filter(|id| *id != own_id);
+            let acked =
+                self.running(w).filter(|node| w.nodes[usize::from(*node)].acked[at] >= index);
+            let ids = acked.map(|node| self.id(w, node)).filter(|id| *id != own_id);
             ids.fold(0, |ids, id| ids | bit(id)).count_ones()
         };
         let mut own = (w.sent[at].commit + 1..=log.len()).rev();
@@ -140,8 +144,8 @@ impl RaftRejoin {
             w.broken |= Broken::LeaderCompleteness as u8;
         }
         w.sent[at].commit = upto;
-        let lost = |it: &&Node| it.acked[at] >= upto && !committed.begins(it.log);
-        if w.nodes.iter().filter(lost).any(|it| it.rejoining != 0) {
+        let lost = |node: &&Node| node.acked[at] >= upto && !committed.begins(node.log);
+        if w.nodes.iter().filter(lost).any(|node| node.rejoining != 0) {
             self.saw(Point::LostAckCounted);
         }
         true
@@ -149,25 +153,26 @@ impl RaftRejoin {
 
     fn lose(&self, w: &mut World, node: u8) {
         w.losses += 1;
-        let it = &mut w.nodes[usize::from(node)];
-        (it.log, it.term, it.voted, it.role) = (Log::default(), 0, false, Role::Follower);
-        if it.rejoining != 0 {
+        let member = &mut w.nodes[usize::from(node)];
+        (member.log, member.term, member.voted, member.role) =
+            (Log::default(), 0, false, Role::Follower);
+        if member.rejoining != 0 {
             self.saw(Point::LostWhileRejoining);
         }
-        if it.lost != 0 && it.rejoining == 0 {
+        if member.lost != 0 && member.rejoining == 0 {
             self.saw(Point::LostAgain);
         }
-        it.rejoining = w.losses;
+        member.rejoining = w.losses;
         if self.scope.marks || !self.on(Rule::BootCompared) {
-            it.lost |= bit(w.losses);
+            member.lost |= bit(w.losses);
         }
     }
 
     fn rejoin(&self, w: &mut World, node: u8, term: u8, snapshot: Log) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = snapshot;
-        it.term = if self.on(Rule::SenderTerm) { term } else { 0 };
-        (it.voted, it.role, it.rejoining) = (false, Role::Follower, 0);
+        let member = &mut w.nodes[usize::from(node)];
+        member.log = snapshot;
+        member.term = if self.on(Rule::SenderTerm) { term } else { 0 };
+        (member.voted, member.role, member.rejoining) = (false, Role::Follower, 0);
         self.saw(Point::Rejoined);
         if w.sent[usize::from(term) + 1..].iter().any(|later| later.led) {
             self.saw(Point::LateSnapshot);
@@ -177,24 +182,24 @@ impl RaftRejoin {
     /// Forgets what can have no effect any more.
     fn tidy(&self, w: &mut World) {
         for term in 1..=TERMS_MAX {
-            let leads = |it: &Node| it.role == Role::Leader && usize::from(it.term) == term;
+            let leads = |node: &Node| node.role == Role::Leader && usize::from(node.term) == term;
             let useful = match w.nodes.iter().any(leads) {
                 true if self.scope.marks => 0,
                 true => w.sent[term].commit + 1,
                 false => u8::MAX,
             };
-            for it in w.nodes.iter_mut().filter(|it| it.acked[term] < useful) {
-                it.acked[term] = 0;
+            for node in w.nodes.iter_mut().filter(|node| node.acked[term] < useful) {
+                node.acked[term] = 0;
             }
         }
-        // No node comes back to a term below this one. Without most of the rules, it may.
+        // No node returns to a term below `floor`. That does not hold with most rules switched off.
         let is_bound =
             !self.scope.old_disk && matches!(self.off[..], [] | [Rule::SnapshotHasEntry]);
         let floor = if is_bound { self.floor(w) } else { 0 };
         if is_bound {
             (1..=TERMS_MAX).for_each(|term| self.tidy_votes(w, term, floor));
         }
-        // Of what earlier leaders sent, only what is committed: later leaders must have it.
+        // Of what earlier leaders sent, keep only the committed part, which later leaders must have.
         let mut most = w.sent[0];
         for sent in &mut w.sent[1..floor.max(1)] {
             if sent.commit > most.commit {
@@ -205,42 +210,44 @@ impl RaftRejoin {
         w.sent[0] = most;
     }
 
-    /// Forgets campaigns that nobody can win any more, and who could still vote when nobody can ask.
+    /// Forgets campaigns that can no longer be won, and unused votes that nobody can request any more.
     fn tidy_votes(&self, w: &mut World, term: usize, floor: usize) {
         let losses = self.scope.losses - w.losses;
         let nodes = &mut w.nodes[..usize::from(self.scope.nodes)];
-        let may_vote = |it: &Node| {
-            let at = usize::from(it.term);
-            at < term || (at == term && !it.voted) || it.rejoining != 0
+        let may_vote = |member: &Node| {
+            let at = usize::from(member.term);
+            at < term || (at == term && !member.voted) || member.rejoining != 0
         };
-        let voters = (0..).zip(&*nodes).filter(|(_, it)| may_vote(it));
+        let voters = (0..).zip(&*nodes).filter(|(_, member)| may_vote(member));
         let voters = voters.fold(0, |voters, (node, _)| voters | bit(node));
         let mut asks = 0;
-        for (node, it) in (0..).zip(&mut *nodes) {
-            let at = usize::from(it.term);
-            let campaigns = it.role == Role::Candidate && at == term;
+        for (node, member) in (0..).zip(&mut *nodes) {
+            let at = usize::from(member.term);
+            let campaigns = member.role == Role::Candidate && at == term;
             // Earlier votes count for another campaign in the same term.
             let may_again = term >= floor && (at < term || losses > 0);
-            let wins = self.is_majority((it.votes[term] | voters).count_ones() + u32::from(losses));
+            let wins =
+                self.is_majority((member.votes[term] | voters).count_ones() + u32::from(losses));
             if wins && (campaigns || may_again) {
-                asks |= u8::from(it.asked[term] != 0) << node;
+                asks |= u8::from(member.asked[term] != 0) << node;
                 continue;
             }
-            (it.votes[term], it.asked[term]) = (0, 0);
+            (member.votes[term], member.asked[term]) = (0, 0);
             if campaigns {
-                it.role = Role::Follower;
+                member.role = Role::Follower;
             }
         }
-        for (node, it) in (0..).zip(nodes) {
-            it.voted |= floor >= term && usize::from(it.term) == term && asks & !bit(node) == 0;
+        for (node, member) in (0..).zip(nodes) {
+            member.voted |=
+                floor >= term && usize::from(member.term) == term && asks & !bit(node) == 0;
         }
     }
 
     /// The least term that a node has or can get from a snapshot.
     fn floor(&self, w: &World) -> usize {
         let nodes = w.nodes[..usize::from(self.scope.nodes)].iter();
-        let terms = nodes.map(|it| match it.rejoining {
-            0 => usize::from(it.term),
+        let terms = nodes.map(|node| match node.rejoining {
+            0 => usize::from(node.term),
             loss => {
                 let has = |sent: &Sent| sent.log.prefix(sent.commit).rejoin(loss).is_some();
                 w.sent.iter().position(has).unwrap_or(TERMS_MAX)
@@ -249,16 +256,16 @@ impl RaftRejoin {
         terms.min().unwrap_or(0)
     }
 
-    /// Nodes are interchangeable: worlds that differ only in their names become one, mostly.
+    /// Sorts the nodes, which are interchangeable, so that most states that differ only in names are merged.
     fn sort(&self, w: &mut World) {
         let nodes = usize::from(self.scope.nodes);
         let keys = [0, 1, 2, 3, 4].map(|node: usize| {
-            let it = &w.nodes[node];
+            let member = &w.nodes[node];
             let mut given = [0; TERMS_MAX + 1];
             for other in &w.nodes[..nodes] {
                 (0..=TERMS_MAX).for_each(|term| given[term] += other.votes[term] >> node & 1);
             }
-            (Node { votes: it.votes.map(|votes| votes.count_ones() as u8), ..*it }, given)
+            (Node { votes: member.votes.map(|votes| votes.count_ones() as u8), ..*member }, given)
         });
         let mut order: [u8; NODES_MAX] = [0, 1, 2, 3, 4];
         order[..nodes].sort_unstable_by_key(|node| &keys[usize::from(*node)]);

@@ -25,10 +25,10 @@
 //! * Learners and pre-vote are left out: they decide nothing. Any node receives appends.
 //! * The search begins when the first leader is elected.
 //!
-//! **Looked at, and found not to be needed** for what is committed: that a leader has committed an entry of its own
-//! term before it proposes a change (`OwnTermFirst`). Raft needs that where changes take effect when they are
-//! appended. Nor that only voters campaign (`VoterCampaigns`): others need the votes of a majority like anybody else.
-//! But a removed node would go on to lead.
+//! **Rules found to be unnecessary** for the safety of committed entries: that a leader has committed an entry of its
+//! own term before it proposes a change (`OwnTermFirst`); Raft needs that where changes take effect when they are
+//! appended. And that only voters campaign (`VoterCampaigns`): other nodes need a majority of votes like anybody else,
+//! though a removed node could then still lead.
 
 mod state;
 mod steps;
@@ -39,10 +39,10 @@ use steps::bit;
 
 use super::{Checked, Protocol};
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// The record that has an entry has the commit index that came with it.
+    /// The durable record of an entry includes the commit index that came with it.
     CommitWithEntry,
     /// What the state machine refuses does not change Raft's voters on any node.
     RefusedNotApplied,
@@ -60,11 +60,11 @@ pub enum Rule {
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub nodes: usize,
-    /// Voters at first, a bit each.
+    /// The initial voters, one bit each.
     pub voters: u8,
     pub terms: u8,
     pub changes: u8,
-    /// Entries besides changes, and the one that each leader begins with.
+    /// Entries other than voter changes and the first entry of each leader.
     pub commands: u8,
     pub crashes: u8,
 }
@@ -73,20 +73,20 @@ pub type RaftVoters = Protocol<Scope, Rule>;
 
 impl RaftVoters {
     fn of_a_leader(&self, w: &World, leader: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(leader)];
-        if it.applied < it.commit {
+        let member = &w.nodes[usize::from(leader)];
+        if member.applied < member.commit {
             out.push(Step::Apply(leader));
         }
         if w.commands < self.scope.commands {
             out.push(Step::Propose { leader, kind: Kind::Command });
         }
-        let own_term = it.commit > 0 && it.log.at(it.commit).term == it.term;
-        let is_clear = it.log.changes_after(it.applied) == 0 || !self.on(Rule::OnePending);
+        let own_term = member.commit > 0 && member.log.at(member.commit).term == member.term;
+        let is_clear = member.log.changes_after(member.applied) == 0 || !self.on(Rule::OnePending);
         let is_settled = own_term || !self.on(Rule::OwnTermFirst);
         if w.changes >= self.scope.changes || !is_clear || !is_settled {
             return;
         }
-        let voters = it.log.voters(self.scope.voters, it.log.len(), it.image);
+        let voters = member.log.voters(self.scope.voters, member.log.len(), member.image);
         for node in 0..self.scope.nodes as u8 {
             let kind = match voters & bit(node) {
                 0 => Kind::Add(node),
@@ -102,35 +102,36 @@ impl RaftVoters {
     }
 
     fn of_a_node(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        let voters = self.voters(it);
+        let member = &w.nodes[usize::from(node)];
+        let voters = self.voters(member);
         let may_lead = voters & bit(node) != 0 || !self.on(Rule::VoterCampaigns);
-        if it.role != Role::Leader && it.term < self.scope.terms && may_lead {
+        if member.role != Role::Leader && member.term < self.scope.terms && may_lead {
             out.push(Step::Campaign(node));
         }
-        if let Role::Candidate(votes) = it.role {
+        if let Role::Candidate(votes) = member.role {
             let asked =
                 (0..self.scope.nodes as u8).filter(|voter| voters & !votes & bit(*voter) != 0);
             let grants = asked.filter(|voter| {
                 let voter = &w.nodes[usize::from(*voter)];
-                let has_vote = voter.term < it.term || (voter.term == it.term && !voter.voted);
-                let newer =
-                    (it.log.last().term, it.log.len()) >= (voter.log.last().term, voter.log.len());
+                let has_vote =
+                    voter.term < member.term || (voter.term == member.term && !voter.voted);
+                let newer = (member.log.last().term, member.log.len())
+                    >= (voter.log.last().term, voter.log.len());
                 has_vote && newer
             });
             out.extend(grants.map(|voter| Step::Vote { voter, candidate: node }));
         }
-        for term in it.term.max(1)..=self.scope.terms {
+        for term in member.term.max(1)..=self.scope.terms {
             let sent = w.sent[usize::from(term)].0;
-            let leads = it.role == Role::Leader && it.term == term;
-            if !leads && it.log.common(sent) < sent.len() {
+            let leads = member.role == Role::Leader && member.term == term;
+            if !leads && member.log.common(sent) < sent.len() {
                 out.push(Step::Follow { node, term });
             }
         }
-        if it.role == Role::Follower && self.told(w, node) > it.commit {
+        if member.role == Role::Follower && self.told(w, node) > member.commit {
             out.push(Step::Learn(node));
         }
-        let loses = self.kept(it) < it.commit || !self.on(Rule::RefusedNotApplied);
+        let loses = self.kept(member) < member.commit || !self.on(Rule::RefusedNotApplied);
         if w.crashes < self.scope.crashes && loses {
             out.push(Step::Crash(node));
         }
@@ -155,7 +156,7 @@ impl Model for RaftVoters {
     }
 
     fn actions(&self, w: &World, out: &mut Vec<Step>) {
-        // A leader that is no voter is no reason to stop: does it do harm?
+        // Continue after a non-voter has become leader, to see whether that does harm.
         if w.broken & !(Broken::OnlyVotersLead as u8) != 0 {
             return;
         }
@@ -184,7 +185,9 @@ impl Model for RaftVoters {
             }),
             Property::always("OnlyVotersLead", |_, w: &World| held(w, Broken::OnlyVotersLead)),
             Property::always("ConfLagOne", |model: &RaftVoters, w: &World| {
-                w.nodes[..model.scope.nodes].iter().all(|it| it.log.changes_after(it.commit) <= 1)
+                w.nodes[..model.scope.nodes]
+                    .iter()
+                    .all(|node| node.log.changes_after(node.commit) <= 1)
             }),
             Property::sometimes("all changes are committed", |model: &RaftVoters, w: &World| {
                 w.committed.changes_after(0) == usize::from(model.scope.changes)
@@ -192,8 +195,8 @@ impl Model for RaftVoters {
             Property::sometimes(
                 "leaders count by different voters",
                 |model: &RaftVoters, w: &World| {
-                    let leaders = w.nodes.iter().filter(|it| it.role == Role::Leader);
-                    let sets: Vec<u8> = leaders.map(|it| model.voters(it)).collect();
+                    let leaders = w.nodes.iter().filter(|node| node.role == Role::Leader);
+                    let sets: Vec<u8> = leaders.map(|node| model.voters(node)).collect();
                     sets.windows(2).any(|sets| sets[0] != sets[1])
                 },
             ),

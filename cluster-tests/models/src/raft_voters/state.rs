@@ -1,9 +1,9 @@
-//! What the model's world consists of, and the steps that change it.
+//! The state of the model, and the steps that change it.
 
 use std::fmt;
 
 pub const NODES_MAX: usize = 5;
-/// Terms from 1, whose leader has been elected when the search begins.
+/// Terms count from 1. The leader of term 1 is already elected when the search begins.
 pub const TERMS_MAX: usize = 4;
 
 /// What an entry of the Raft log does. Nodes are numbers.
@@ -22,7 +22,7 @@ pub enum Kind {
 pub struct Entry {
     pub term: u8,
     pub kind: Kind,
-    /// The leader's commit index when it proposed this: the least that comes along with the entry.
+    /// The leader's commit index when it proposed the entry: the least commit index that arrives with it.
     pub known: u8,
 }
 
@@ -90,7 +90,7 @@ impl Log {
         Log(self.0 & ((1 << (ENTRY_BITS * u32::from(len))) - 1))
     }
 
-    /// How many entries both begin with.
+    /// The length of the common prefix of the two logs.
     pub fn common(self, other: Log) -> u8 {
         let same = (self.0 ^ other.0).trailing_zeros() / ENTRY_BITS;
         (same as u8).min(self.len()).min(other.len())
@@ -100,8 +100,8 @@ impl Log {
         self.common(other) == self.len()
     }
 
-    /// Voters after the first `applied` entries. A node that was restored from its state machine's record of the voters after
-    /// `image` entries has not seen what was refused up to there.
+    /// The voters after the first `applied` entries. A node that has reloaded its voters from the state machine as of
+    /// `image` entries does not see the refused changes up to that index.
     pub fn voters(self, first: u8, applied: u8, image: u8) -> u8 {
         self.prefix(applied).entries().fold(first, |voters, (index, entry)| match entry.kind {
             Kind::Add(node) => voters | 1 << node,
@@ -111,7 +111,7 @@ impl Log {
         })
     }
 
-    /// The last change of the voters among the first `upto` entries: what else is committed makes no difference to a follower.
+    /// The index of the last voter change among the first `upto` entries. No other commit matters to a follower.
     pub fn last_change(self, upto: u8) -> u8 {
         let mut entries = self.prefix(upto).entries().rev();
         entries.find(|(_, entry)| entry.kind != Kind::Command).map_or(0, |(index, _)| index)
@@ -128,7 +128,7 @@ impl Log {
 pub enum Role {
     #[default]
     Follower,
-    /// The votes it has, a bit each.
+    /// A candidate, with the votes that it has, one bit each.
     Candidate(u8),
     Leader,
 }
@@ -137,7 +137,7 @@ pub enum Role {
 pub struct Node {
     pub log: Log,
     pub term: u8,
-    /// It has voted in this term.
+    /// The node has voted in this term.
     pub voted: bool,
     pub role: Role,
     pub commit: u8,
@@ -145,7 +145,7 @@ pub struct Node {
     pub applied: u8,
     /// By term: how much of its leader's log this node has acknowledged.
     pub acked: [u8; TERMS_MAX + 1],
-    /// Only while a rule is off: what its record of the voters was made of.
+    /// Only while a rule is off: the index as of which the node has reloaded its voters from the state machine.
     pub image: u8,
 }
 
@@ -163,7 +163,7 @@ pub struct World {
     pub broken: u8,
 }
 
-/// Properties that can only be seen at the moment they break.
+/// Properties whose violation shows only in a step, not in a state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Broken {
@@ -176,12 +176,12 @@ pub enum Broken {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     Campaign(u8),
-    /// With the last vote that it needs, the candidate leads.
+    /// A node votes. The candidate becomes leader with the last vote that it needs.
     Vote {
         voter: u8,
         candidate: u8,
     },
-    /// The next thing that an append of that term's leader does to a node's log: a cut, or one more entry.
+    /// A node applies the next part of an append from that term's leader: a truncation, or one more entry.
     Follow {
         node: u8,
         term: u8,

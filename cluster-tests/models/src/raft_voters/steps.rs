@@ -38,46 +38,46 @@ impl RaftVoters {
         w.broken |= what as u8;
     }
 
-    /// The voters that a node counts by.
+    /// The voters among which this node counts majorities.
     pub(super) fn voters(&self, node: &Node) -> u8 {
         node.log.voters(self.scope.voters, node.applied, node.image)
     }
 
     fn campaign(&self, w: &mut World, node: u8) {
-        let it = self.at(w, node);
-        it.term += 1;
-        it.voted = true;
-        it.role = Role::Candidate(bit(node));
+        let candidate = self.at(w, node);
+        candidate.term += 1;
+        candidate.voted = true;
+        candidate.role = Role::Candidate(bit(node));
         if !self.on(Rule::AppliedBeforeCampaign) {
-            it.applied = 0;
+            candidate.applied = 0;
         }
         self.count(w, node);
     }
 
     fn vote(&self, w: &mut World, voter: u8, candidate: u8) {
         let term = w.nodes[usize::from(candidate)].term;
-        let it = self.at(w, voter);
-        (it.term, it.voted, it.role) = (term, true, Role::Follower);
-        it.applied = it.commit;
-        let it = self.at(w, candidate);
-        if let Role::Candidate(votes) = it.role {
-            it.role = Role::Candidate(votes | bit(voter));
+        let member = self.at(w, voter);
+        (member.term, member.voted, member.role) = (term, true, Role::Follower);
+        member.applied = member.commit;
+        let member = self.at(w, candidate);
+        if let Role::Candidate(votes) = member.role {
+            member.role = Role::Candidate(votes | bit(voter));
         }
         self.count(w, candidate);
     }
 
     /// A candidate with a majority leads, and writes an entry of its term.
     fn count(&self, w: &mut World, candidate: u8) {
-        let it = w.nodes[usize::from(candidate)];
-        let voters = self.voters(&it);
-        if !matches!(it.role, Role::Candidate(votes) if is_majority(votes, voters)) {
+        let member = w.nodes[usize::from(candidate)];
+        let voters = self.voters(&member);
+        if !matches!(member.role, Role::Candidate(votes) if is_majority(votes, voters)) {
             return;
         }
-        // Votes that come late may make a leader of an earlier term, who can't commit any more.
-        if w.committed.last().term < it.term && !w.committed.begins(it.log) {
+        // Late votes may elect a leader of an earlier term, which can no longer commit.
+        if w.committed.last().term < member.term && !w.committed.begins(member.log) {
             self.broke(w, Broken::LeaderCompleteness);
         }
-        if !w.sent[usize::from(it.term)].0.is_empty() {
+        if !w.sent[usize::from(member.term)].0.is_empty() {
             self.broke(w, Broken::OneLeaderATerm);
         }
         if voters & bit(candidate) == 0 {
@@ -88,11 +88,11 @@ impl RaftVoters {
     }
 
     fn push(&self, w: &mut World, leader: u8, kind: Kind) {
-        let it = self.at(w, leader);
-        let term = usize::from(it.term);
-        let known = it.log.last_change(it.commit);
-        it.log = it.log.push(Entry { term: it.term, kind, known });
-        it.acked[term] = it.log.len();
+        let member = self.at(w, leader);
+        let term = usize::from(member.term);
+        let known = member.log.last_change(member.commit);
+        member.log = member.log.push(Entry { term: member.term, kind, known });
+        member.acked[term] = member.log.len();
         w.sent[term].0 = w.nodes[usize::from(leader)].log;
     }
 
@@ -106,30 +106,30 @@ impl RaftVoters {
 
     fn follow(&self, w: &mut World, node: u8, term: u8) {
         let sent = w.sent[usize::from(term)].0;
-        let it = self.at(w, node);
-        if it.term < term {
-            (it.term, it.voted) = (term, false);
+        let follower = self.at(w, node);
+        if follower.term < term {
+            (follower.term, follower.voted) = (term, false);
         }
-        it.role = Role::Follower;
-        it.log = sent.prefix(it.log.common(sent) + 1);
-        it.acked[usize::from(term)] = it.log.len();
-        it.commit = it.commit.max(it.log.last().known);
-        it.applied = it.commit;
+        follower.role = Role::Follower;
+        follower.log = sent.prefix(follower.log.common(sent) + 1);
+        follower.acked[usize::from(term)] = follower.log.len();
+        follower.commit = follower.commit.max(follower.log.last().known);
+        follower.applied = follower.commit;
     }
 
-    /// What a follower may hear of its leader's commit index.
+    /// The commit index that a follower can learn from its leader.
     pub(super) fn told(&self, w: &World, node: u8) -> u8 {
-        let it = &w.nodes[usize::from(node)];
-        let (sent, commit) = w.sent[usize::from(it.term)];
-        it.log.last_change(it.log.common(sent).min(commit)).max(it.commit)
+        let follower = &w.nodes[usize::from(node)];
+        let (sent, commit) = w.sent[usize::from(follower.term)];
+        follower.log.last_change(follower.log.common(sent).min(commit)).max(follower.commit)
     }
 
     fn apply(&self, w: &mut World, node: u8) {
-        let it = self.at(w, node);
-        it.applied += 1;
-        if self.voters(it) & bit(node) == 0 {
-            let it = self.at(w, node);
-            (it.role, it.applied) = (Role::Follower, it.commit);
+        let leader = self.at(w, node);
+        leader.applied += 1;
+        if self.voters(leader) & bit(node) == 0 {
+            let leader = self.at(w, node);
+            (leader.role, leader.applied) = (Role::Follower, leader.commit);
         }
     }
 
@@ -141,32 +141,32 @@ impl RaftVoters {
     fn crash(&self, w: &mut World, node: u8) {
         w.crashes += 1;
         let kept = self.kept(&w.nodes[usize::from(node)]);
-        let it = self.at(w, node);
-        (it.role, it.commit, it.applied) = (Role::Follower, kept, kept);
+        let member = self.at(w, node);
+        (member.role, member.commit, member.applied) = (Role::Follower, kept, kept);
         if !self.on(Rule::RefusedNotApplied) {
-            it.image = kept;
+            member.image = kept;
         }
     }
 
     /// Leaders commit as soon as they may.
     fn commit(&self, w: &mut World) {
         for node in 0..self.scope.nodes as u8 {
-            let it = w.nodes[usize::from(node)];
-            if it.role != Role::Leader {
+            let member = w.nodes[usize::from(node)];
+            if member.role != Role::Leader {
                 continue;
             }
-            let term = usize::from(it.term);
+            let term = usize::from(member.term);
             let have = |index: u8| {
                 let nodes = (0..).zip(&w.nodes).filter(|(_, other)| other.acked[term] >= index);
                 nodes.fold(0, |mask, (place, _)| mask | bit(place))
             };
-            let voters = self.voters(&it);
-            let own =
-                (it.commit + 1..=it.log.len()).filter(|index| it.log.at(*index).term == it.term);
+            let voters = self.voters(&member);
+            let own = (member.commit + 1..=member.log.len())
+                .filter(|index| member.log.at(*index).term == member.term);
             if let Some(upto) = own.rev().find(|index| is_majority(have(*index), voters)) {
                 self.at(w, node).commit = upto;
                 w.sent[term].1 = upto;
-                self.commit_upto(w, term, it.log.prefix(upto));
+                self.commit_upto(w, term, member.log.prefix(upto));
             }
         }
     }
@@ -187,25 +187,26 @@ impl RaftVoters {
     /// Applies what does not change voters, and forgets what can have no effect any more.
     fn tidy(&self, w: &mut World) {
         let nodes = &mut w.nodes[..self.scope.nodes];
-        for it in nodes.iter_mut() {
-            match it.role {
+        for node in nodes.iter_mut() {
+            match node.role {
                 Role::Candidate(_) => {}
                 Role::Follower => {
-                    it.commit = it.log.last_change(it.commit);
-                    it.applied = it.commit;
+                    node.commit = node.log.last_change(node.commit);
+                    node.applied = node.commit;
                 }
                 Role::Leader => {
-                    while it.applied < it.commit && !it.changes_next() {
-                        it.applied += 1;
+                    while node.applied < node.commit && !node.changes_next() {
+                        node.applied += 1;
                     }
                 }
             }
         }
         for term in 1..=TERMS_MAX {
-            if !nodes.iter().any(|it| it.role == Role::Leader && usize::from(it.term) == term) {
-                nodes.iter_mut().for_each(|it| it.acked[term] = 0);
+            if !nodes.iter().any(|node| node.role == Role::Leader && usize::from(node.term) == term)
+            {
+                nodes.iter_mut().for_each(|node| node.acked[term] = 0);
             }
-            if nodes.iter().all(|it| usize::from(it.term) > term) {
+            if nodes.iter().all(|node| usize::from(node.term) > term) {
                 w.sent[term] = Default::default();
             }
         }

@@ -15,10 +15,10 @@
 //! * The search begins with the first epoch elected, not started.
 //! * There is one switch; packs that are cancelled may come before it.
 //!
-//! Positions of an old and a new generation compare by (epoch, seq), which run on: that alone does no harm. What must
-//! not be is a master that opens the old file after the switch, counted as if it were current
-//! (`CurrentGenerationOnly`). Nor is it needed, for what is acknowledged, that a majority has the new file before the
-//! switch (every node that has the old history at the cut can build it), or that appends name their generation: the
+//! Positions of an old and a new generation compare by (epoch, seq), which continue across the switch: that alone does
+//! no harm. What must not happen is that a master opens the old file after the switch, counted as if it were current
+//! (`CurrentGenerationOnly`). The safety of acknowledged data does not require that a majority has the new file before
+//! the switch (every node that has the old history at the cut can build it), or that appends name their generation: the
 //! chains of two generations differ, and an append names its tip by chain.
 
 mod state;
@@ -31,28 +31,28 @@ use steps::{bit, relinks};
 use super::election::Name;
 use super::{Checked, Protocol};
 
-/// What can be switched off.
+/// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// Any election but the switch ends a pack: the new master knows no dead.
+    /// Any election but the switch cancels a pack, because the new master does not know the dead objects.
     OtherElectionsCancel,
-    /// From F on the master refuses what refers to the dead.
+    /// From the cut F on, the master refuses commits that refer to dead objects.
     DeadRefused,
-    /// What was appended while the mark ran is looked at before anything is sealed.
+    /// Transactions appended during the mark are examined before the seal.
     MarkLooksBehind,
     /// A seal that was decided in another epoch is refused.
     SealNamesEpoch,
     /// A base that differs from the agreed one is not used.
     BaseAgreed,
-    /// The next file has what the current one has when it takes its place.
+    /// The next file has caught up with the current one when it replaces it.
     NextFollows,
-    /// Who builds late re-chains its own tail: what it acknowledged stays.
+    /// A node that builds late re-chains its own tail, so it keeps what it has acknowledged.
     RebaseKeepsTail,
-    /// The flip is durable after what the new file holds, not before.
+    /// The flip becomes durable after the data of the new file, not before.
     FlipAfterData,
     /// A node in an older generation is not counted by an election, and does not open.
     CurrentGenerationOnly,
-    /// The elected of a new generation has the greatest position, in that generation's file.
+    /// The winner of a new generation's election has the greatest position, in that generation's file.
     SwitchTakesGreatest,
 }
 
@@ -62,7 +62,7 @@ pub struct Scope {
     pub writes: u8,
     pub crashes: u8,
     pub packs: u8,
-    /// Nodes that build something else than they should.
+    /// How many nodes build a wrong base.
     pub broken_disks: u8,
 }
 
@@ -151,21 +151,23 @@ impl Switch {
     }
 
     fn of_a_node(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        if it.promise < w.epoch && w.last != w.epoch {
+        let member = &w.nodes[usize::from(node)];
+        if member.promise < w.epoch && w.last != w.epoch {
             out.push(Step::Promise(node));
         }
-        let pending = it.durable < it.log.len() || it.old_len != 0;
+        let pending = member.durable < member.log.len() || member.old_len != 0;
         if pending {
             out.push(Step::Sync(node));
         }
-        if (pending || it.master != 0 || it.next.is_there()) && w.crashes < self.scope.crashes {
+        if (pending || member.master != 0 || member.next.is_there())
+            && w.crashes < self.scope.crashes
+        {
             out.push(Step::Crash(node));
         }
-        if w.base.is_there() && !it.base.is_there() && it.promise <= w.epoch {
+        if w.base.is_there() && !member.base.is_there() && member.promise <= w.epoch {
             out.push(Step::Flip(node));
         }
-        match it.master {
+        match member.master {
             0 => self.of_a_slave(w, node, out),
             epoch => self.of_a_master(w, node, epoch, out),
         }
@@ -173,13 +175,13 @@ impl Switch {
     }
 
     fn of_a_builder(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
+        let builder = &w.nodes[usize::from(node)];
         // While a fence is under way the pack is of an epoch before: nothing more is agreed.
         let under_way = w.pack.seal.is_there()
             && w.last == w.epoch
             && (w.pack.started == w.epoch || !self.on(Rule::OtherElectionsCancel));
-        let reaches = w.cut.begins(it.log.prefix(it.durable));
-        if !under_way || !reaches || it.base.is_there() || it.next.is_there() {
+        let reaches = w.cut.begins(builder.log.prefix(builder.durable));
+        if !under_way || !reaches || builder.base.is_there() || builder.next.is_there() {
             return;
         }
         out.push(Step::Build { node, broken: false });
@@ -189,20 +191,20 @@ impl Switch {
     }
 
     fn of_a_master(&self, w: &World, node: u8, epoch: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
+        let master = &w.nodes[usize::from(node)];
         let sent = &w.sent[usize::from(epoch)];
-        let Some(start) = it.log.start_of(epoch) else {
-            // It opens from the agreed file only. One that was superseded may not know of the newest.
+        let Some(start) = master.log.start_of(epoch) else {
+            // A master opens only the agreed file. A superseded master may not know of the newest generation.
             let agreed = if epoch >= w.switched { w.base } else { Base::default() };
-            let is_current = it.base == agreed
+            let is_current = master.base == agreed
                 || !self.on(Rule::BaseAgreed)
                 || !self.on(Rule::CurrentGenerationOnly);
             if !is_current {
                 return;
             }
-            if it.log.order() >= sent.floor {
+            if master.log.order() >= sent.floor {
                 out.push(Step::Start(node));
-            } else if self.holder(w, epoch).is_some_and(|holder| holder.base == it.base) {
+            } else if self.holder(w, epoch).is_some_and(|holder| holder.base == master.base) {
                 out.push(Step::Pull(node));
             }
             return;
@@ -216,14 +218,14 @@ impl Switch {
         }
         if w.written < self.scope.writes {
             out.push(Step::Write { node, relinks: false });
-            let dead = it.knows_dead && !relinks(it.log.prefix(it.mark), 1);
-            let gone = it.base.drops();
+            let dead = master.knows_dead && !relinks(master.log.prefix(master.mark), 1);
+            let gone = master.base.drops();
             if !gone && (!dead || !self.on(Rule::DeadRefused)) {
                 out.push(Step::Write { node, relinks: true });
             }
         }
         if w.pack.started == epoch && w.epoch == epoch && !w.pack.seal.is_there() {
-            match (it.mark, it.knows_dead) {
+            match (master.mark, master.knows_dead) {
                 (0, _) => out.push(Step::Mark(node)),
                 (_, false) => out.push(Step::Marked(node)),
                 _ => {}
@@ -232,14 +234,14 @@ impl Switch {
     }
 
     fn of_a_slave(&self, w: &World, node: u8, out: &mut Vec<Step>) {
-        let it = &w.nodes[usize::from(node)];
-        for epoch in it.promise.max(1)..=w.epoch {
+        let slave = &w.nodes[usize::from(node)];
+        for epoch in slave.promise.max(1)..=w.epoch {
             let sent = &w.sent[usize::from(epoch)];
-            if sent.log.is_empty() || sent.base != it.base {
+            if sent.log.is_empty() || sent.base != slave.base {
                 continue;
             }
-            match it.log.begins(sent.log) {
-                true if sent.log.len() > it.log.len() => out.push(Step::Take { node, epoch }),
+            match slave.log.begins(sent.log) {
+                true if sent.log.len() > slave.log.len() => out.push(Step::Take { node, epoch }),
                 true => {}
                 false => out.push(Step::Cut { node, epoch }),
             }
@@ -248,7 +250,7 @@ impl Switch {
 
     // ---- properties ----
 
-    /// The current file, and the old one where a crash could bring it back.
+    /// Whether the node has all committed data: in the current file, or in the old one that a crash would bring back.
     fn has_committed(&self, w: &World, node: &Node) -> bool {
         let old = node.log.prefix(node.old_len);
         w.committed.begins(node.log.prefix(node.durable)) || w.committed.begins(old)
@@ -270,7 +272,7 @@ impl Switch {
         })
     }
 
-    /// The generation holds what the old one held at the cut, but for what nothing refers to, then or ever after.
+    /// The new generation holds what the old one held at the cut, except objects that are never referenced again.
     fn generation_equivalent(&self, w: &World) -> bool {
         let sound = |base: Base, log: crate::log::Log| {
             let loses = base.drops() && relinks(log, 1);
@@ -284,7 +286,7 @@ impl Switch {
     }
 
     fn epoch_unique(&self, w: &World) -> bool {
-        (1..=w.epoch).all(|epoch| w.nodes.iter().filter(|it| it.master == epoch).count() <= 1)
+        (1..=w.epoch).all(|epoch| w.nodes.iter().filter(|node| node.master == epoch).count() <= 1)
     }
 }
 

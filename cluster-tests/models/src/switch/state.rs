@@ -1,4 +1,4 @@
-//! What the switch model's world consists of, and the steps that change it.
+//! The state of the switch model, and the steps that change it.
 
 use std::fmt;
 
@@ -8,11 +8,11 @@ use super::super::log::Log;
 pub const NODES: usize = 3;
 pub const EPOCHS_MAX: usize = 4;
 
-/// A transaction that refers to the one object that may be dead. Above the epoch in a `Log`'s byte.
+/// Flags a transaction that refers to the one object that may be dead. It lies above the epoch in a `Log`'s byte.
 pub const RELINKS: u8 = 1 << 4;
 
-/// A base: what it holds is told by its cut, by whether the object that may be dead was left out, and by whether
-/// whoever built it has a broken disk. Equal values are equal hashes.
+/// A base. Its content is determined by its cut, by whether the object that may be dead was left out, and by whether
+/// its builder has a broken disk. Equal values stand for equal hashes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Base(pub u8);
 
@@ -53,19 +53,19 @@ impl fmt::Debug for Base {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Node {
-    /// The current file: its whole history, the part that its base stands for included; its generation's base, none in
-    /// the first.
+    /// The whole history of the current file, including the part that its base stands for. `base` is the base of its
+    /// generation; the first generation has none.
     pub log: Log,
     pub base: Base,
     pub durable: u8,
     pub promise: u8,
-    /// Of which epoch this process is the elected master; 0: of none.
+    /// The epoch for which this process is the elected master, or 0.
     pub master: u8,
-    /// The file of the generation to be. It follows the current one.
+    /// The file of the next generation. It follows the current one.
     pub next: Base,
     /// The flip is not durable yet: a crash brings back the old file, which ends here.
     pub old_len: u8,
-    /// A master that marks: the F it began at; and whether it knows the dead.
+    /// For a marking master: the cut F at which it began. `knows_dead` is set once the mark is complete.
     pub mark: u8,
     pub knows_dead: bool,
     pub acks: [u8; EPOCHS_MAX + 1],
@@ -89,9 +89,9 @@ pub struct Sent {
 pub struct Pack {
     /// Epoch it was started in; 0: there is no pack.
     pub started: u8,
-    /// F, and whether the object is dead; what the base must be. Not there: not sealed.
+    /// The base that the seal demands: the cut F, and whether the object is dead. Absent until the pack is sealed.
     pub seal: Base,
-    /// As it was built first.
+    /// The agreed base: the first one that was built.
     pub agreed: Base,
 }
 
@@ -101,7 +101,7 @@ pub struct World {
     pub sent: [Sent; EPOCHS_MAX + 1],
     pub epoch: u8,
     pub last: u8,
-    /// What the fence under way is for.
+    /// The fence under way is for a generation switch.
     pub to_switch: bool,
     /// The current generation's base, none in the first; the epoch that elected it; the old history up to its cut.
     pub base: Base,
@@ -133,7 +133,7 @@ pub enum Step {
         switch: bool,
     },
     Promise(u8),
-    /// `switch`: with the new generation.
+    /// Raft agrees on a master, and with `switch` on the new generation.
     Elect {
         winner: u8,
         holder: u8,
@@ -158,7 +158,7 @@ pub enum Step {
     Commit(u8),
     Crash(u8),
     PackStart,
-    /// The master begins to mark; has marked and refuses what is dead; the seal arrives at Raft.
+    /// The master begins to mark. At `Marked` it starts to refuse dead objects, and at `Seal` the seal reaches Raft.
     Mark(u8),
     Marked(u8),
     Seal,
@@ -167,7 +167,7 @@ pub enum Step {
         node: u8,
         broken: bool,
     },
-    /// A node that has the next file, or builds it now, or fetches what it lacks, makes it its current file.
+    /// A node makes the next file current, after building it or fetching what is missing if necessary.
     Flip(u8),
 }
 

@@ -8,7 +8,7 @@ pub fn bit(number: u8) -> u8 {
     1 << number
 }
 
-/// Does anything from `from` on refer to the object?
+/// Whether any transaction from seq `from` on refers to the object.
 pub fn relinks(log: Log, from: u8) -> bool {
     (from..=log.len()).any(|seq| log.at(seq) & RELINKS != 0)
 }
@@ -32,8 +32,8 @@ impl Switch {
             }
             Step::Take { node, epoch } => {
                 self.promise(w, node, epoch);
-                let it = &mut w.nodes[usize::from(node)];
-                it.log = it.log.push(w.sent[usize::from(epoch)].log.at(it.log.len() + 1));
+                let slave = &mut w.nodes[usize::from(node)];
+                slave.log = slave.log.push(w.sent[usize::from(epoch)].log.at(slave.log.len() + 1));
             }
             Step::Sync(node) => self.sync(w, node),
             Step::Cut { node, epoch } => self.cut(w, node, epoch),
@@ -47,8 +47,8 @@ impl Switch {
                 w.pack = Pack { started: w.epoch, ..Pack::default() };
             }
             Step::Mark(node) => {
-                let it = &mut w.nodes[usize::from(node)];
-                it.mark = w.sent[usize::from(it.master)].commit;
+                let master = &mut w.nodes[usize::from(node)];
+                master.mark = w.sent[usize::from(master.master)].commit;
             }
             Step::Marked(node) => self.marked(w, node),
             Step::Seal => {
@@ -70,26 +70,26 @@ impl Switch {
 
     /// Everything that was asked of the disk before is durable with the promise: appends to both files, and a flip.
     fn promise(&self, w: &mut World, node: u8, epoch: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        if it.promise >= epoch {
+        let voter = &mut w.nodes[usize::from(node)];
+        if voter.promise >= epoch {
             return;
         }
-        it.durable = it.log.len();
-        it.old_len = 0;
-        it.promise = epoch;
-        (it.master, it.mark, it.knows_dead) = (0, 0, false);
+        voter.durable = voter.log.len();
+        voter.old_len = 0;
+        voter.promise = epoch;
+        (voter.master, voter.mark, voter.knows_dead) = (0, 0, false);
         self.report(w, node);
     }
 
-    /// To the election under way. A node in an older generation is not counted, and reports again when it has flipped.
+    /// Reports to the election under way. A node in an older generation is not counted, and reports after its flip.
     fn report(&self, w: &mut World, node: u8) {
         let (current, fenced) = (w.base, w.epoch);
         let fencing = w.last != w.epoch;
-        let it = &mut w.nodes[usize::from(node)];
-        let settled = it.durable == it.log.len() && it.promise == fenced;
-        if fencing && settled && (it.base == current || !self.on(Rule::CurrentGenerationOnly)) {
-            it.report = it.log.order() + 1;
-            it.reported_next = it.next;
+        let voter = &mut w.nodes[usize::from(node)];
+        let settled = voter.durable == voter.log.len() && voter.promise == fenced;
+        if fencing && settled && (voter.base == current || !self.on(Rule::CurrentGenerationOnly)) {
+            voter.report = voter.log.order() + 1;
+            voter.reported_next = voter.next;
         }
     }
 
@@ -97,9 +97,9 @@ impl Switch {
         let epoch = w.epoch;
         w.last = epoch;
         w.to_switch = false;
-        for it in &mut w.nodes {
-            it.report = 0;
-            it.reported_next = Base::default();
+        for node in &mut w.nodes {
+            node.report = 0;
+            node.reported_next = Base::default();
         }
         w.sent[usize::from(epoch)].floor = floor;
         w.nodes[usize::from(holder)].holds |= bit(epoch);
@@ -116,8 +116,8 @@ impl Switch {
             w.pack = Pack::default();
             w.cut = Log::default();
             self.saw(Point::Cancelled);
-            for it in &mut w.nodes {
-                it.next = Base::default();
+            for node in &mut w.nodes {
+                node.next = Base::default();
             }
         }
     }
@@ -138,47 +138,47 @@ impl Switch {
     }
 
     fn start(&self, w: &mut World, node: u8) {
-        let it = &w.nodes[usize::from(node)];
-        if w.committed.last_epoch() < it.master && !w.committed.begins(it.log) {
+        let master = &w.nodes[usize::from(node)];
+        if w.committed.last_epoch() < master.master && !w.committed.begins(master.log) {
             self.broke(w, Broken::LeaderCompleteness);
         }
         self.push(w, node, 0);
     }
 
     fn push(&self, w: &mut World, node: u8, kind: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.log = it.log.push(it.master | kind);
-        let sent = &mut w.sent[usize::from(it.master)];
-        (sent.log, sent.base) = (it.log, it.base);
+        let master = &mut w.nodes[usize::from(node)];
+        master.log = master.log.push(master.master | kind);
+        let sent = &mut w.sent[usize::from(master.master)];
+        (sent.log, sent.base) = (master.log, master.base);
     }
 
     fn sync(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        it.durable = it.log.len();
-        it.old_len = 0;
-        let sent = &w.sent[usize::from(it.promise)];
-        if it.master == 0 && it.base == sent.base && it.log.begins(sent.log) {
-            it.acks[usize::from(it.promise)] = it.durable;
+        let member = &mut w.nodes[usize::from(node)];
+        member.durable = member.log.len();
+        member.old_len = 0;
+        let sent = &w.sent[usize::from(member.promise)];
+        if member.master == 0 && member.base == sent.base && member.log.begins(sent.log) {
+            member.acks[usize::from(member.promise)] = member.durable;
         }
         self.report(w, node);
     }
 
     fn cut(&self, w: &mut World, node: u8, epoch: u8) {
         self.promise(w, node, epoch);
-        let it = &mut w.nodes[usize::from(node)];
-        it.old_len = 0;
-        it.next = Base::default();
-        let common = it.log.common(w.sent[usize::from(epoch)].log);
+        let slave = &mut w.nodes[usize::from(node)];
+        slave.old_len = 0;
+        slave.next = Base::default();
+        let common = slave.log.common(w.sent[usize::from(epoch)].log);
         self.cut_to(w, node, common);
     }
 
     fn cut_to(&self, w: &mut World, node: u8, upto: u8) {
         let committed = w.committed;
-        let it = &mut w.nodes[usize::from(node)];
-        let lost = it.promise >= committed.last_epoch() && it.log.common(committed) > upto;
-        it.log = it.log.prefix(upto);
+        let member = &mut w.nodes[usize::from(node)];
+        let lost = member.promise >= committed.last_epoch() && member.log.common(committed) > upto;
+        member.log = member.log.prefix(upto);
         // The disk keeps the order: what was appended before the cut is durable when the cut is.
-        it.durable = upto;
+        member.durable = upto;
         if lost {
             self.broke(w, Broken::CommittedNeverTruncated);
         }
@@ -187,7 +187,7 @@ impl Switch {
     pub(super) fn majority_has(&self, w: &World, node: u8) -> u8 {
         let master = &w.nodes[usize::from(node)];
         let mut has: Vec<u8> =
-            w.nodes.iter().map(|it| it.acks[usize::from(master.master)]).collect();
+            w.nodes.iter().map(|member| member.acks[usize::from(master.master)]).collect();
         has[usize::from(node)] = master.durable;
         has.sort_unstable();
         has[1]
@@ -195,9 +195,9 @@ impl Switch {
 
     fn commit(&self, w: &mut World, node: u8) {
         let upto = self.majority_has(w, node);
-        let it = w.nodes[usize::from(node)];
-        w.sent[usize::from(it.master)].commit = upto;
-        let log = it.log.prefix(upto);
+        let master = w.nodes[usize::from(node)];
+        w.sent[usize::from(master.master)].commit = upto;
+        let log = master.log.prefix(upto);
         if !log.begins(w.committed) && !w.committed.begins(log) {
             self.broke(w, Broken::CommittedNeverTruncated);
         }
@@ -207,32 +207,32 @@ impl Switch {
     }
 
     fn crash(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        if it.old_len != 0 && self.on(Rule::FlipAfterData) {
+        let member = &mut w.nodes[usize::from(node)];
+        if member.old_len != 0 && self.on(Rule::FlipAfterData) {
             self.saw(Point::FlipUndone);
-            it.log = it.log.prefix(it.old_len);
-            it.durable = it.old_len;
-            it.base = Base::default();
+            member.log = member.log.prefix(member.old_len);
+            member.durable = member.old_len;
+            member.base = Base::default();
         }
-        it.log = it.log.prefix(it.durable);
-        it.old_len = 0;
-        it.next = Base::default();
-        (it.master, it.mark, it.knows_dead) = (0, 0, false);
+        member.log = member.log.prefix(member.durable);
+        member.old_len = 0;
+        member.next = Base::default();
+        (member.master, member.mark, member.knows_dead) = (0, 0, false);
     }
 
-    /// The mark is done, as of F. What was appended meanwhile must not refer to what is dead; what comes is refused.
+    /// Completes the mark as of F. What was appended meanwhile must not refer to dead objects; later such commits fail.
     fn marked(&self, w: &mut World, node: u8) {
-        let it = &mut w.nodes[usize::from(node)];
-        let f = it.mark;
-        let drops = !relinks(it.log.prefix(f), 1);
-        if drops && relinks(it.log, f + 1) && self.on(Rule::MarkLooksBehind) {
-            it.mark = 0; // extended: marked anew from a later F
+        let master = &mut w.nodes[usize::from(node)];
+        let f = master.mark;
+        let drops = !relinks(master.log.prefix(f), 1);
+        if drops && relinks(master.log, f + 1) && self.on(Rule::MarkLooksBehind) {
+            master.mark = 0; // extended: marked anew from a later F
             self.saw(Point::MarkExtended);
             return;
         }
-        it.knows_dead = true;
+        master.knows_dead = true;
         w.proposed = Base::new(f, drops, false);
-        w.proposed_in = it.master;
+        w.proposed_in = master.master;
     }
 
     fn build(&self, w: &mut World, node: u8, broken: bool) {
@@ -253,29 +253,29 @@ impl Switch {
     fn flip(&self, w: &mut World, node: u8) {
         self.promise(w, node, w.switched);
         let (base, cut) = (w.base, w.cut);
-        let it = &mut w.nodes[usize::from(node)];
-        let had_next = it.next.is_there();
-        let old_len = it.log.len();
-        let shares_cut = cut.begins(it.log);
-        let before = it.log;
-        it.base = if had_next { it.next } else { base };
-        it.next = Base::default();
-        it.log = match shares_cut {
+        let member = &mut w.nodes[usize::from(node)];
+        let had_next = member.next.is_there();
+        let old_len = member.log.len();
+        let shares_cut = cut.begins(member.log);
+        let before = member.log;
+        member.base = if had_next { member.next } else { base };
+        member.next = Base::default();
+        member.log = match shares_cut {
             false => cut,
             true if had_next && !self.on(Rule::NextFollows) => cut,
             true if !had_next && !self.on(Rule::RebaseKeepsTail) => cut,
-            true => it.log,
+            true => member.log,
         };
         self.saw(match (had_next, shares_cut) {
             (true, _) => Point::Flipped,
             (false, true) => Point::Rebased,
             (false, false) => Point::Fetched,
         });
-        it.old_len = old_len.max(1);
-        // Of the new file only the base is surely durable; the old one stands until the flip is.
-        it.durable = cut.len();
+        member.old_len = old_len.max(1);
+        // Only the base of the new file is surely durable. The old file remains until the flip is durable.
+        member.durable = cut.len();
         let by_rule = self.on(Rule::NextFollows) && self.on(Rule::RebaseKeepsTail);
-        let kept = it.log;
+        let kept = member.log;
         if by_rule && before.common(w.committed) > kept.common(w.committed) {
             self.broke(w, Broken::CommittedNeverTruncated);
         }

@@ -12,13 +12,13 @@ use crate::parse::Object;
 
 /// How the data of a stateless object ends: the end of the pickle of its class, and the pickle of `None`.
 pub(super) const NO_STATE: &[u8] = b".\x80\x02N.";
-/// In the source, in place of a tag: the transaction that has stored this version of the source.
+/// Stored in the source in place of a tag, to mean the transaction that has stored this version of the source.
 const SAME_TRANSACTION: Tag = [0; 16];
-/// Where the source has that tag: after the mark and the counter.
+/// The offset of that tag in the source's data: after the marker and the counter.
 const TAG_OFFSET: usize = 32;
 
 impl Client {
-    /// Uses the computed value, and computes it first if the cache lacks it.
+    /// Uses the computed value, and computes it first if it is not cached.
     pub(super) fn use_computed(&mut self, root: &Object) -> Result<(), Need> {
         let Some(&source) = root.refs.get(SOURCE) else { return Ok(()) };
         // Like an application, the client keeps the reference when it drops the source.
@@ -46,7 +46,7 @@ impl Client {
         Ok(())
     }
 
-    /// `kept`: the version of the stateless object, if this transaction does not store it.
+    /// Writes the source. `kept`: the version of the stateless object, if this transaction does not store it.
     pub(super) fn put_source(
         &mut self,
         source: u64,

@@ -1,4 +1,4 @@
-//! What tests assert of a list of operations.
+//! Assertions that tests make about a list of operations.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::{Operation, Tally, changes, enumerate, lies_are_noticed};
 /// Stands for the name of any operation.
 pub const ALL: &str = "";
 
-/// One for each processor.
+/// The number of threads to use: one per processor, at most two.
 pub fn threads() -> usize {
     std::thread::available_parallelism().map_or(2, |cores| cores.get().min(2))
 }
@@ -19,7 +19,7 @@ pub fn line(name: &str, tally: &Tally) {
     println!("{name:<50} {points:>6} {crashes:>8} {in_recovery:>12} {seconds:>8.1}");
 }
 
-/// Each operation survives a crash before each change.
+/// Asserts that each operation survives a crash before each change of the disk.
 pub fn all_survive(operations: &[Operation]) {
     let tallies = enumerate(operations, threads());
     println!(
@@ -71,8 +71,9 @@ pub fn skipped_syncs_are_noticed(operations: &[Operation], not_missed: &[(&str, 
     for operation in operations {
         let changes = changes(operation, &[]).expect("run the operation without a crash");
         for (what, lies) in lies(operation.name, &changes) {
-            let known =
-                not_missed.iter().any(|it| [ALL, operation.name].contains(&it.0) && it.1 == what);
+            let known = not_missed
+                .iter()
+                .any(|entry| [ALL, operation.name].contains(&entry.0) && entry.1 == what);
             match lies_are_noticed(operation, &lies) {
                 Some(_) if known => {
                     unnoticed.push(format!("{}: {what} is noticed now", operation.name))

@@ -18,7 +18,7 @@ const SEEDS_MAX: u64 = 60;
 /// How long a crashed node is down: too short for an election, or long enough for one. Successive changes alternate.
 const DOWN_US: [u64; 2] = [5_000, 600_000];
 
-/// All fates but the two that the normal test uses: a kill, and the loss of everything that was not synced.
+/// All crash outcomes but the two that the normal test uses: a kill, and the loss of everything that was not synced.
 pub const OTHER_FATES: [CrashOutcome; 7] = [
     CrashOutcome::Cached,
     CrashOutcome::FilesOnly,
@@ -128,7 +128,7 @@ pub struct Tally {
     /// The number of changes of each node's disk.
     pub changes: Vec<u32>,
     pub runs: u64,
-    /// Runs that were abandoned at the crash, because their fate has the same result there as another one.
+    /// Runs that were abandoned at the crash, because their crash outcome leaves the same disk as another one.
     pub moot: u64,
     /// Runs in which the fetch of a base was continued after the crash.
     pub resumed: u64,
@@ -141,12 +141,12 @@ struct Point {
     crash: CrashAt,
 }
 
-/// Which fates of unsynced data are tried at a change.
+/// Which crash outcomes are tried at each change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Tried {
-    /// All of them.
+    /// Every outcome at every change.
     Each,
-    /// One, and the next one at other changes.
+    /// One outcome per change, in rotation.
     InTurn,
 }
 

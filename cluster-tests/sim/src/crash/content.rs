@@ -194,13 +194,13 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
     }
 }
 
-/// Starts a node on a disk whose identity says `born` or not. Returns what the node tells its peers against itself.
+/// Starts a node whose identity has this value of `born`. Returns the loss that the node reports to its peers, if any.
 pub fn start_born(disk: &Arc<dyn Disk>, born: bool) -> anyhow::Result<String> {
     start_and_hear(Setup { born, ..setup(disk) }, 0)
 }
 
-/// Starts a node and returns why it calls itself quarantined in its first heartbeat, or what its disk has forgotten. Otherwise the
-/// string is empty.
+/// Starts a node and returns, from its first heartbeat, why it is quarantined or what its disk has forgotten. The
+/// string is empty if neither applies.
 fn start_and_hear(setup: Setup, nth: u64) -> anyhow::Result<String> {
     let now = Now { mono_us: 1, wall_us: WALL_US + nth };
     let (mut core, _) = start(setup, now).context("the node cannot start")?;
@@ -212,7 +212,7 @@ fn start_and_hear(setup: Setup, nth: u64) -> anyhow::Result<String> {
     });
     let beat = beat.context("the node sends no heartbeat")?;
     let state = beat.report.map(|report| report.state).filter(|state| state.contains(FORGOT));
-    Ok(beat.quarantined.map(|it| it.why).or(state).unwrap_or_default())
+    Ok(beat.quarantined.map(|quarantine| quarantine.why).or(state).unwrap_or_default())
 }
 
 /// Starts the production code on this disk, for the `nth` time. The node must not conclude from a crash that it has

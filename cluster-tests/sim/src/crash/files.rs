@@ -52,9 +52,9 @@ fn open(disk: &Arc<dyn Disk>) -> anyhow::Result<Arc<dyn DiskFile>> {
 
 // ---- a new directory ----
 
-/// Once a node has told its disk's uuid to others, the directory keeps it for ever. (Regression: if a process was
-/// killed before the directory was synced, the next process told others a uuid whose file had no durable name. After a
-/// power failure the disk would have had another uuid.)
+/// Once a node has reported its disk's uuid to others, the directory keeps it for ever. The risk: a process is killed
+/// before the directory is synced, and the next one reports a uuid whose file has no durable name. After a power
+/// failure the disk would then have another uuid.
 fn make_identity() -> Operation {
     let make = |disk: &Arc<dyn Disk>| -> anyhow::Result<u64> {
         let known = identity::read_or_make(&**disk, "crashed", NodeId(1), new_uuid)?;
@@ -76,7 +76,7 @@ fn make_identity() -> Operation {
     }
 }
 
-/// Once an identity counts, either of its files must be able to restore the other.
+/// Whether both identity files are equal. Once an identity counts, either must be able to repair the other.
 fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
     let read = |name| -> anyhow::Result<Vec<u8>> {
         let file = disk.open(name)?;
@@ -113,10 +113,10 @@ fn first_start() -> Operation {
     }
 }
 
-/// The imported copy gets its seal before its name. (There were two bugs when it got its seal later, at the first
-/// start. A power failure while the seal was written left a file that looked like a torn file of the operator, and the
-/// node refused to start. And if a process was killed between writing and syncing the seal, the next one made a file
-/// current whose seal was not durable.)
+/// The imported copy gets its seal before its name. If it were sealed later, at the first start, a power failure while
+/// the seal is written would leave what looks like a torn file from the operator, and the node would refuse to start.
+/// And after a kill between writing and syncing the seal, the next process would make a file current whose seal is not
+/// durable.
 fn import() -> Operation {
     let plain = plain_file();
     let source = plain.clone();
@@ -389,9 +389,9 @@ fn promised(disk: &Arc<dyn Disk>) -> anyhow::Result<Option<u64>> {
     Ok(promised)
 }
 
-/// (There were two bugs. A node read a promise whose file had no durable name, since a killed process had left it. And
-/// a power failure during the first promise could leave a file of the right length that contained zeros. It counted as
-/// damaged in both copies, and the node could never start again.)
+/// The first promise creates its file. A node must not rely on a promise file without a durable name, as a killed
+/// process can leave it. And a power failure can leave a file of the right length that contains zeros, which must not
+/// count as damaged in both copies, or the node could never start again.
 fn promise_first() -> Operation {
     Operation {
         name: "promise, the first",
@@ -533,7 +533,7 @@ fn rename() -> Operation {
     }
 }
 
-/// Removes a data file and the mark that a node is recovering. A removal that was reported must not be undone.
+/// Removes a data file and the marker file of a recovering node. A removal that was reported must not be undone.
 fn remove() -> Operation {
     const NAMES: [&str; 2] = [RECOVERING, "g00000001.durus"];
     Operation {
@@ -558,7 +558,7 @@ fn remove() -> Operation {
     }
 }
 
-/// Each call gives another one, so a start that creates a second identity is noticed.
+/// Returns a different uuid on each call, so a start that creates a second identity is noticed.
 fn new_uuid() -> Result<[u8; 16], identity::IdentityError> {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     Ok(u128::from(NEXT.fetch_add(1, Ordering::Relaxed)).to_be_bytes())

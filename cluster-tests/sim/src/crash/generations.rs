@@ -21,7 +21,7 @@ use super::files::run;
 const BUILDING: &str = "building.durus";
 const FETCHING: &str = "fetching.durus";
 const SECOND: &str = "g00000002.durus";
-/// The seq at which the marking of objects begins, and the cut.
+/// The seq at which the marking of objects begins. `F` is the cut.
 const P: u64 = 3;
 pub(super) const F: u64 = 5;
 /// Transactions after the cut.
@@ -127,7 +127,7 @@ fn flip() -> Operation {
             Ok(())
         }),
         check: Box::new(move |disk, crash| {
-            // A start would restore the link, but tools and backups open it without one.
+            // A start would recreate the link, but tools and backups open it without starting a node.
             ensure!(disk.exists(CURRENT)?, "there is no current file");
             let flipped = which(disk, crash.start, &of)? - 1;
             ensure!(flipped >= crash.acked, "the flip was undone");
@@ -136,8 +136,8 @@ fn flip() -> Operation {
     }
 }
 
-/// A node that is still in the old generation must be able to repeat everything with the same result, whatever files
-/// the crash left.
+/// Checks the result of a crash. A node that is still in the old generation must be able to repeat everything with the
+/// same result, whatever files the crash left.
 fn finish(disk: &Arc<dyn Disk>, nth: u64, of: &Generations, acked: u64) -> anyhow::Result<u64> {
     let generation = which(disk, nth, of)?;
     ensure!(generation == 2 || acked == 0, "the flip was undone");
@@ -203,7 +203,7 @@ fn begun(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<Checked> {
 fn fetch_rest(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<()> {
     let blocks = blocks(base);
     let Checked { file, have } = begun(disk, base)?;
-    let missing: Vec<u64> = (0..blocks.count()).filter(|it| !have[*it as usize]).collect();
+    let missing: Vec<u64> = (0..blocks.count()).filter(|block| !have[*block as usize]).collect();
     let (odd, even): (Vec<u64>, Vec<u64>) = missing.into_iter().partition(|block| block % 2 == 1);
     // Pairs share a sync, as blocks do that wait for the disk at the same time.
     for pair in [odd, even].concat().chunks(2) {

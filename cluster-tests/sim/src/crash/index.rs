@@ -1,4 +1,4 @@
-//! The saved index: it is written and replaced, and a node starts by it on a file that has changed since.
+//! The saved index: it is written and replaced, and a node starts from it on a file that has changed since.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ fn save(disk: &dyn Disk, until: Tip) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A directory in which this file is noted as synced and indexed up to `until`.
+/// Prepares a directory in which this file is recorded as synced and indexed up to `until`.
 fn put_indexed(disk: &Arc<dyn Disk>, bytes: &[u8], until: Tip) -> anyhow::Result<()> {
     put_current(disk, bytes)?;
     start_node(disk, 0)?;
@@ -39,7 +39,7 @@ fn indexed_seq(disk: &dyn Disk) -> anyhow::Result<u64> {
     Ok(opened.and_then(|opened| opened.shelf.opened_by()).map_or(0, |index| index.tip.seq.0))
 }
 
-/// At every moment the old index or the new one is usable.
+/// The index is replaced by a newer one. At every point in time the old index or the new one is usable.
 fn brought_forward() -> Operation {
     let history = History::of(5, LARGE);
     let (before, until) = (history.clone(), history.tips[5]);
@@ -96,7 +96,7 @@ fn adopted(disk: &dyn Disk, name: &str, byte: u8) -> anyhow::Result<(Vec<u8>, Ti
     Ok((read(disk, name)?, tip))
 }
 
-/// A directory whose whole file is indexed and then gets other bytes. It has no commits, which a start would read.
+/// Prepares a directory whose file is fully indexed and then modified. It has no commits, which a start would read.
 fn changed_later(disk: &Arc<dyn Disk>, change: impl Fn(&mut Vec<u8>)) -> anyhow::Result<()> {
     let (mut bytes, tip) = adopted(&**disk, "scratch", 1)?;
     put_indexed(disk, &bytes, tip)?;
@@ -104,7 +104,7 @@ fn changed_later(disk: &Arc<dyn Disk>, change: impl Fn(&mut Vec<u8>)) -> anyhow:
     put(&**disk, FIRST, &bytes)
 }
 
-/// The other file has the same length and generation.
+/// The indexed file is replaced by another one of the same length and generation.
 fn replaced() -> Operation {
     let scratch = packmaster_core::storage::mem::MemDisk::new();
     let (other, tip) = adopted(&scratch, "other", 2).expect("adopt a plain file");
@@ -124,7 +124,7 @@ fn replaced() -> Operation {
     }
 }
 
-/// The start does not notice the damage, and no read returns it.
+/// The indexed prefix is damaged. The start does not notice that, but no read returns the damaged bytes.
 fn damaged() -> Operation {
     Operation {
         name: "index: the prefix is damaged",

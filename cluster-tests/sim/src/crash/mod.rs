@@ -53,7 +53,7 @@ const LONG: usize = 1 << 20;
 pub struct Crash {
     /// What the operation had reported as durable. After a recovery: what that recovery reported.
     pub acked: u64,
-    /// Whether the crash kept no data without also keeping everything that was written before it.
+    /// Whether the crash kept writes in order: if it kept some data, it also kept everything written before.
     pub ordered: bool,
     /// Number of the start on this disk. The clock of a later start is ahead of that of an earlier one.
     pub start: u64,
@@ -67,7 +67,7 @@ pub struct Operation {
     pub name: &'static str,
     /// Prepares the disk. All of this is durable.
     pub before: Box<Before>,
-    /// Performs the operation, and raises the number when more of it is durable.
+    /// Performs the operation, and raises the acknowledged count whenever more of it is durable.
     pub act: Box<Act>,
     /// Recovers, checks the result, and returns how much is durable.
     pub check: Box<Check>,
@@ -89,9 +89,9 @@ pub fn operations() -> Vec<Operation> {
 pub struct Tally {
     /// Crash points: one before each change, and one after the last.
     pub points: u64,
-    /// Combinations of a point and a fate.
+    /// Combinations of a crash point and a crash outcome.
     pub crashes: u64,
-    /// Crashes during the recoveries from those.
+    /// Further crashes during the recovery from those crashes.
     pub in_recovery: u64,
     pub millis: u64,
 }
@@ -167,7 +167,7 @@ enum Depth {
     All,
 }
 
-/// Tries all fates at one point. Returns the number of crashes, and of crashes during recovery.
+/// Tries all crash outcomes at one point. Returns the number of crashes, and of crashes during recovery.
 fn at_point(
     operation: &Operation,
     point: u32,
@@ -252,7 +252,7 @@ struct Run {
     changes: Vec<String>,
 }
 
-/// Runs the operation up to the crash. The caller decides the fate of what was not synced.
+/// Runs the operation up to the crash. The caller decides what happens to unsynced data.
 fn crashed(operation: &Operation, point: u32, lies: &[usize]) -> Result<Run, String> {
     let medium = Medium::new(0);
     let watched = WatchedDisk::new(medium.mount());

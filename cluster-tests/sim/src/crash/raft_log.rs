@@ -168,9 +168,9 @@ fn rewritten() -> Operation {
     }
 }
 
-/// A start must bring both copies to the disk before it relies on them, even if the sync of one copy had failed
-/// earlier. Afterwards either copy alone suffices after a power failure. (Regression: a record that a start had
-/// read from the page cache, and whose sync had failed, was missing in one copy.)
+/// A start must make both copies durable before it relies on them, even if the sync of one copy had failed earlier.
+/// Otherwise a record that it read from the page cache could be missing in one copy. Afterwards either copy alone
+/// suffices after a power failure.
 fn lost_later() -> Operation {
     const BEFORE: usize = 2;
     const BELIEVED: &str = "believed";

@@ -28,7 +28,7 @@ fn blocks(bytes: &[u8]) -> Vec<(u64, Bytes)> {
     vec![block(CHECK_BLOCK as usize), block(2 * CHECK_BLOCK as usize)]
 }
 
-/// At every moment the file is either known to be damaged, or complete with the old bytes kept beside it.
+/// At every point in time the file is either known to be damaged, or complete with the old bytes kept beside it.
 fn repair() -> Operation {
     let history = History::of(7, LARGE);
     let mut damaged = history.bytes.clone();

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 
 use super::{DiskFaults, DiskState, FileOp, Medium, SECTOR, apply};
 
-/// With up to this many unsynced changes, every subset of them is a fate of its own. With more, each change alone is
-/// kept or lost.
+/// With up to this many unsynced changes, every subset of them is a separate outcome. With more, only each single
+/// change is kept alone or lost alone.
 const SUBSETS_OF_MAX: usize = 5;
 /// Number of bits in a subset.
 const CHANGES_MAX: usize = 31;
@@ -14,10 +14,10 @@ const CHANGES_MAX: usize = 31;
 /// What happens to unsynced changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CrashOutcome {
-    /// The process ends, but the machine runs on. Everything that was written stays, synced or not.
+    /// The process dies, but the machine keeps running. Everything that was written stays, synced or not.
     Kill,
-    /// The same, but the machine fails to write the unsynced data. It stays in the page cache, which treats it as
-    /// written.
+    /// Like `Kill`, but the machine fails to write back the unsynced data. It stays in the page cache, which treats it
+    /// as written.
     Cached,
     /// The power fails, and nothing unsynced is kept.
     LoseAll,
@@ -31,7 +31,7 @@ pub enum CrashOutcome {
     TornHead,
     /// Everything is kept, except that each file's last write only extends the file, which reads as zeros there.
     Hollow,
-    /// The same, but the first sector of each file's last write is kept too.
+    /// Like `Hollow`, but the first sector of each file's last write is kept too.
     HollowTail,
     /// The changes whose bit is set are kept. The order is: writes by file, then names, each in the order in which they
     /// were made.
@@ -96,14 +96,14 @@ impl DiskState {
         self.names_changed = true;
     }
 
-    /// Removes a file as a person might.
+    /// Removes a file durably, as an operator might.
     pub fn lose(&mut self, name: &str) {
         self.names.remove(name);
         self.durable_names.remove(name);
         self.names_changed = true;
     }
 
-    /// All fates whose outcomes can differ, given the present unsynced changes. The first one is a kill.
+    /// All crash outcomes that can give different results with the present unsynced changes. The first is a kill.
     pub fn fates(&self) -> Vec<CrashOutcome> {
         let writes: usize = self.inodes.values().map(|inode| inode.pending.len()).sum();
         let changes = writes + self.dir_ops.len();
@@ -135,7 +135,7 @@ impl DiskState {
         fates
     }
 
-    /// Ends the process, and applies the fate to the unsynced changes.
+    /// Kills the process, and applies the outcome `fate` to the unsynced changes.
     pub fn crash(&mut self, fate: CrashOutcome) {
         self.unmount();
         if fate == CrashOutcome::Kill {
@@ -191,7 +191,7 @@ impl DiskState {
     }
 }
 
-/// What is left of a file's last write. `None` if this fate does not tear it.
+/// What is left of a file's last write. `None` if this outcome does not tear it.
 fn torn(op: &FileOp, fate: CrashOutcome) -> Option<Vec<FileOp>> {
     let FileOp::Write { offset, data } = op else { return None };
     let (offset, end) = (*offset, *offset + data.len());

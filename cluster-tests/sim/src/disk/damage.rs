@@ -44,7 +44,7 @@ pub enum LostFile {
 }
 
 impl LostFile {
-    /// Whether no peer can restore what is lost, so that the node stays out.
+    /// Whether no peer can replace what is lost, so that the node stays out of the cluster.
     pub fn is_final(self) -> bool {
         matches!(self, LostFile::Identity)
     }
@@ -165,7 +165,7 @@ impl DiskState {
         Some(format!("a bit of {name} at byte {at}"))
     }
 
-    /// Flips such a bit near the end of the saved index, where the places of objects are.
+    /// Flips a bit under a running process near the end of the saved index, where the offsets of objects are.
     pub fn rot_index(&mut self, rng: &mut Rng) {
         let Some(Entry::File(number)) = self.durable_names().get(INDEX).cloned() else { return };
         if let Some(inode) = self.inodes.get_mut(&number) {
@@ -173,7 +173,7 @@ impl DiskState {
         }
     }
 
-    /// Flips such a bit at this offset of the current file, or flips it back.
+    /// Flips a bit under a running process at this offset of the current file, or flips it back.
     pub fn flip_alive(&mut self, at: usize) {
         for (_, number) in self.files_of(Part::Data) {
             if let Some(inode) = self.inodes.get_mut(&number)
@@ -184,13 +184,13 @@ impl DiskState {
         }
     }
 
-    /// Whether the current file has such bits.
+    /// Whether the current file has bits that flipped under a running process.
     pub fn is_current_rotten(&self) -> bool {
         let files = self.files_of(Part::Data);
         files.iter().any(|(_, number)| self.inodes.get(number).is_some_and(Inode::is_rotten))
     }
 
-    /// The number of reads since the last call that returned such bits.
+    /// The number of reads since the last call that returned bits which flipped under a running process.
     pub fn take_rotten_reads(&mut self) -> u64 {
         std::mem::take(&mut self.rotten_reads)
     }
@@ -224,7 +224,7 @@ impl DiskState {
         let there = self.inodes.get_mut(&target)?;
         let mut to = rng.index(there.durable.len() / SECTOR + 1) * SECTOR;
         if target == number && to + data.len() > offset {
-            // The later write that makes the gap noticeable must not be overwritten (seed 6006870).
+            // The later write that makes the gap noticeable must not be overwritten.
             to = offset.saturating_sub(data.len()) / SECTOR * SECTOR;
         }
         let end = there.durable.len().min(to + data.len());

@@ -8,7 +8,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile};
 
 use super::Medium;
 
-/// A process's disk with such errors.
+/// A disk layer that injects errors above the verification of reads.
 pub struct Memory {
     disk: Arc<dyn Disk>,
     medium: Medium,

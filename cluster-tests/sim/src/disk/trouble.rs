@@ -2,8 +2,8 @@
 //!
 //! An error is armed, and then affects one operation of its kind. A failed write has written a part of its data. After
 //! a failed sync, any of the unsynced writes may be missing on the medium, while this process and later ones still read
-//! them from the page cache. The node must not retry but end. Only a process whose disk had such an error may end by
-//! itself.
+//! them from the page cache. The node must exit instead of retrying. Only a process whose disk had such an error may
+//! exit by itself.
 
 use std::io;
 
@@ -44,7 +44,7 @@ pub(super) struct DiskFaults {
     /// Each error affects an operation after this number of others of its kind.
     armed: Vec<(Error, u32)>,
     room: FreeSpace,
-    /// Whether a read has ever failed or gone astray.
+    /// Whether a read has ever failed or been misdirected.
     has_misread: bool,
     /// Whether space has ever been short.
     was_short: bool,
@@ -110,7 +110,7 @@ impl DiskState {
         self.troubles.has_spoilt
     }
 
-    /// If the next base must be spoilt, and `data` is its beginning, returns `data` with a flipped bit in the first
+    /// If the next base is to be corrupted, and `data` is its beginning, returns `data` with a flipped bit in the first
     /// record.
     pub(super) fn spoil(&mut self, name: &str, offset: u64, data: &[u8]) -> Option<Vec<u8>> {
         let is_base = name.starts_with("building") && offset == 0 && data.len() > FIRST_DATA + 8;
@@ -229,8 +229,8 @@ impl DiskState {
         self.names_cached = self.names != self.durable_names;
     }
 
-    /// Makes the changes of names durable whose flag is set. All names are in one block, so any of them also makes
-    /// those durable that only the page cache had.
+    /// Makes the directory changes durable whose flag in `kept` is set. All names are in one block, so keeping any
+    /// change also makes those durable that only the page cache had.
     pub(super) fn keep_names(&mut self, kept: Vec<bool>) {
         let ops = std::mem::take(&mut self.dir_ops);
         if !self.names_cached {

@@ -3,9 +3,9 @@
 //! A [`History`] has two independent halves. The **sessions** list what each connection asked and was answered, with
 //! the times of both on one clock. The **order** has the committed transactions as a separate parser found them in the
 //! files, with the packs in between. Each client transaction has a unique tag, which it writes into every object that
-//! it stores. So a load shows whose transaction it saw, and the order shows where that transaction is. The judge need
+//! it stores. So a load shows whose transaction it saw, and the order shows where that transaction is. The checker need
 //! not search for an order that would explain the answers: the files have the order, and every answer must agree with
-//! it. So it is exact, and takes linear time.
+//! it. So the check is exact, and takes linear time.
 //!
 //! The rules are what stock Durus promises to its clients. A violation names its rule. Packmaster deliberately promises
 //! less in one case: a load may return an object as it was at the session's last sync although it has changed since,
@@ -40,7 +40,7 @@ pub struct Mark {
     pub count: u64,
 }
 
-/// Everything that is judged.
+/// The input of the check: the committed order and the sessions.
 pub struct History<'a> {
     /// The objects that existed before any client.
     pub initial: BTreeMap<Oid, Object>,
@@ -48,8 +48,8 @@ pub struct History<'a> {
     pub sessions: Vec<Session>,
     /// Finds the mark in an object's data.
     pub mark: fn(&[u8]) -> Option<Mark>,
-    /// Set if an election has dropped this history. Then only what sessions saw is judged, not whether transactions
-    /// stayed.
+    /// Set if an election has dropped this history. Then only what sessions saw is checked, not whether transactions
+    /// survived.
     pub abandoned: bool,
 }
 
@@ -79,7 +79,7 @@ pub enum Step<'a> {
 pub struct Session {
     pub name: String,
     pub events: Vec<Event>,
-    /// The session saw another history. The transactions that it sent count, but what it saw is not judged here.
+    /// The session saw another history. The transactions that it sent count, but what it saw is not checked here.
     pub elsewhere: bool,
     pub local_reads: Option<LocalReads>,
 }
@@ -93,7 +93,7 @@ pub struct LocalReads {
     pub max_staleness: Time,
 }
 
-/// A question and its answer. If no answer came, `answered` is [`NEVER`].
+/// A request and its answer. If no answer came, `answered` is [`NEVER`].
 #[derive(Clone, Debug)]
 pub struct Event {
     pub asked: Time,
@@ -134,7 +134,7 @@ pub enum What {
     Commit(Commit),
 }
 
-/// A transaction whose data was sent, or that the client gave up after C.
+/// A transaction whose data was sent, or that the client aborted after C.
 #[derive(Clone, Debug)]
 pub struct Commit {
     pub tag: Tag,
@@ -153,7 +153,7 @@ pub enum Outcome {
     Unknown,
     /// Acknowledged while only the master had it (durability `local`). It may be lost if mastership has moved.
     Alone,
-    /// The client gave up after C, and sent nothing.
+    /// The client aborted after C, and sent no data.
     GivenUp,
 }
 
@@ -168,7 +168,7 @@ pub enum Rule {
     AsSent,
     /// An acknowledged transaction is stored.
     AckedIsDurable,
-    /// A transaction that was refused or given up is not stored.
+    /// A transaction that was refused or aborted is not stored.
     RefusedIsAbsent,
     /// If a transaction was acknowledged before another was sent, it comes first.
     RealTime,

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::parse::Object;
 
-/// Every transaction that a client has sent or given up, by its tag.
+/// Every transaction that a client has sent or aborted, by its tag.
 pub(super) struct SentCommits<'a> {
     pub by_tag: BTreeMap<Tag, SentCommit<'a>>,
 }
@@ -50,7 +50,7 @@ pub(super) enum State {
     Dropped,
 }
 
-/// The order, by transaction and by object.
+/// The committed order, indexed by transaction and by object.
 #[derive(Default)]
 pub(super) struct CommitOrder {
     pub seqs: BTreeMap<Tag, u64>,
@@ -99,7 +99,7 @@ impl CommitOrder {
         })
     }
 
-    /// The seq from which on a pack has removed the object that existed at `seq`.
+    /// The first seq at which the object that existed at `seq` is gone because a pack removed it.
     pub fn taken_after(&self, oid: Oid, seq: u64) -> Option<u64> {
         let packs = self.taken.get(&oid)?;
         packs.iter().find(|(cut, _)| *cut >= seq).map(|(_, switch)| *switch)
@@ -164,7 +164,7 @@ struct Walk<'a> {
     past: CommitOrder,
     now: BTreeMap<Oid, &'a Object>,
     last_seq: u64,
-    /// The transaction so far that was sent last, and when.
+    /// Of the transactions walked so far, the one that was sent last, and when.
     last_sent: Option<(Time, Tag)>,
 }
 

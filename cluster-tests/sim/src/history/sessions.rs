@@ -77,11 +77,11 @@ struct View<'a> {
     past: &'a CommitOrder,
     /// The objects that the client may have in its cache, and the seq of each.
     held: BTreeMap<Oid, u64>,
-    /// The seq that it must see at least.
+    /// The lowest seq that the session may see.
     floor: u64,
-    /// The newest seq in its cache.
+    /// The newest seq in the client's cache.
     newest: u64,
-    /// The first seq that changed anything in its cache, and the oid.
+    /// The first seq that changed an object in the client's cache, and that object's oid.
     below: (u64, Oid),
 }
 

@@ -16,7 +16,7 @@ pub(super) struct File {
     pub(super) seal: Option<Hash>,
     pub(super) generation: u64,
     pub(super) cut: u64,
-    /// After a restore: the epoch of the transactions that it has given up.
+    /// After a restore: the epoch of the transactions that the restore has discarded.
     pub(super) gives_up: Option<u64>,
     /// The transactions after the seal: seq, end, chain.
     pub(super) txs: Vec<(u64, usize, Hash)>,

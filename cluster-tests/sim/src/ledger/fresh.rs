@@ -11,7 +11,7 @@ use packmaster_proto::replication::client_request::Ask;
 use super::{DiskCondition, Ledger};
 use crate::parse::Tx;
 
-/// Every message gets a number, which serves as the time here.
+/// Syncs, confirmations and refusals seen so far. Every message gets a number, which serves as the time here.
 #[derive(Default)]
 pub(super) struct Confirmations {
     now: u64,
@@ -59,7 +59,7 @@ impl Ledger {
         );
     }
 
-    /// A node passes the answer to a sync on to a proxy. If the node is the master, that is its confirmation.
+    /// Records that a node passes the answer to a sync on to a proxy. For the master, that counts as its confirmation.
     pub fn note_synced_to_proxy(&mut self, from: usize, epoch: u64) {
         if self.masters.get(&epoch).is_none_or(|(master, _)| *master == from as u64 + 1) {
             self.fresh.now += 1;
@@ -138,7 +138,7 @@ impl Ledger {
         let newest = file.txs.last().map_or(file.cut, |tx| tx.0).min(before);
         let Some(chain) = file.at(newest).filter(|_| newest > file.cut) else { return };
         let committed =
-            self.committed.get(&newest).is_none_or(|it| *it == self.txs[&chain].data_hash);
+            self.committed.get(&newest).is_none_or(|hash| *hash == self.txs[&chain].data_hash);
         assert!(
             committed || view.hurt || view.fate != DiskCondition::Sound,
             "violated FreshRead: node {} answers a sync, but the transaction at seq {newest} of its file is not the committed one",
@@ -148,7 +148,7 @@ impl Ledger {
 
     /// Checks that a client's node does not send a commit to the next master if an earlier master has left it in the
     /// history and the node has it. (With durability `all` it may, since only the master knows who has everything. A
-    /// node that received a forged message instead of the one that says so is excepted too: soak, seed 80004745.)
+    /// node that has received a forged message in place of the true one is exempt too.)
     pub fn is_sent_once(&self, from: usize, message: &PeerMessage) {
         let Some(Message::ClientRequest(request)) = &message.kind else { return };
         let Some(Ask::Commit(commit)) = &request.ask else { return };

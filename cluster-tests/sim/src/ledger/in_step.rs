@@ -1,4 +1,4 @@
-//! Compares what each master has sent of its history with the files of nodes that say they are in step with it.
+//! Compares what each master has sent of its history with the files of nodes that claim to be in sync with it.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,8 @@ impl Ledger {
         }
     }
 
-    /// Checks that the file of a node which says it is in step is a prefix of its master's file. This includes its
-    /// written part, since the master has sent that.
+    /// Checks that the file of a node which claims to be in sync is a prefix of its master's file. This includes what
+    /// is written but not yet durable, since the master has sent that.
     pub(super) fn is_in_step(&self, from: usize, beat: &Beat) {
         let position = beat.position.as_ref().expect("a heartbeat has a position");
         let tip = position.tip.as_ref().expect("a position has a tip");

@@ -1,4 +1,4 @@
-//! Compares what nodes say to each other with their disks at the same moment.
+//! Compares the messages that nodes send with the state of their disks at that time.
 
 use std::collections::BTreeSet;
 
@@ -98,40 +98,40 @@ impl Ledger {
         self.reported.entry(reporter).or_default().insert(position.base_hash.to_vec());
     }
 
-    /// Checks that no message, true or forged, makes a node believe that its sound disk was reset. Nor may damage that
-    /// the node is repairing make it believe that.
+    /// Checks that a node with a sound disk does not believe that the disk was reset, whether because of a true or forged
+    /// message, or because of damage that it is repairing.
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
-        let Some(it) = &beat.quarantined else { return };
+        let Some(quarantine) = &beat.quarantined else { return };
         let is_sound = view.fate == DiskCondition::Sound || view.is_sound_replacement;
         assert!(
-            it.cause() != QuarantineCause::Forgotten || view.hurt || !is_sound,
+            quarantine.cause() != QuarantineCause::Forgotten || view.hurt || !is_sound,
             "violated SoundNotAccused: the disk of node {} is sound, but the node says: {}",
             from + 1,
-            it.why
+            quarantine.why
         );
         assert!(
-            it.cause() != QuarantineCause::Forgotten
+            quarantine.cause() != QuarantineCause::Forgotten
                 || !view.says.recovers
                 || view.given_up
                 || view.fate != DiskCondition::Damaged,
             "violated SoundNotAccused: node {} is repairing its file and its disk was not reset, but the node says: {}",
             from + 1,
-            it.why
+            quarantine.why
         );
     }
 
     /// Checks that no node is asked to cut off what it knows to be committed.
     fn is_not_asked_to_cut(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
-        let Some(it) = &beat.quarantined else { return };
+        let Some(quarantine) = &beat.quarantined else { return };
         assert!(
-            it.cause() != QuarantineCause::Contradicted
+            quarantine.cause() != QuarantineCause::Contradicted
                 || view.hurt
                 || view.fate != DiskCondition::Sound,
             "violated CommittedNeverTruncated: the disk of node {} is sound, but the node says: {}",
             from + 1,
-            it.why
+            quarantine.why
         );
     }
 
@@ -146,8 +146,11 @@ impl Ledger {
             is_master: beat.open,
             leads: beat.raft_leader == from as u64 + 1,
             counts: beat.quarantined.is_none(),
-            recovers: beat.quarantined.as_ref().is_some_and(|it| {
-                matches!(it.cause(), QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch)
+            recovers: beat.quarantined.as_ref().is_some_and(|quarantine| {
+                matches!(
+                    quarantine.cause(),
+                    QuarantineCause::Recovering | QuarantineCause::AwaitsEpoch
+                )
             }),
             boot: beat.boot,
         };
@@ -227,7 +230,7 @@ impl Ledger {
         let is_common = |file: &&Vec<u8>| files.iter().all(|of| of.contains(*file));
         let is_first = self.masters.range(..elect.epoch).next().is_none();
         assert!(
-            is_first || files.first().is_none_or(|of| of.iter().any(|it| is_common(&it))),
+            is_first || files.first().is_none_or(|of| of.iter().any(|file| is_common(&file))),
             "violated OneFile: the election of epoch {} counts nodes {reported:?}, which have different files: {files:x?}",
             elect.epoch
         );
@@ -454,8 +457,8 @@ impl Ledger {
 /// Whether a message is a vote, a position that counts for an election, an acknowledgement, or a confirmation for a
 /// read.
 pub(super) fn counts(message: &PeerMessage) -> bool {
-    // The types of raft-rs for an append, a request for a vote and its answer, a snapshot, a heartbeat, and the same
-    // two for a pre-vote.
+    // The raft-rs message types for an append, a vote request and its answer, a snapshot, a heartbeat, and a
+    // pre-vote request and its answer.
     const RAFT: [u32; 7] = [3, 5, 6, 7, 8, 17, 18];
     match &message.kind {
         Some(Message::Append(_)) => true,

@@ -1,5 +1,5 @@
-//! Checks RaftLogAgreed: at each index of the Raft log, all disks have the same committed command, for ever. Also computes when a
-//! node that has lost its log has everything again that it can have helped to commit.
+//! Checks RaftLogAgreed: at each index of the Raft log, all disks have the same committed command, for ever. Also
+//! tracks when a node that has lost its log has regained everything that it may have helped to commit.
 
 use std::collections::BTreeMap;
 
@@ -27,12 +27,12 @@ pub(super) struct RaftLogs {
 }
 
 impl Ledger {
-    /// The Raft log of `node` was lost or reset, so its content is unknown.
+    /// Records that the Raft log of `node` was lost or reset, so its content is unknown.
     pub fn raft_log_lost(&mut self, node: usize) {
         self.raft.logs.remove(&node);
     }
 
-    /// The Raft log of `node` is gone, and with it the votes of the node.
+    /// Records that the Raft log of `node` is gone, and with it the votes of the node.
     pub fn votes_lost(&mut self, node: usize) {
         self.raft_log_lost(node);
         self.raft.lost.insert(node, self.raft_committed());
@@ -43,7 +43,7 @@ impl Ledger {
         self.raft.committed.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// The disk was replaced, and the node was not let in yet.
+    /// Whether the node's disk was replaced, and the node has not been admitted yet.
     pub fn has_new_disk(&self, node: usize) -> bool {
         self.disks[node].fate == DiskCondition::Replaced && self.has_forgotten_votes(node)
     }

@@ -1,4 +1,4 @@
-//! Checks that a node sends a large commit again only when a master has said that it lacks it.
+//! Checks that a node sends a large commit again only when a master has reported it missing.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub(super) type LargeCommits = BTreeMap<(u64, u64), LargeCommit>;
 /// What has happened since a commit was last sent in full.
 pub(super) struct LargeCommit {
     epoch: u64,
-    /// `Commit.copy` of the questions that were sent since then. Their answers repeat that number.
+    /// `Commit.copy` of the queries about this commit that were sent since then. Their answers repeat that number.
     question: Option<u32>,
     is_missing: bool,
     /// Unused answers `RegisterFirst` and `SendTouched`. Each permits one more copy, whichever message it answers.
@@ -30,7 +30,8 @@ impl Ledger {
         match reply.answer {
             // The number 0 stands for any copy. The answer to a forged question can have it.
             Some(Answer::SendRecords(_)) => {
-                sent.is_missing |= sent.question.is_some_and(|it| [it, 0].contains(&reply.copy));
+                sent.is_missing |=
+                    sent.question.is_some_and(|copy| [copy, 0].contains(&reply.copy));
             }
             Some(Answer::RegisterFirst(_) | Answer::SendTouched(_)) => sent.permits += 1,
             _ => {}
@@ -55,17 +56,20 @@ impl Ledger {
             self.resent.entry(key).and_modify(|sent| sent.question = Some(commit.copy));
             return;
         }
-        if commit.records.iter().map(|it| it.record.len() as u64).sum::<u64>() <= small_bytes_max {
+        if commit.records.iter().map(|stored| stored.record.len() as u64).sum::<u64>()
+            <= small_bytes_max
+        {
             return;
         }
         let permits = self
             .resent
             .get(&key)
-            .map_or(0, |it| it.permits.saturating_sub(u32::from(!it.is_missing)));
+            .map_or(0, |before| before.permits.saturating_sub(u32::from(!before.is_missing)));
         let sent = LargeCommit { epoch: request.epoch, question: None, is_missing: false, permits };
         let Some(before) = self.resent.insert(key, sent) else { return };
         // A master asks itself without a message.
-        let was_master = self.masters.range(before.epoch..).any(|(_, it)| it.1 == request.boot);
+        let was_master =
+            self.masters.range(before.epoch..).any(|(_, master)| master.1 == request.boot);
         assert!(
             before.is_missing || before.permits > 0 || was_master,
             "violated SentWhenMissing: node {} sends a large commit again in epoch {}, but no master has missed the one that it \

@@ -12,15 +12,15 @@ use super::{DiskCondition, Ledger};
 /// What is known about a process from outside.
 #[derive(Default)]
 pub(super) struct ProcessFacts {
-    /// Its disk had a promise, so it may have forgotten a newer one.
+    /// The disk had a promise at the start, so the node may have forgotten a newer one.
     may_have_forgotten: bool,
     /// How much of Raft's log each peer had applied at its first heartbeat.
     heard: BTreeMap<usize, u64>,
-    /// Set once it has taken part since its start: how much of Raft's log it must have applied by then.
+    /// Set once the process has taken part: how much of Raft's log it must have applied by then.
     applied: Option<u64>,
-    /// For each node that it has led as master: the epoch, and the last seq that the node has acknowledged.
+    /// For each slave that this process has led as master: the epoch, and the last seq that the slave has acknowledged.
     acked: BTreeMap<usize, (u64, u64)>,
-    /// Since when it says that another node's disk was replaced, in microseconds since its start.
+    /// By node: since when this process reports that node's disk as replaced, in microseconds since its start.
     knows_wiped: BTreeMap<usize, u64>,
 }
 

@@ -15,13 +15,13 @@ type Set = BTreeSet<usize>;
 
 #[derive(Clone, Default)]
 pub(super) struct Voters {
-    /// The voters that were proposed for each epoch; at 0 the first ones.
+    /// The voter sets that were proposed for each epoch. Epoch 0 has the initial voters.
     proposed: BTreeMap<u64, Vec<Set>>,
     /// Epochs for which `Opened` was proposed.
     opened: BTreeSet<u64>,
     /// Epochs that have committed a transaction.
     committed: BTreeSet<u64>,
-    /// The last epoch whose commits an administrator has given up.
+    /// The last epoch whose commits an administrator has discarded.
     given_up: Option<u64>,
 }
 
@@ -86,14 +86,14 @@ impl Voters {
 }
 
 impl Ledger {
-    /// A new cluster begins in `epoch`, with this node as its only voter.
+    /// Records that a rescue creates a new cluster in `epoch`, with this node as its only voter.
     pub fn on_rescue(&mut self, node: usize, epoch: u64) {
         self.voters.proposed.insert(epoch, vec![[node].into()]);
         self.voters.committed.insert(epoch);
         self.raft_log_lost(node);
     }
 
-    /// This disk belongs to the cluster before a rescue, so its node will put its promise and its Raft log aside.
+    /// Records that this disk is from before a rescue, so its node will set its promise and its Raft log aside.
     pub fn is_given_up(&mut self, node: usize) {
         self.disk_damaged(node, super::DiskCondition::Damaged);
         self.disks[node].given_up = true;
@@ -111,20 +111,20 @@ impl Ledger {
         self.voters.since(last).all(|voters| voters.contains(&node))
     }
 
-    /// Whether this node is the only voter, or was proposed as that.
+    /// Whether this node is the only voter, or was proposed as the only one.
     pub fn may_be_alone(&self, node: usize) -> bool {
         let last = self.voters.committed.last().copied().unwrap_or(0);
         self.voters.since(last).any(|voters| *voters == [node].into())
     }
 
-    /// The next election may read this node alone, in place of the sole voter that was given up.
+    /// Lets the next election read this node alone, in place of the sole voter that was abandoned.
     pub fn on_loss_accepted(&mut self, node: usize) {
         let epoch =
             self.voters.given_up.expect("violated AbandonedIsTyped: nobody has accepted a loss");
         self.voters.proposed.entry(epoch).or_default().push([node].into());
     }
 
-    /// Commits that this node's file lacks count no longer. Returns the last seq that it shares with the history up to `old`.
+    /// Discards the commits missing from this node's file. Returns the last seq it shares with the history up to `old`.
     pub fn give_up_what_lacks(&mut self, node: usize, old: Hash) -> u64 {
         let (history, _) = self.history(self.current(node).expect("it has a file").1);
         let shared = history

@@ -12,7 +12,7 @@ pub struct Pin {
     pub property: String,
 }
 
-/// By the name of the mutant.
+/// The pins, by the name of the mutant.
 pub type Pins = BTreeMap<String, Pin>;
 
 fn path() -> PathBuf {

@@ -1,7 +1,7 @@
 //! Disks that are replaced or lose their memory at the worst time: while a member is away, or beside a witness.
 //!
-//! Other faults continue between the steps, but damage no disk. Every acknowledged commit stays on a sound disk, so the run must end with
-//! a healthy cluster (NothingForever, Liveness), and a disk that was let in must not be accused (SoundNotAccused).
+//! Other faults continue between the steps, but damage no disk. Every acknowledged commit stays on a sound disk, so the
+//! run must end healthy (NothingForever, Liveness), and an admitted disk must not be accused (SoundNotAccused).
 
 use packmaster_core::node::Input;
 use packmaster_core::storage::Disk;
@@ -60,7 +60,7 @@ impl World {
         let mut present: Vec<usize> = (0..nodes).filter(|node| *node != member).collect();
         if self.options.spares > 1 {
             self.add_spare(nodes + 1, "voter");
-            // Until then, the two that remain could not lose a disk.
+            // Until the new voter counts, the two remaining voters could not afford to lose a disk.
             self.wait_until("the new member to count", |world| world.ledger.is_voter(nodes + 1));
             let leaves = present.swap_remove(self.rng.index(present.len()));
             self.remove_for_good(leaves);
@@ -153,8 +153,8 @@ impl World {
         }
     }
 
-    /// A mark cannot be disproved once the others have a Raft leader, so its node gives up its promise. If that leaves too few voters
-    /// who know what they have acknowledged, no master may be elected. The way out is a rescue, which must keep every commit.
+    /// A quarantine marker cannot be disproved once the others have a Raft leader, so its node gives up its promise. If
+    /// too few voters then know what they have acknowledged, only a rescue helps, and that must keep every commit.
     fn rescue_if_marks_cost_a_majority(&mut self, marks: usize) {
         let (stopped, renewed) = (self.trace.said(STOPPED), self.trace.said(RAFT_LOG_RENEWED));
         let is_stopped = |world: &World| {
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    /// Leaves the mark with which 0.2.0 has quarantined a stopped node for good.
+    /// Creates the marker file with which 0.2.0 quarantines a stopped node for good.
     fn mark_as_older_version(&mut self, node: usize) {
         self.ledger.disk_damaged(node, DiskCondition::Damaged);
         let medium = self.hosts[node].medium.clone();
@@ -181,8 +181,8 @@ impl World {
         medium.lock().unmount();
     }
 
-    /// An accuser of 0.2.0 repeats what it knew, and must be ignored. One that knows a disk of which the cluster has never heard is all
-    /// that is left of a history that was rolled back. It must be believed, although its Raft index is just as low.
+    /// An accuser of 0.2.0 repeats stale claims, and must be ignored. But an accuser that knows a disk unknown to the
+    /// cluster is the last trace of a rolled-back history, and must be believed, although its Raft index is as low.
     fn accuse_as_older_version(&mut self, old: &OldState, node: usize) {
         self.begin_calm();
         self.wait_until("the accused node to run", |world| world.is_whole(node));
@@ -313,7 +313,7 @@ impl World {
         says.counts && has("promise") && !is_marked && !self.ledger.has_forgotten_votes(node)
     }
 
-    /// No new faults begin. Those that have begun end by themselves.
+    /// Stops new faults from beginning. Those that have begun end by themselves.
     fn begin_calm(&mut self) {
         self.calm_until = u64::MAX;
     }
@@ -343,7 +343,7 @@ impl World {
         self.ask_until(what, &Verb::SetPause(SetPause::default()), done);
     }
 
-    /// Repeats a request until `done`. The end of an earlier pause may have been lost, so that is repeated as well.
+    /// Repeats a request until `done`. Also repeats the request to resume, which may have been lost after a pause.
     fn ask_until(&mut self, what: &str, verb: &Verb, done: impl Fn(&World) -> bool) {
         let end = self.now + STEP_WITHIN_US;
         while !self.until(self.now + 500_000, |world| done(world)) {

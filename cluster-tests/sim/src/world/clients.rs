@@ -77,9 +77,11 @@ impl World {
         let conn = self.conns_made + 1;
         let there = match node.checked_sub(self.hosts.len()) {
             Some(proxy) => self.connect_to_proxy(proxy, client, conn),
-            None => {
-                self.hosts[node].process.as_mut().map(|it| it.conns.insert(conn, client)).is_some()
-            }
+            None => self.hosts[node]
+                .process
+                .as_mut()
+                .map(|process| process.conns.insert(conn, client))
+                .is_some(),
         };
         if !there {
             let after = self.rng.between(10_000, 100_000);
@@ -117,7 +119,7 @@ impl World {
         }
     }
 
-    /// Sends over the client's connection, which keeps its order.
+    /// Sends `said` to the client's node or proxy. The connection preserves the order of what is sent.
     fn send_to_node(&mut self, client: usize, after_us: u64, said: ClientInput) {
         let now = self.now;
         let Some(connection) = &self.clients[client].connection else { return };
@@ -172,7 +174,7 @@ impl World {
         }
     }
 
-    /// The client has received everything that its node has sent.
+    /// Notifies the node that the client has received everything that was sent to it.
     pub(super) fn drained(&mut self, node: usize, life: u64, conn: u64) {
         let there = self.hosts[node].life == life && self.hosts[node].process.is_some();
         if there && self.process(node).conns.contains_key(&conn) {
@@ -185,7 +187,7 @@ impl World {
         self.answer_client(node, client, conn, bytes);
     }
 
-    /// `node` may be a proxy, which must never acknowledge what only one disk has.
+    /// Sends an answer to a client. `node` may be a proxy, which must never acknowledge what only one disk has.
     pub(super) fn answer_client(&mut self, node: usize, client: usize, conn: ConnId, bytes: Bytes) {
         let is_node = node < self.hosts.len();
         let current = self.clients[client].connection.as_ref().is_some_and(|c| c.conn == conn.0);
@@ -299,7 +301,7 @@ impl World {
         }
     }
 
-    /// Checks that no two living sessions have the same oid.
+    /// Checks that no two live sessions were given the same oid.
     fn check_oids(&self, client: usize) {
         let is_alive = |client: usize| {
             self.clients[client].connection.as_ref().is_some_and(|connection| {

@@ -1,8 +1,8 @@
-//! The same bit flips in the files of all running nodes, so that none can repair it.
+//! Flips the same bit in the files of all running nodes, so that no node can repair it from another.
 //!
-//! In a replaced version of an object, the cluster must get past it by itself (GarbagePassed), also across an election,
-//! and also as a sole voter. A node that was away catches up afterwards. In the newest version of an object that the
-//! root reaches, no pack may complete, and the status must name `ctl salvage` (LiveNotGarbage).
+//! If the bit is in a replaced version of an object, the cluster must recover by itself (GarbagePassed), even across an
+//! election or with a sole voter. A node that was down catches up afterwards. If it is in the newest version of an
+//! object that the root reaches, no pack may complete, and the status must suggest `ctl salvage` (LiveNotGarbage).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -28,7 +28,7 @@ struct Version {
     oid: u64,
     bytes: Range<usize>,
     refs: Vec<u64>,
-    /// Where its transaction begins. The base counts as one.
+    /// Offset of the version's transaction. The base counts as one transaction.
     transaction: usize,
 }
 
@@ -59,8 +59,8 @@ fn middle(version: &Version) -> usize {
     version.bytes.start.midpoint(version.bytes.end)
 }
 
-/// Offsets in replaced versions, in complete blocks. Their transactions have no newest version in the same block, since
-/// nothing could prove that one. Other transactions may have some.
+/// Offsets inside replaced versions, in complete blocks. A version is skipped if its transaction has a newest version
+/// in the same block, which could then not be verified. Newest versions of other transactions may share the block.
 fn garbage(file: &[u8]) -> Vec<usize> {
     let all = versions(file);
     let blocks = |version: &Version| version.bytes.start / BLOCK..=(version.bytes.end - 1) / BLOCK;
@@ -222,7 +222,7 @@ impl World {
         }
     }
 
-    /// Lets clients commit some blocks.
+    /// Lets clients commit until the master's file has grown by `GROWTH` bytes.
     fn commit_blocks(&mut self) {
         let (master, mut grown) = (self.awaited_master(), 0);
         let mut len = self.current_bytes(master).len();
@@ -261,7 +261,7 @@ impl World {
         self.ledger.current(node).map_or(0, |(generation, _)| generation)
     }
 
-    /// The ledger knows masters by their messages, and a single node sends none.
+    /// The master, or the only node: the ledger recognizes masters by their messages, and a single node sends none.
     fn master_or_only(&self) -> Option<usize> {
         if self.hosts.len() == 1 { Some(0) } else { self.ledger.master() }
     }
@@ -271,7 +271,7 @@ impl World {
         self.master_or_only().expect("just seen")
     }
 
-    /// Null if the node does not answer.
+    /// Requests the node's status. Returns JSON null if the node does not answer.
     fn asked_status(&mut self, node: usize) -> Value {
         let request = self.ask(node, Verb::Status(Status {}));
         let reply = |world: &World| world.last_reply.clone().filter(|reply| reply.id == request);
@@ -290,7 +290,7 @@ impl World {
         next.any(|line| line.starts_with(command))
     }
 
-    /// Looks ten times a second.
+    /// Runs until `is_done`, which is polled ten times a second. Panics with the node's status on a timeout.
     fn poll_or_fail(&mut self, violated: &str, mut is_done: impl FnMut(&mut World) -> bool) {
         let end = self.now + WITHIN_US + self.backlog_us();
         while !is_done(self) {

@@ -1,7 +1,7 @@
-//! Backups and followers ask any node at any moment. They verify what they read, as the real tools do, and every copy
-//! that they complete must be committed and current.
+//! Simulated backups and followers, which copy from any node at any time. They verify what they read, as the real tools
+//! do, and every copy that they complete must be committed and current.
 //!
-//! They ask for more bytes than the list offers. So whatever a node would give to a confirmed copy is checked.
+//! They request more bytes than the file list offers, to check all that a node would serve to a confirmed copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use crate::parse::{Hash, Tx};
 const BACKUP: usize = 0;
 const FOLLOWER: usize = 1;
 const PAUSE_US_MAX: [u64; 2] = [2_000_000, 300_000];
-/// The numbers of their requests begin here, above those of administrators.
+/// The first request number of the copiers, above the numbers that administrators use.
 const FIRST_REQUEST: u64 = 1 << 40;
 /// Length of the shortest read in bytes.
 const READ_BYTES_MIN: u64 = 4096;
@@ -33,11 +33,11 @@ pub(super) fn is_copy(request: u64) -> bool {
 
 #[derive(Default)]
 pub(super) struct Copies {
-    /// Scripts have no copiers.
+    /// Whether the copiers were started. Scripted runs have none.
     has_begun: bool,
     requests: u64,
     copiers: [Copier; 2],
-    /// The copies that are not judged yet.
+    /// The copies that are not yet checked against the history.
     made: Vec<FinishedCopy>,
     /// Open requests for stale lists, with the bytes that each node held.
     stale: BTreeMap<u64, u64>,
@@ -45,7 +45,7 @@ pub(super) struct Copies {
 
 #[derive(Default)]
 struct Copier {
-    /// What a follower has from its last copy.
+    /// The state of a follower's replica after its last copy.
     replica: Option<Replica>,
     /// The node that gave the last copy. None if that attempt has failed.
     source: Option<usize>,
@@ -81,7 +81,7 @@ struct FinishedCopy {
     last: (u64, Hash),
 }
 
-/// The transactions that an attempt has read, each with its end in the file. None if one that was offered is wrong.
+/// The transactions that an attempt has read, each with its end offset. `None` if an offered transaction is invalid.
 fn verified(attempt: &Attempt, replica: Option<&Replica>, len: u64) -> Option<Vec<(Tx, u64)>> {
     let Attempt { bytes, from, .. } = attempt;
     let (mut at, mut chain) = match replica {
@@ -175,7 +175,7 @@ impl World {
         self.copies.copiers[copier].attempt = Some(attempt);
     }
 
-    /// All that was offered has arrived.
+    /// Verifies and records a copy after all offered bytes have arrived.
     fn end_copy(&mut self, copier: usize, attempt: &Attempt, file: OfferedFile) {
         let Attempt { node, asked, .. } = *attempt;
         let replica = self.copies.copiers[copier].replica.take();
@@ -207,8 +207,8 @@ impl World {
         self.count(if self.mending { "copy after the faults" } else { "copy during the faults" });
     }
 
-    /// Checks the copies that were made so far against the history that ends in `tip`. It lacks only those acknowledged
-    /// commits that durability `local` has lost, or that an administrator has given up.
+    /// Checks the copies made so far against the history that ends in `tip`. The only acknowledged commits missing from
+    /// that history are those that durability `local` has lost, or that an administrator has discarded.
     pub(super) fn judge_copies(&mut self, tip: Hash) {
         let (transactions, seals) = self.ledger.history(tip);
         let seals = seals.iter().map(|seal| &self.ledger.txs[seal]);
@@ -241,7 +241,7 @@ impl World {
         }
     }
 
-    /// Checks that every undamaged node of the healthy cluster gives a copy.
+    /// Checks that every undamaged node of the healthy cluster serves a copy.
     pub(super) fn last_copies(&mut self) {
         for node in 0..self.hosts.len() {
             if !self.takes_part(node) || self.hosts[node].damaged {
@@ -268,7 +268,7 @@ impl World {
         }
     }
 
-    /// A node has just started, and knows nothing of the others. It is asked for a stale copy before anything else.
+    /// Requests a stale file list from a node that has just started and has not yet heard from the others.
     pub(super) fn list_stale(&mut self, node: usize) {
         if self.copies.has_begun
             && let Some(held) = self.ledger.data_len(node)
@@ -293,7 +293,7 @@ impl World {
     }
 }
 
-/// The newest file of a list that must be confirmed.
+/// The newest file of a file list. Panics unless the list is confirmed.
 fn newest_file(node: usize, list: &AdminReply) -> OfferedFile {
     assert!(
         list.provenance.as_ref().is_some_and(|source| source.confirmed),

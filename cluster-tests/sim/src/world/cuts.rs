@@ -1,4 +1,4 @@
-//! In a run without other faults, a load balancer asks all nodes, first during a pack and then while some are cut off.
+//! A load balancer polls all nodes, first during a pack and then while some are cut off. The run has no other faults.
 
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_sound};
@@ -10,7 +10,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use super::World;
 use crate::faults::Fault;
 
-/// A node that is cut off says so after this time, which leaves half a second for whoever asks. In microseconds, like the others.
+/// A node reports within this time that it is cut off, which leaves half a second for the balancer. In microseconds.
 const SAYS_NO_US: u64 = 1_500_000;
 const CUT_US: u64 = 4_000_000;
 const ASK_EVERY_US: u64 = 20_000;
@@ -103,7 +103,7 @@ impl World {
         }
     }
 
-    /// Waits for a switch of generations, as the page does.
+    /// The result of the readiness page. Like the real page, this waits for a switch of generations to finish.
     fn ready_page(&mut self, node: usize) -> Judgement {
         let patience = self.now + SWITCH_PATIENCE_MS * 1000;
         loop {

@@ -11,11 +11,11 @@ impl World {
     fn note_forgetting(&mut self, command: Option<&Command>) {
         let proxies = &mut self.proxies;
         match command {
-            Some(Command::ProxyEnrolled(it)) => _ = proxies.enrolled.insert(it.proxy),
+            Some(Command::ProxyEnrolled(enrolled)) => _ = proxies.enrolled.insert(enrolled.proxy),
             Some(Command::PackSeal(_)) => proxies.are_doomed = false,
-            Some(Command::RestoreSeal(it)) => proxies.are_doomed = it.reuses_oids,
-            Some(Command::Fence(it))
-                if proxies.are_doomed && it.reason() == Reason::GenerationSwitch =>
+            Some(Command::RestoreSeal(seal)) => proxies.are_doomed = seal.reuses_oids,
+            Some(Command::Fence(fence))
+                if proxies.are_doomed && fence.reason() == Reason::GenerationSwitch =>
             {
                 proxies.forgotten.append(&mut proxies.enrolled)
             }
@@ -91,20 +91,20 @@ impl World {
                     "pack started by itself"
                 }
                 Some(Command::PackStart(_)) => "pack started",
-                Some(Command::Pause(it)) if it.asked_by == "automatic" => "pause expired",
-                Some(Command::NodePause(control::NodePause { pause: Some(it), .. }))
-                    if it.asked_by == "automatic" =>
+                Some(Command::Pause(pause)) if pause.asked_by == "automatic" => "pause expired",
+                Some(Command::NodePause(control::NodePause { pause: Some(pause), .. }))
+                    if pause.asked_by == "automatic" =>
                 {
                     "node's pause expired"
                 }
-                Some(Command::ProxyForgotten(it)) => {
-                    self.proxies.forgotten.insert(it.proxy);
+                Some(Command::ProxyForgotten(forgotten)) => {
+                    self.proxies.forgotten.insert(forgotten.proxy);
                     "proxy forgotten"
                 }
                 Some(Command::HookRan(_)) => "hook recorded",
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",
-                // This is the second protection. The first is that such a seal is never agreed.
+                // The master's own check is only the second protection: such a seal must never be agreed at all.
                 Some(Command::PackCancel(cancel))
                     if cancel.why.contains("was not made by this master") =>
                 {
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// Checks that the file exists in which lost transactions are kept, since the status names it to administrators.
+    /// Checks that the file with the lost transactions exists, since the status names it to administrators.
     fn kept_is_there(&self, lost: &TailLost) {
         let host = &self.hosts[lost.node as usize - 1];
         let Some(disk) = host.disk.as_ref().filter(|_| !host.damaged) else { return };

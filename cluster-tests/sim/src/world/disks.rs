@@ -1,5 +1,5 @@
-//! What nodes do with their disks: tasks, records of the Raft log, and steps of jobs. The production code performs each
-//! after some time.
+//! The disk work of nodes: disk tasks, records of the Raft log, and steps of jobs. The production code performs each
+//! operation after a simulated delay.
 
 use packmaster_core::node::Input;
 use packmaster_core::pack::{Job, Step};
@@ -8,7 +8,7 @@ use packmaster_core::storage::task::{DiskTask, TaskDone};
 
 use super::{Event, World};
 
-/// A job that waits because of its rate checks again after this time, since the rate may have changed.
+/// A job that is throttled by its rate limit checks again after this time, since the limit may have changed.
 const WAIT_US_MAX: u64 = 100_000;
 
 impl World {
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// Returns whether the node has crashed because of that limit.
+    /// Crashes the node if it has reached the limit that `light_fuse` set. Returns whether it has crashed.
     pub(super) fn fuse_burnt(&mut self, node: usize) -> bool {
         if self.script.is_some() {
             return self.scripted_fuse_burnt(node);

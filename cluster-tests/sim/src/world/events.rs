@@ -1,4 +1,4 @@
-//! What happens in the simulated world, one after the other.
+//! The events of the simulated world, which are processed one at a time.
 
 use bytes::Bytes;
 use packmaster_core::node::Action;
@@ -9,7 +9,7 @@ use packmaster_core::types::ConnId;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::PeerMessage;
 
-/// What a client's connection brings to its node.
+/// What a node receives on a client's connection.
 pub(super) enum ClientInput {
     Bytes(Vec<u8>),
     /// The client has ended its direction of the connection. It may still read.
@@ -135,7 +135,7 @@ pub(super) enum Event {
         by: usize,
         verb: Verb,
     },
-    /// A request that repairs something, so it is also made when no more faults come.
+    /// An administrator's request that repairs something. It is sent even after the faults have ended.
     Repair {
         by: usize,
         verb: Verb,

@@ -58,7 +58,7 @@ pub(super) struct Host {
     pub(super) doom: Option<(u32, bool, u64)>,
     pub(super) clocks: Clocks,
     pub(super) stop_down_us: u64,
-    /// The process was told to stop.
+    /// The process was asked to stop.
     pub(super) stopping: bool,
     pub(super) disk: Option<std::sync::Arc<dyn packmaster_core::storage::Disk>>,
     /// The same disk, without the errors that happen in memory.
@@ -73,14 +73,14 @@ pub(super) struct Host {
     pub(super) refused: bool,
     /// The members that this host connects to, and whose connections it accepts.
     pub(super) book: BTreeSet<usize>,
-    /// The greatest id that a member ever had, as it knows; 0 while it has no state.
+    /// The greatest id that a member ever had, as far as this node knows; 0 while it has no state.
     pub(super) last_node: u64,
     /// Set if the node takes no part for the rest of the run, with the reason.
     pub(super) out: Option<String>,
     pub(super) image: Option<Image>,
     /// The last seq of the data file in the image.
     pub(super) image_seq: u64,
-    /// What its process knows of the other nodes' promises, by node id, as in its last heartbeat.
+    /// The other nodes' promises by node id, as this host's process reported them in its last heartbeat.
     pub(super) remembers: BTreeMap<u64, u64>,
     /// Whether the data file in the image is undamaged, and the node was not recovering.
     pub(super) image_whole: bool,
@@ -96,7 +96,7 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// The time as a process sees it that was started at `started_us`.
+    /// The time as seen by a process that started at `started_us`.
     pub(super) fn at(self, now: u64, started_us: u64) -> Now {
         Now { mono_us: 1 + self.mono_after(now - started_us), wall_us: self.wall_us(now) }
     }
@@ -126,11 +126,11 @@ pub(super) struct Link {
     pub(super) cut: bool,
     pub(super) held: Vec<MessageInFlight>,
     pub(super) last: [u64; LANES.len()],
-    /// When each lane will have carried everything that was sent on it, if lines have a speed.
+    /// For each lane, when it will have transmitted everything sent so far. Used if the bandwidth is limited.
     pub(super) free: [u64; LANES.len()],
-    /// Lanes whose connection is being made again.
+    /// Lanes that are reconnecting.
     pub(super) broken: [bool; LANES.len()],
     pub(super) obstacle: Option<super::obstacles::Obstacle>,
-    /// Lanes that the obstacle has blocked: since when, and what waits.
+    /// For each lane that the obstacle has blocked: since when, and the waiting messages.
     pub(super) blocked: [Option<(u64, Vec<MessageInFlight>)>; LANES.len()],
 }

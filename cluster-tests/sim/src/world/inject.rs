@@ -16,8 +16,8 @@ use crate::ledger::DiskCondition;
 /// must be running.
 const WATCHED_US: u64 = 3_000_000;
 
-/// Whether the host's process keeps what it knows of other disks. One that is stopping, or whose disk has failed, is about
-/// to end.
+/// Whether the host's process keeps running, and so keeps what it knows of other disks. A process that is stopping, or
+/// whose disk has failed, is about to exit.
 fn goes_on(host: &Host) -> bool {
     host.process.is_some() && !host.stopping && host.medium.lock().hurt().is_none()
 }
@@ -253,8 +253,7 @@ impl World {
         if let Fault::Rollback { .. } | Fault::Replace { .. } = fault {
             return self.swap_disk(node, fault);
         }
-        // Two unnoticed damages in the last transactions can look like a torn tail, which a node must cut off (seeds
-        // 8075180, 8103175).
+        // Two unnoticed corruptions in the last transactions can look like a torn tail, which a node must truncate.
         let in_a_file = match fault {
             Fault::Rot { part, .. } => matches!(part, Part::Data | Part::Other),
             Fault::Lose { what, .. } => matches!(what, LostFile::Link | LostFile::Data),
@@ -320,8 +319,8 @@ impl World {
         true
     }
 
-    /// Flipped bits that nobody has read stay in the files. So all nodes are asked to verify their files and repair
-    /// them. `is_equal` waits for that.
+    /// Asks all nodes to verify and repair their files, since flipped bits stay in a file until they are read.
+    /// `is_equal` waits for the repair.
     pub(super) fn heal_rotten(&mut self) {
         if self.options.live_rot_permille == 0 {
             return;
@@ -330,21 +329,21 @@ impl World {
             if self.hosts[by].medium.lock().is_current_rotten() {
                 self.count("rot that nobody had met is left for a scrub");
             }
-            // A process may be about to end, or a node may not be running, so each is asked several times.
+            // A process may be about to exit, or a node may not be running, so each is asked several times.
             for after_us in [1_000_000, 5_000_000, 15_000_000, 30_000_000] {
                 self.at(after_us, Event::Scrub { by });
             }
         }
     }
 
-    /// Removes files. The node must notice that, and take no part before it has restored them.
+    /// Removes files. The node must notice that, and take no part before it has recovered them.
     fn lose(&mut self, node: usize, what: LostFile, in_a_file: bool) -> bool {
         if !self.hosts[node].medium.lock().vanish(what) {
             return false;
         }
         if what.is_final() {
             self.ledger.disk_damaged(node, DiskCondition::Forgotten);
-            // If its promise and its Raft log are gone too, the node makes a new identity, which is random.
+            // If its promise and its Raft log are gone too, the node creates a new, random identity.
             self.hosts[node].disk_uuid[0] ^= 0x80;
             self.hosts[node].out = Some(format!("its disk has lost its {what:?}"));
         } else {
@@ -359,8 +358,8 @@ impl World {
         true
     }
 
-    /// Resets a disk to an older image, or replaces it by an empty one. The node must take no part until the others have let it
-    /// come back.
+    /// Resets a disk to an older image, or replaces it by an empty disk. The node must take no part until the other
+    /// nodes have readmitted it.
     fn swap_disk(&mut self, node: usize, fault: &Fault) -> bool {
         let image = self.hosts[node].image.take();
         if let Fault::Rollback { .. } = fault {
@@ -416,7 +415,7 @@ impl World {
         self.hosts[node].disk_uuid[1..9].copy_from_slice(&disk);
     }
 
-    /// Asks the cluster to let the node's new disk in, several times, since it may refuse that at first.
+    /// Asks the cluster to admit the node's new disk. The request is repeated, since it may be refused at first.
     pub(super) fn replace_disk(&mut self, node: usize) {
         for by in 0..self.hosts.len() {
             for after_us in [2_000_000, 4_000_000, 8_000_000, 12_000_000] {

@@ -1,5 +1,5 @@
-//! The end of a run without faults: every node restarts, and then the last heartbeats of the ended processes arrive again.
-//! They must cause no election. A master that really restarts is still noticed at its first heartbeat.
+//! At the end of a run without faults, every node restarts, and the last heartbeats of the old processes arrive again.
+//! They must cause no election. A master that really restarts must still be noticed at its first heartbeat.
 
 use packmaster_proto::admin::Promote;
 use packmaster_proto::admin::admin_request::Verb;
@@ -9,9 +9,9 @@ use packmaster_proto::control::peer_message::Kind;
 use super::World;
 use super::events::MessageInFlight;
 
-/// Time in which the cluster comes to rest, in microseconds.
+/// Time for the cluster to settle, in microseconds.
 const CALM_US: u64 = 1_500_000;
-/// Less than the time for which a heartbeat can be in doubt, in microseconds.
+/// Time to notice a restart, in microseconds. It is less than the time for which a heartbeat can be suspect.
 const NOTICED_US: u64 = 200_000;
 
 impl World {
@@ -59,7 +59,7 @@ impl World {
         self.restart_master();
     }
 
-    /// The Raft leader knows its own boot, so the master must be another node.
+    /// Promotes a Raft follower. The leader knows its own boot, so the master under test must be another node.
     fn promote_follower(&mut self) {
         let follower = (0..self.hosts.len()).find(|node| !self.ledger.says(*node).leads);
         let follower = follower.expect("there are several nodes");
@@ -68,7 +68,7 @@ impl World {
         self.calm_down();
     }
 
-    /// The new process starts at once, so no node finds its port closed. The Raft leader stays.
+    /// Restarts the master at once, so no node finds its port closed, and expects an election. The Raft leader stays.
     fn restart_master(&mut self) {
         let master = self.ledger.master().expect("a healthy cluster has a master");
         if self.ledger.says(master).leads {

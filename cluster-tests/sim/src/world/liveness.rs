@@ -11,7 +11,7 @@ use crate::disk::{DiskState, Medium};
 /// Time after the faults within which a client of every node must have committed, in microseconds.
 const COMMIT_WITHIN_US: u64 = 20_000_000;
 /// Additional time for each block of the longest file. A node that must fetch the whole file does so block by block,
-/// and the simulator's blocks have only some dozens of bytes (soak, seed 8035200).
+/// and the simulator's blocks have only some dozens of bytes.
 const BLOCK_WITHIN_US: u64 = 2000;
 /// Time after these commits until all nodes must be idle and equal. A pack may wait 10 s for a slow node.
 const REST_WITHIN_US: u64 = 60_000_000;
@@ -21,9 +21,9 @@ const REST_WITHIN_US: u64 = 60_000_000;
 const PACK_WITHIN_US: u64 = 60_000_000;
 /// Time within which every node must have applied all changes that were reported as done.
 const TOLD_WITHIN_US: u64 = 10_000_000;
-/// Spoils all builds of a node, like a permanently bad disk or memory.
+/// A number of builds to corrupt that covers all builds of a node, like a permanently bad disk or memory.
 const BUILDS_SPOILT: u32 = u32::MAX;
-/// What a node logs whose base was outvoted.
+/// The log message of a node whose base was outvoted.
 const OUTVOTED: &str = "pack: this node's base was outvoted";
 
 impl World {
@@ -37,7 +37,7 @@ impl World {
                 self.replace_disk(node);
             }
         }
-        // Settings are restored only when a node can hear it.
+        // Settings are reset later, when a node can receive the request.
         for by in 0..self.hosts.len() {
             // A request is refused while there is no Raft leader, so it is repeated.
             for after_us in [500_000, 2_500_000, 6_000_000] {
@@ -47,7 +47,7 @@ impl World {
         }
     }
 
-    /// Starts every node, and heals every line and disk.
+    /// Starts every node, and heals every network link and disk.
     pub(super) fn make_well(&mut self) {
         self.loss_permille = 0;
         self.twice_permille = 0;
@@ -83,7 +83,7 @@ impl World {
         self.check_liveness_with(1000);
     }
 
-    /// The clients of this check get ids from `first_id` on.
+    /// Checks that a client of every node can commit. The clients of this check get ids from `first_id` on.
     pub(super) fn check_liveness_with(&mut self, first_id: u64) {
         for client in &mut self.clients {
             client.quiet = true;
@@ -258,7 +258,7 @@ impl World {
         longest as u64
     }
 
-    /// Whether all nodes have the same undamaged file. Scripts ask this after every event, so nothing is hashed here.
+    /// Whether all nodes have the same undamaged file. Scripts call this after every event, so nothing is hashed here.
     pub(super) fn is_equal(&mut self) -> bool {
         fn content(disk_state: &DiskState) -> Option<&[u8]> {
             let inode = disk_state.durable_file("current.durus")?;

@@ -1,4 +1,4 @@
-//! Things that take time in proportion to their bytes: steps of the core, lines, disks, and clients that read slowly.
+//! Work that takes time in proportion to its bytes: steps of the core, network links, disks, and slow readers.
 //! `physics` has the rates.
 //!
 //! At the end of a run with speeds, one client stores a large transaction while another one stores small ones, and
@@ -22,14 +22,14 @@ const FELT_US: u64 = 200;
 const BEAT_US: u64 = 50_000;
 /// Number of bytes that a node reads from a client at once: half a megabyte in production.
 const READ_BYTES: usize = 2048;
-/// Longer messages count as still on their way when their connection is lost.
+/// Messages longer than this count as still in flight when their connection is lost.
 const SHORT_BYTES: u64 = 1000;
 /// Of 1,000 clients, this many read slowly.
 const SLOW_PERMILLE: u64 = 250;
-/// Number of new objects in the last large transaction to which nothing refers, so that the next pack removes them. If
-/// one step told a client of all of them, it would take too long.
+/// Number of unreferenced new objects in the last large transaction, which the next pack removes. Sending a client
+/// invalidations for all of them in one step would take too long.
 const HEAP: usize = 2 * (TOLD_US_MAX * TOLD_PER_S / 1_000_000) as usize;
-/// Maximum time that a step may spend on telling clients what has changed, in microseconds.
+/// Maximum time that a step may spend on sending invalidations to clients, in microseconds.
 const TOLD_US_MAX: u64 = 10_000;
 /// Time that a large commit may take in addition to the time for its bytes, in microseconds.
 const BESIDES_US: u64 = 2_000_000;
@@ -62,7 +62,7 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// A round takes no time unless it is `timed`.
+    /// Begins a round, which takes no time unless it is `timed`.
     pub fn new(timed: bool) -> Round {
         Round { timed, took_us: 0, inputs: 0, longest_us: 0 }
     }
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    // ---- lines ----
+    // ---- network links ----
 
     pub(super) fn note_line(&mut self, takes_us: u64) {
         if self.options.physics.is_some() && takes_us > BEAT_US {
@@ -119,7 +119,7 @@ impl World {
 
     /// How long a message occupies its lane, in microseconds.
     pub(super) fn lane_us(&self, lane: Lane, bytes: impl FnOnce() -> u64) -> u64 {
-        // Heartbeats have their real size here, while transactions are much smaller. They would fill narrow lines.
+        // Heartbeats have their real size here, while transactions are much smaller. They would fill slow links.
         if !physics::carries_data(lane) {
             return 0;
         }
@@ -176,7 +176,7 @@ impl World {
         bytes.chunks(READ_BYTES).map(part).collect()
     }
 
-    /// Lets a node stop or continue to read from a client.
+    /// Pauses or resumes a node's reading from a client.
     pub(super) fn read_client(&mut self, node: usize, conn: u64, on: bool) {
         // Without speeds no client sends that much.
         if self.options.physics.is_none() {
@@ -192,8 +192,8 @@ impl World {
         }
     }
 
-    /// Checks that a client was not disconnected for exceeding a limit, since the simulated clients never do. Limits of
-    /// time are excepted.
+    /// Checks that a client was not disconnected for exceeding a limit other than a timeout, since the simulated
+    /// clients never exceed one.
     pub(super) fn is_fair_close(&self, client: usize, reason: &str, limit: Option<&'static str>) {
         let of_time = ["wait_max", "command_max"];
         assert!(
@@ -272,7 +272,7 @@ impl World {
         let ready = |world: &mut World| {
             world.clients[first..].iter().all(|client| client.commits_here > 0 && client.is_idle())
         };
-        // A pack may switch meanwhile (soak, seed 706226).
+        // A pack may switch generations meanwhile.
         let end = self.now + self.commit_within_us();
         if !self.until(end, ready) {
             panic!(
@@ -329,7 +329,7 @@ impl World {
 
     // ---- after a pack ----
 
-    /// Connects one client to each node, which stays connected.
+    /// Connects a client to each node. These clients stay connected.
     pub(super) fn connect_observers(&mut self) -> Vec<usize> {
         if self.options.physics.is_none() {
             return Vec::new();

@@ -1,7 +1,7 @@
-//! An administrator who drains and pauses nodes and schedules promotes at random, while the faults go on.
+//! An administrator who drains and pauses nodes and schedules promotes at random, while the faults continue.
 //!
-//! When the faults have ended, the drains must take effect (DrainEmpties). Then the administrator types only what the status
-//! suggests, which must end all planned work (SaysWhatToType). The usual checks of liveness and data follow.
+//! When the faults have ended, the drains must take effect (DrainEmpties). Then the administrator runs only what the
+//! status suggests, which must end all planned work (SaysWhatToType). The usual checks of liveness and data follow.
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, Drain, SchedulePromote, SetPause, Status};
@@ -14,13 +14,13 @@ const STAGE_WITHIN_US: u64 = 60_000_000;
 
 #[derive(Default)]
 pub(super) struct Maintainer {
-    /// The last request for a status.
+    /// The number of the last status request.
     asked: u64,
     /// The master is killed in the next turn.
     kills: bool,
     /// After the faults, a status has shown a master, and drained nodes without work.
     has_emptied: bool,
-    /// After that, one has shown no planned work.
+    /// A later status has shown no planned work.
     has_ended: bool,
 }
 
@@ -39,7 +39,7 @@ impl World {
         }
         let kills = std::mem::take(&mut self.maintainer.kills) && self.now >= self.calm_until;
         if let Some(master) =
-            self.ledger.master().filter(|it| kills && self.hosts[*it].process.is_some())
+            self.ledger.master().filter(|master| kills && self.hosts[*master].process.is_some())
         {
             self.dies(master, false, 1_500_000);
         }
@@ -74,8 +74,9 @@ impl World {
         }
         let status: Value = serde_json::from_slice(&reply.json).expect("parse the status");
         let (nodes, planned) = (list(&status["nodes"]), &status["maintenance"]);
-        let is_paused =
-            |node: &Value| list(&planned["paused"]).iter().any(|it| it["node"] == node["name"]);
+        let is_paused = |node: &Value| {
+            list(&planned["paused"]).iter().any(|pause| pause["node"] == node["name"])
+        };
         let is_drained = |node: &&Value| list(&planned["drained"]).contains(&node["name"]);
         let lost = nodes.iter().find(|node| node["role"] == "master" && node["answering"] == false);
         if lost.is_some_and(|node| is_paused(node) || status["paused"] == true)
@@ -83,7 +84,7 @@ impl World {
         {
             let says = status["next"][0]
                 .as_str()
-                .is_some_and(|it| it.starts_with("packmaster ctl resume"));
+                .is_some_and(|command| command.starts_with("packmaster ctl resume"));
             assert!(says, "violated SaysWhatToType: a pause prevents the election: {status}");
             self.count("paused master is gone");
         }

@@ -1,7 +1,7 @@
 //! Members that join and leave while everything else happens.
 //!
-//! With `Options::spares`, some hosts are not members at first. They ask to join, and administrators add them and remove others at random.
-//! As in production (`peers::book`), a host connects only to the members that its core knows, and accepts only their connections.
+//! With `Options::spares`, some hosts are not members at first and ask to join. Administrators add and remove members
+//! at random. As in production (`peers::address_book`), a host has connections only with members that its core knows.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use super::{Event, World};
 const SETTLE_WITHIN_US: u64 = 120_000_000;
 
 impl World {
-    /// The hosts that this one lists in its configuration: the first members, and itself.
+    /// The hosts that `node` lists in its configuration: the initial members, and itself.
     pub(super) fn listed(&self, node: usize) -> BTreeSet<usize> {
         (0..self.options.nodes).chain([node]).collect()
     }
@@ -47,7 +47,7 @@ impl World {
         }
     }
 
-    /// The core of `node` has said who the members are.
+    /// Updates the connections of `node` after its core has announced the members.
     pub(super) fn connect_members(&mut self, node: usize, members: &[Member]) {
         let ids = members.iter().map(|member| member.id as usize - 1);
         let book: BTreeSet<usize> = ids.filter(|peer| *peer != node).collect();
@@ -57,7 +57,7 @@ impl World {
             link.up = false;
             link.era += 1;
             link.held.clear();
-            // It closes the other one's connections too.
+            // The node also closes the connections that the removed peer has opened.
             let era = self.link(*peer, node).era;
             self.at(1000, Event::LinkLost { from: *peer, to: node, era });
         }
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// `to` does not know `from`, which wants to connect, and tells it who the members are.
+    /// Whether `to` does not know `from`, which wants to connect. If so, `to` sends it the list of members.
     pub(super) fn is_newcomer(&mut self, from: usize, to: usize) -> bool {
         if self.hosts[to].book.contains(&from) {
             return false;
@@ -93,7 +93,7 @@ impl World {
         }
         let (by, node) = (self.rng.index(self.hosts.len()), self.rng.index(self.hosts.len()));
         let name = format!("n{}", node + 1);
-        // So the cluster can shrink to a single node.
+        // With `force`, the cluster can shrink to a single node.
         let force = self.rng.chance(300);
         let verb = match self.rng.chance(600) {
             _ if self.rng.chance(200) => {
@@ -134,7 +134,7 @@ impl World {
                 if world.now > patience {
                     // A paused cluster is not healthy, and the request that was to end a pause may have been lost or refused.
                     world.ask(by, Verb::SetPause(SetPause::default()));
-                    // Changes of the members wait for a pack. Under a steady load, small steps may never bring it to its end.
+                    // Membership changes wait for a pack, which may never finish in small steps under a steady load.
                     world.ask(by, Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                 }
                 world.status_asked = Some(world.ask(by, Verb::Status(Status {})));
@@ -161,7 +161,7 @@ impl World {
         });
     }
 
-    /// Does what a node says that has lost its identity: starts it with an empty directory.
+    /// Restarts every node that has lost its identity with an empty directory, as its error message advises.
     fn start_without_identity(&mut self) {
         for node in 0..self.hosts.len() {
             let host = &mut self.hosts[node];
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Notes the members, if this is a status of a healthy cluster to which nobody is joining.
+    /// Records the members, if the status shows a healthy cluster that no node is joining.
     pub(super) fn on_status(&mut self, reply: &AdminReply) {
         if self.status_asked != Some(reply.id) {
             return;
@@ -188,7 +188,7 @@ impl World {
                 || role == "slave"
                 || (["learner", "witness"].contains(&&*role) && node["in_step"] == true)
         };
-        // The administrator types what the status suggests for a new disk.
+        // The administrator runs what the status suggests for a new disk.
         let next = status["next"].as_array().into_iter().flatten().filter_map(Value::as_str);
         for rest in next.filter_map(|line| line.strip_prefix("packmaster ctl member replace ")) {
             let node = rest.split(' ').next().unwrap_or_default().to_owned();

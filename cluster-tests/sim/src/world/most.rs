@@ -4,7 +4,7 @@
 //! whether it can still be proved that nothing is missing. An undamaged file counts with its end. A damaged file counts
 //! too if its last transaction is valid. (A flipped bit in that transaction, or in the chain before it, leaves the end
 //! unknown.) If a majority counts, and an undamaged file has the greatest of these ends, then a master must be elected.
-//! Otherwise that depends on whether the nodes can restore their files, which `sound` computes and checks.
+//! Otherwise that depends on whether the nodes can reconstruct their files, which `sound` computes and checks.
 //!
 //! A file also counts as undamaged if the flipped bit is in a block of its base that
 //! is covered by a saved checksum table. The other nodes repair that block, and the rest of the file is used.
@@ -35,7 +35,7 @@ struct End {
 
 /// Size of the blocks in a saved checksum table, in bytes.
 const BLOCK: usize = 4096;
-/// Length of the head of a saved table, and the offset of the number of blocks in it.
+/// Length of a saved table's header, and the offset of the block count in that header.
 const TABLE_HEAD: usize = 48;
 const TABLE_BLOCKS: usize = 36;
 
@@ -110,7 +110,7 @@ impl World {
         });
         let in_place =
             |(end, at): &(&End, &Option<usize>)| at.is_some_and(|at| end.repairable.contains(&at));
-        if ends.iter().zip(&flips).any(|it| in_place(&it)) {
+        if ends.iter().zip(&flips).any(|flip| in_place(&flip)) {
             self.count("most files damaged, and a base is repaired in place");
         }
         for (file, at) in files.iter_mut().zip(flips) {
@@ -144,7 +144,7 @@ impl World {
     }
 
     /// Chooses the offset of the flipped bit for each node. In half of the runs the nodes that are behind stay
-    /// undamaged, so that the damaged ones have what they lack.
+    /// undamaged, so that only damaged files have the newest transactions.
     fn choose_flips(&mut self, ends: &[End]) -> Vec<Option<usize>> {
         let nodes = ends.len();
         let damaged = self.rng.between(nodes as u64 / 2 + 1, nodes as u64) as usize;
@@ -168,7 +168,7 @@ impl World {
         flips
     }
 
-    /// Whether a node still lacks something that its disk has lost.
+    /// Whether any node has yet to recover something that its disk has lost.
     pub(super) fn any_recovers(&self) -> bool {
         let recovers = |name: &str| ["recovering", "rejoining", "amnesiac"].contains(&name);
         self.hosts.iter().enumerate().any(|(node, host)| {

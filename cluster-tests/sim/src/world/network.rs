@@ -1,5 +1,5 @@
 //! The network between nodes. Each connection is a lane, which keeps the order of its messages unless it breaks. If
-//! lines are narrow or have a speed (`physics`), a message occupies its lane for a time in proportion to its size.
+//! links are throttled or have a speed (`physics`), a message occupies its lane for a time in proportion to its size.
 
 use packmaster_core::delays::PULSE_EVERY_MS;
 use packmaster_core::node::{Input, lane};
@@ -18,7 +18,7 @@ use super::{Event, World};
 use crate::physics::carries_data;
 use crate::{forge, physics};
 
-/// When lines are no longer narrow, waiting messages arrive after this time, in microseconds.
+/// When links are no longer throttled, waiting messages arrive after this time, in microseconds.
 const SOON_US: u64 = 5000;
 /// The shell reports the progress of a long message this often, in microseconds.
 const PART_US: u64 = 300_000;
@@ -64,7 +64,7 @@ impl World {
                 return;
             }
         } else if self.loss_permille > 0 && self.rng.chance(self.loss_permille) {
-            // The lane's connection breaks while it carries this message, and is made again.
+            // The lane's connection breaks while it carries this message, and is reopened.
             self.link(from, to).broken[lane] = true;
             let after = self.rng.delay(500, 30_000);
             self.at(after, Event::LaneAgain { from, to, era, lane });
@@ -94,7 +94,7 @@ impl World {
             return;
         }
         if copy {
-            // Most copies arrive soon, but some after their subject is over.
+            // Most duplicates arrive soon, but some only when they are long obsolete.
             let late_us = if self.rng.chance(250) { 3_000_000 } else { 80_000 };
             let after = self.rng.between(100, late_us);
             let message = flight.message.clone();
@@ -146,7 +146,7 @@ impl World {
     fn forge(&mut self, from: usize, to: usize, message: PeerMessage) -> Option<PeerMessage> {
         /// Of 1,000 messages during this fault, this many are forged, so that different kinds are chosen.
         const FORGED_PERMILLE: u64 = 40;
-        /// The same for the rare messages that contain a snapshot.
+        /// The share for the rare messages that contain a snapshot.
         const FORGED_SNAPSHOT_PERMILLE: u64 = 700;
         if self.hosts[from].forge == 0 {
             return Some(message);
@@ -206,7 +206,7 @@ impl World {
         self.at(at - now, Event::Deliver(Box::new(flight)));
     }
 
-    /// The receiver's shell reports that a long message is still arriving.
+    /// Simulates the reports of the receiver's shell that a long message is still arriving.
     fn report_parts(&mut self, flight: &MessageInFlight, lane: Lane, takes_us: u64) {
         let MessageInFlight { from, to, to_life, era, .. } = *flight;
         let begins_us = self.link(from, to).free[lane as usize].saturating_sub(self.now);
@@ -220,7 +220,7 @@ impl World {
         }
     }
 
-    /// Removes the limit on lines. Messages that waited because of it arrive soon, in the same order.
+    /// Removes the bandwidth limit of the links. Messages that it has delayed arrive soon, in the same order.
     pub(super) fn widen(&mut self) {
         let Some(narrow) = self.narrow.take() else { return };
         let (now, physics) = (self.now, self.options.physics);
@@ -280,7 +280,7 @@ impl World {
         }
     }
 
-    /// The connection of a lane has been made again.
+    /// Handles the reconnection of a lane.
     pub(super) fn lane_again(&mut self, from: usize, to: usize, era: u64, lane: usize) {
         let control = lane == 0;
         let link = self.link(from, to);
@@ -346,7 +346,7 @@ impl World {
         }
         self.link(way.0, way.1).cut = true;
         let era = self.link(way.0, way.1).era;
-        // The sender's kernel gives up the connection after some time.
+        // The sender's kernel drops the connection after a timeout.
         let gives_up = self.rng.between(100_000, 3_000_000);
         if gives_up < us {
             self.at(gives_up, Event::LinkLost { from: way.0, to: way.1, era });

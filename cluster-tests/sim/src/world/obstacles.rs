@@ -9,7 +9,7 @@ use super::{Event, World};
 
 /// Messages above this length do not pass a link with a wrong MTU.
 const MTU_BYTES: usize = 1400;
-/// The sender's kernel gives up a connection on which nothing is acknowledged, in microseconds.
+/// Time after which the sender's kernel drops a connection on which nothing is acknowledged, in microseconds.
 const GIVES_UP_US: u64 = 5_000_000;
 
 /// What is wrong with the connections from one node to another.
@@ -40,7 +40,7 @@ pub(super) enum ObstacleEvent {
     /// The next random obstacle.
     Next,
     Remove(Vec<(usize, usize)>),
-    /// The connection that has been blocked since this time is given up.
+    /// Drops the connection of `lane`, if it has been blocked since `since`.
     GiveUp {
         way: (usize, usize),
         lane: usize,

@@ -1,4 +1,4 @@
-//! Processes: how they start and how they end.
+//! Starts and ends the simulated processes of the nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -135,8 +135,8 @@ impl World {
         self.import(node);
         let cached = self.hosts[node].medium.lock().is_cached();
         let now = Now { mono_us: 1, wall_us: self.hosts[node].clocks.wall_us(self.now) };
-        // As in production: first the identity, then everything that the core reads back, then the note that all files
-        // exist.
+        // As in production: first the identity, then everything that the core reads back, then the marker that all
+        // files exist.
         let (disk, id, uuid) = (setup.disk.clone(), setup.id, setup.disk_uuid);
         let (cluster, members) = (CLUSTER.into(), setup.members.clone());
         let me = rescue::Rescued { cluster, node: id, members, wall_us: now.wall_us };
@@ -371,7 +371,7 @@ impl World {
         }
     }
 
-    /// Completes everything that waits for the disks, as a process does that stops in an orderly way.
+    /// Completes all pending disk work, as a process does at a clean shutdown.
     pub(super) fn finish(&mut self, node: usize) {
         let Some(disk) = self.hosts[node].disk.clone() else { return };
         let process = self.process(node);
@@ -398,7 +398,7 @@ impl World {
         done.iter().for_each(|record| self.ledger.on_raft_record(node, record));
         self.save_tables(node);
         if well {
-            // It does no harm if this note cannot be written.
+            // It does no harm if this marker cannot be written.
             let len = disk.open(CURRENT).and_then(|file| file.len());
             let _ = len.and_then(|len| synced::end(&*disk, generation, len));
         }

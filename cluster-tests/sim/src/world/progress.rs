@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::faults::Fault;
 use crate::options::Hindrance;
 
-/// The time in which commits must resume, and in which the status must show a stall. In microseconds, like the others.
+/// Time within which commits must resume and the status must show a stall, in microseconds.
 const BOUND_US: u64 = 5_000_000;
 /// The time for which the cluster is watched after that. It includes new connections in place of blocked ones.
 const WATCHED_US: u64 = 6_500_000;
@@ -23,19 +23,19 @@ const WATCHED_US: u64 = 6_500_000;
 const HEALED_US: u64 = 3_500_000 + STALL_MS_MAX * 1000;
 const ASK_EVERY_US: u64 = 500_000;
 const COMMIT_BYTES: usize = 3000;
-/// On a slow line, a commit takes twice the bound.
+/// The rate of a slow link, at which a commit takes twice `BOUND_US`.
 const SLOW_BYTES_PER_S: u64 = 3000;
 const SLOW_COMMIT_BYTES: usize = 30_000;
-/// A pause of the master that is longer than the limit for silence, and how many of them a pack may need.
+/// A pause of the master that exceeds the limit for silence, and the number of pauses within which a pack must end.
 const PAUSE_US: u64 = 700_000;
 const PAUSES_MAX: usize = 6;
 
 impl World {
     pub(super) fn last_hindrance(&mut self) {
         let Some(hindrance) = self.options.hindrance else { return };
-        // The settings are put back in the first seconds after the faults.
+        // The settings are reset in the first seconds after the faults.
         self.until(self.now + WATCHED_US, |_| false);
-        // The master may lead Raft or not.
+        // A restart varies whether the master is also the Raft leader.
         if self.rng.chance(500) {
             let master = self.healthy_master();
             self.dies(master, false, 20_000);
@@ -111,7 +111,7 @@ impl World {
         })
     }
 
-    /// Whether the writer of each of these nodes stores two more commits in time. The first one may have been on its way.
+    /// Whether the writer of each of these nodes stores two more commits in time. The first may have been in flight.
     fn commits_within(&mut self, writers: &Range<usize>, nodes: &[usize], us: u64) -> bool {
         let counts = |world: &World| {
             let clients = nodes.iter().filter_map(|node| world.clients[writers.clone()].get(*node));
@@ -127,7 +127,7 @@ impl World {
         self.sometimes.get("election: stall").copied().unwrap_or(0)
     }
 
-    /// For some seconds, the node must say that it is neither in step nor ready, and the master must say so too.
+    /// Checks for some seconds that the node reports itself as neither in sync nor ready, and that the master agrees.
     fn check_not_in_step(&mut self, writers: &Range<usize>, node: usize) {
         for _ in 0..WATCHED_US / ASK_EVERY_US {
             let (own, masters) = (self.status_of(node), self.status_of(self.healthy_master()));
@@ -173,7 +173,7 @@ impl World {
         self.count("stalled master replaced");
     }
 
-    /// The first client after a quiet time need not wait for the election. The fault is repaired before the next one.
+    /// Checks that a stalled master is replaced even while idle, so the next client need not wait. Then heals it.
     fn obstruct_idle_master(&mut self) {
         let master = self.healthy_master();
         let obstacle = [Obstacle::OneWay, Obstacle::Unusable][self.rng.index(2)];
@@ -281,7 +281,7 @@ impl World {
         self.count("slow line tolerated");
     }
 
-    /// The master pauses whenever a pack has begun.
+    /// Pauses the master whenever a pack has begun, and checks that a pack completes anyway.
     fn pause_during_pack(&mut self) {
         let generation = |world: &World| world.ledger.current(0).map(|(generation, _)| generation);
         let started = |world: &World| world.sometimes.get("pack started").copied().unwrap_or(0);

@@ -1,7 +1,7 @@
 //! Proxies: the production core beside the nodes, with links that break, stall in one direction, and deliver late.
 //!
-//! Clients use them like nodes, and the same checkers judge their sessions. In a client's connection, proxies have the numbers after
-//! the hosts. ClientsStay is checked here: whatever happens to nodes and links, a proxy that lives keeps its clients.
+//! Clients use proxies like nodes, and the same checkers verify their sessions. In a client's connection, proxies are
+//! numbered after the hosts. ClientsStay is checked here: whatever nodes and links do, a live proxy keeps its clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,17 +22,17 @@ use super::events::ClientInput;
 use super::{Event, World};
 use crate::physics::us;
 
-/// Of 1,000 messages other than pings, this many break their link. So that happens in every phase of every command.
+/// Of 1,000 messages other than pings, this many break their link, so that links break in every phase of every command.
 const BREAKS_PERMILLE: u64 = 6;
 /// The shell reports the progress of a long message this often, in microseconds.
 const PART_US: u64 = 50_000;
 
 #[derive(Default)]
 pub(super) struct Proxies {
-    /// None while it is down.
+    /// The process of each proxy. `None` while the proxy is down.
     all: Vec<Option<ProxyProcess>>,
     wires: BTreeMap<LinkId, Wire>,
-    /// Counts links and processes.
+    /// The counter from which links and processes get their numbers.
     made: u64,
     /// The ids for which a ProxyForgotten was proposed.
     pub(super) forgotten: BTreeSet<u64>,
@@ -44,17 +44,17 @@ pub(super) struct Proxies {
 struct ProxyProcess {
     core: Proxy,
     life: u64,
-    /// From its last Follow with an enrollment.
+    /// The proxy's id, from its last `Follow` message with an enrollment.
     id: u64,
     followed: usize,
     inbox: Vec<Input>,
     wake_at: u64,
     stalled_until: u64,
-    /// It can open no link before this time.
+    /// The proxy cannot open a link before this time.
     away_until: u64,
     stops: bool,
     conns: BTreeMap<u64, usize>,
-    /// By node.
+    /// The open link to each node.
     links: BTreeMap<usize, LinkId>,
 }
 
@@ -78,7 +78,7 @@ pub(super) enum ProxyEvent {
     /// Starts the proxy if it is down, and opens its missing links.
     Supervise(usize),
     Wake(usize),
-    /// None: this side notices the end of the link.
+    /// A message arrives on a link. With `None`, the receiving side notices that the link has closed.
     Arrive(LinkId, Direction, Option<Box<LinkMessage>>),
     FromClient(usize, u64, Input),
     Fault,
@@ -99,13 +99,14 @@ impl World {
             ProxyEvent::Wake(proxy) => self.wake_proxy(proxy),
             ProxyEvent::Arrive(link, way, message) => self.arrive_on_link(link, way, message),
             ProxyEvent::FromClient(proxy, conn, input) => {
-                let Some(it) =
-                    self.proxies.all[proxy].as_mut().filter(|it| it.conns.contains_key(&conn))
+                let Some(process) = self.proxies.all[proxy]
+                    .as_mut()
+                    .filter(|process| process.conns.contains_key(&conn))
                 else {
                     return;
                 };
                 if let Input::ClientClosed { .. } = input {
-                    it.conns.remove(&conn);
+                    process.conns.remove(&conn);
                 }
                 self.put_proxy(proxy, input);
             }
@@ -123,8 +124,11 @@ impl World {
     fn supervise(&mut self, proxy: usize) {
         let after = self.rng.between(10_000, 250_000);
         self.at(after, Event::Proxy(ProxyEvent::Supervise(proxy)));
-        // A rescue without a Raft log makes another cluster. An administrator restarts a proxy whose status asks for that.
-        if self.proxies.all[proxy].as_ref().is_some_and(|it| it.core.status().other_cluster) {
+        // A rescue without a Raft log creates another cluster. An administrator restarts a proxy whose status says so.
+        if self.proxies.all[proxy]
+            .as_ref()
+            .is_some_and(|process| process.core.status().other_cluster)
+        {
             assert!(
                 self.options.rescue,
                 "violated ClientsStay: p{proxy} takes its cluster for another one"
@@ -190,7 +194,7 @@ impl World {
         core
     }
 
-    /// The links end with the old program. What clients send waits in their sockets.
+    /// Hands the proxy's state over to a new program. Its links close, and what clients send waits in their sockets.
     fn hand_over(&mut self, proxy: usize) {
         let Some((saved, conns)) =
             self.running(proxy).core.save().ok().filter(|_| self.rng.chance(850))
@@ -235,15 +239,15 @@ impl World {
     }
 
     pub(super) fn proxy_dies(&mut self, proxy: usize) {
-        let Some(it) = self.proxies.all[proxy].take() else { return };
+        let Some(process) = self.proxies.all[proxy].take() else { return };
         self.trace.line(format_args!("p{proxy} ends"));
-        let FullStatus { status, syncs } = it.core.full_status();
+        let FullStatus { status, syncs } = process.core.full_status();
         World::add(&mut self.sometimes, "load from a proxy's cache", status.cache.hits);
         World::add(&mut self.sometimes, "proxy's sync answered locally", syncs.local);
         World::add(&mut self.sometimes, "proxy's sync confirmed directly", syncs.direct);
         World::add(&mut self.sometimes, "proxy's sync forwarded", syncs.forwarded);
-        it.links.into_values().for_each(|link| self.break_link(link, 3000));
-        for (conn, client) in it.conns {
+        process.links.into_values().for_each(|link| self.break_link(link, 3000));
+        for (conn, client) in process.conns {
             self.at_in_order(client, 100, Event::ToClient { client, conn, bytes: None });
         }
     }
@@ -253,20 +257,20 @@ impl World {
         self.at(after, Event::Proxy(ProxyEvent::Fault));
         let (proxy, until) =
             (self.rng.index(self.options.proxies), self.now + self.rng.delay(200_000, 4_000_000));
-        let Some(it) = &mut self.proxies.all[proxy] else { return };
+        let Some(process) = &mut self.proxies.all[proxy] else { return };
         let what = match self.rng.below(22) {
             0 => {
                 self.proxy_dies(proxy);
                 "proxy killed"
             }
             1 => {
-                it.stops = true;
+                process.stops = true;
                 self.put_proxy(proxy, Input::Stop);
                 "proxy asked to stop"
             }
-            // It could pass on an acknowledgement after the checkers were told which ones are given up.
+            // A paused proxy could forward an acknowledgement after the checkers were told which commits are discarded.
             2..=4 if !self.options.gives_up => {
-                it.stalled_until = it.stalled_until.max(until);
+                process.stalled_until = process.stalled_until.max(until);
                 "proxy paused"
             }
             16..=19 => {
@@ -289,7 +293,7 @@ impl World {
             kind => {
                 let ways = [0..1, 1..2, 0..2][kind as usize % 3].clone();
                 for (_, link) in
-                    it.links.iter().filter(|(node, _)| **node == it.followed || kind > 12)
+                    process.links.iter().filter(|(node, _)| **node == process.followed || kind > 12)
                 {
                     let wire = self.proxies.wires.get_mut(link).expect("every link has a wire");
                     wire.free[ways.clone()].iter_mut().for_each(|free| *free = until.max(*free));
@@ -301,14 +305,14 @@ impl World {
         World::add(&mut self.faults, what, 1);
     }
 
-    /// The proxy reaches no node for this time.
+    /// Cuts the proxy off from all nodes for `us` microseconds.
     pub(super) fn keep_proxy_away(&mut self, proxy: usize, us: u64) {
         let Some(running) = &mut self.proxies.all[proxy] else { return };
         running.away_until = self.now + us;
         running.links.clone().into_values().for_each(|link| self.break_link(link, 3000));
     }
 
-    /// All proxies process what has arrived, so that none passes on an acknowledgement later.
+    /// Lets all proxies process what has arrived, so that none forwards an acknowledgement later.
     pub(super) fn let_proxies_finish(&mut self) {
         for proxy in 0..self.options.proxies {
             if let Some(running) = &mut self.proxies.all[proxy] {
@@ -325,27 +329,28 @@ impl World {
     }
 
     fn wake_proxy_at(&mut self, proxy: usize, at: u64) {
-        let it = self.running(proxy);
-        let at = at.max(it.stalled_until);
-        if at < it.wake_at {
-            it.wake_at = at;
+        let process = self.running(proxy);
+        let at = at.max(process.stalled_until);
+        if at < process.wake_at {
+            process.wake_at = at;
             self.at(at - self.now, Event::Proxy(ProxyEvent::Wake(proxy)));
         }
     }
 
     fn wake_proxy(&mut self, proxy: usize) {
         let (now, mut out) = (Now { mono_us: self.now, wall_us: 0 }, Vec::new());
-        let Some(it) = self.proxies.all[proxy].as_mut().filter(|it| it.wake_at == now.mono_us)
+        let Some(process) =
+            self.proxies.all[proxy].as_mut().filter(|process| process.wake_at == now.mono_us)
         else {
             return;
         };
-        it.wake_at = u64::MAX;
-        it.core.set_boot_time_us(now.mono_us);
-        it.inbox.drain(..).for_each(|input| it.core.step(now, input, &mut out));
-        if it.core.deadline() <= now.mono_us {
-            it.core.step(now, Input::Tick, &mut out);
+        process.wake_at = u64::MAX;
+        process.core.set_boot_time_us(now.mono_us);
+        process.inbox.drain(..).for_each(|input| process.core.step(now, input, &mut out));
+        if process.core.deadline() <= now.mono_us {
+            process.core.step(now, Input::Tick, &mut out);
         }
-        let next = it.core.deadline().max(self.now + 20);
+        let next = process.core.deadline().max(self.now + 20);
         self.wake_proxy_at(proxy, next);
         for action in out {
             if self.proxies.all[proxy].is_some() {
@@ -393,7 +398,7 @@ impl World {
                 self.send_on_link(link, Direction::ToNode, message);
             }
             Action::LinkClose { link, reason } => self.close_link(link, &reason),
-            // Its list has all hosts.
+            // The proxy's list of nodes already has all hosts.
             Action::Connect { .. } => {}
             Action::StartAgain { .. } => self.hand_over(proxy),
             Action::Exit { .. } => self.proxy_dies(proxy),
@@ -405,7 +410,7 @@ impl World {
         // The client may have hung up, and have another connection by now.
         let got_root_oid =
             self.book.homes.iter().any(|home| home.conn == conn && home.got_root_oid);
-        let is = |it: CloseReason| it.to_string() == reason;
+        let is = |expected: CloseReason| expected.to_string() == reason;
         let may_be_forgotten = self.options.forgets_proxies
             || self.options.gives_up
             || self.options.rescue
@@ -453,9 +458,9 @@ impl World {
 
     fn note_follow(&mut self, proxy: usize, link: LinkId, id: Option<u64>) {
         let (node, _) = self.proxies.wires[&link].node;
-        let it = self.running(proxy);
-        (it.id, it.followed) = (id.unwrap_or(it.id), node);
-        for client in Vec::from_iter(it.conns.values().copied()) {
+        let process = self.running(proxy);
+        (process.id, process.followed) = (id.unwrap_or(process.id), node);
+        for client in Vec::from_iter(process.conns.values().copied()) {
             self.count(match self.clients[client].waits_for().split('(').next() {
                 Some("Oids") => "proxy moves in a request for oids",
                 Some("Load") => "proxy moves in a load",
@@ -491,7 +496,10 @@ impl World {
             return;
         }
         let begins = wire.free[way as usize].saturating_sub(self.now).max(self.rng.delay(30, 5000));
-        let takes = self.options.physics.map_or(0, |it| us(message.encoded_len() as u64, it.line));
+        let takes = self
+            .options
+            .physics
+            .map_or(0, |physics| us(message.encoded_len() as u64, physics.line));
         wire.free[way as usize] = self.now + begins + takes;
         for part in 0..takes / PART_US {
             self.at(
@@ -529,7 +537,7 @@ impl World {
         self.break_link(link, 3000);
     }
 
-    /// What is on its way to the node still arrives, perhaps after the proxy has moved.
+    /// Breaks a link. Messages in flight to the node still arrive, perhaps after the proxy has moved to another node.
     fn break_link(&mut self, link: LinkId, noticed_us_max: u64) {
         let wire = self.proxies.wires.get_mut(&link).expect("every link has a wire");
         wire.is_broken = true;
@@ -543,7 +551,12 @@ impl World {
     }
 
     pub(super) fn break_links_of(&mut self, node: usize, power: bool) {
-        let links = self.proxies.all.iter().flatten().filter_map(|it| it.links.get(&node).copied());
+        let links = self
+            .proxies
+            .all
+            .iter()
+            .flatten()
+            .filter_map(|process| process.links.get(&node).copied());
         for link in Vec::from_iter(links) {
             self.break_link(link, if power { 2_000_000 } else { 3000 });
         }
@@ -556,13 +569,13 @@ impl World {
             message.map_or(Input::LinkClosed { link }, |message| Input::Link { link, message });
         match (way, &mut self.proxies.all[proxy]) {
             (Direction::ToNode, _) if node_lives => self.put(node, input),
-            (Direction::ToProxy, Some(it))
-                if it.life == life
-                    && it.links.get(&node) == Some(&link)
+            (Direction::ToProxy, Some(process))
+                if process.life == life
+                    && process.links.get(&node) == Some(&link)
                     && (ends || node_lives) =>
             {
                 if ends {
-                    it.links.remove(&node);
+                    process.links.remove(&node);
                 }
                 self.put_proxy(proxy, input);
             }
@@ -572,12 +585,13 @@ impl World {
 
     // ---- clients ----
 
-    /// Returns false if the proxy does not listen.
+    /// Connects a client to a proxy. Returns false if the proxy does not listen.
     pub(super) fn connect_to_proxy(&mut self, proxy: usize, client: usize, conn: u64) -> bool {
-        let Some(it) = self.proxies.all[proxy].as_mut().filter(|it| !it.stops) else {
+        let Some(process) = self.proxies.all[proxy].as_mut().filter(|process| !process.stops)
+        else {
             return false;
         };
-        it.conns.insert(conn, client);
+        process.conns.insert(conn, client);
         self.put_proxy(
             proxy,
             Input::ClientOpened { conn: ConnId(conn), access: Default::default() },
@@ -597,8 +611,8 @@ impl World {
 
     /// Whether this session can still commit.
     pub(super) fn lives_in_proxy(&self, proxy: usize, conn: u64) -> bool {
-        let lives = |it: &ProxyProcess| {
-            it.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&it.id)
+        let lives = |process: &ProxyProcess| {
+            process.conns.contains_key(&conn) && !self.proxies.forgotten.contains(&process.id)
         };
         !self.options.gives_up
             && !self.options.rescue

@@ -1,7 +1,7 @@
-//! Checks RecoversAsSaid: where a status says that a node recovers automatically, it does.
+//! Checks RecoversAsSaid: if a status says that a node recovers automatically, the node does recover.
 //!
-//! When the faults have ended, every running node is asked for its status until none says so any more. Nobody types a
-//! command meanwhile. This is also done in runs that end without a master.
+//! When the faults have ended, every running node is asked for its status until no status says so any more. No
+//! administrator runs a command meanwhile. This is also done in runs that end without a master.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use serde_json::Value;
 use super::World;
 
 const PROMISE: &str = "recovers automatically";
-/// A node that has lost its data counts again within a minute. In microseconds.
+/// Time limit for the recovery, in microseconds. A node that has lost its data counts again within a minute.
 const WITHIN_US: u64 = 90_000_000;
 const ASK_EVERY_US: u64 = 500_000;
 
-/// The requests for a status in this round, each with the promise in its answer, or an empty text. None: no answer yet.
+/// This round's status requests, each with the line of its answer that has `PROMISE`, or "". `None`: no answer yet.
 pub(super) type Promises = BTreeMap<u64, Option<String>>;
 
 impl World {

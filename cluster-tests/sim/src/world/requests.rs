@@ -13,7 +13,7 @@ const RESTART_PERMILLE: u64 = 300;
 /// The longest time until one direction between two nodes is connected after that restart, in microseconds.
 const DIAL_US_MAX: u64 = 300_000;
 
-/// A request, and the process that has it.
+/// An unanswered request, and the process that received it.
 pub(super) struct OpenRequest {
     node: usize,
     life: u64,
@@ -28,7 +28,7 @@ impl World {
         }
     }
 
-    /// The cluster is healthy now. So it must answer all open requests, also those that were made during the faults.
+    /// Checks that the now healthy cluster answers all open requests, including those made during the faults.
     pub(super) fn check_answered(&mut self) {
         let end = self.now + ANSWERED_WITHIN_US;
         let is_owed = |world: &World, open: &OpenRequest| {
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    /// A node of the healthy cluster is restarted, and is asked while its connections come up one by one.
+    /// Restarts a node of the healthy cluster, and sends it requests while its connections come up one by one.
     pub(super) fn last_restart(&mut self) {
         let (nodes, all_well) = (self.hosts.len(), self.hosts.iter().all(|host| !host.damaged));
         let node = self.rng.index(nodes);

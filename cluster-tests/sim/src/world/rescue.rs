@@ -1,11 +1,11 @@
-//! A majority of the disks is lost at a random moment, and a new cluster begins with the one that has most.
+//! A majority of the disks is lost at a random time, and a new cluster is created from the most advanced disk.
 //!
-//! The choice of that disk, the loss and the decision are those of `ctl rescue`. The disk has every commit, so all properties must hold
-//! across the rescue. Other nodes come back with empty disks, or with their old ones. The faults continue meanwhile, also during the
-//! start that carries the rescue out.
+//! The choice of that disk, the loss and the decision are computed as in `ctl rescue`. The disk has every commit, so
+//! all properties must hold across the rescue. Other nodes come back with empty disks, or with their old ones. The
+//! faults continue meanwhile, also during the start that carries the rescue out.
 //!
-//! With `Options::gives_up`, the disk is behind. Then exactly the commits that it lacks may be lost. Earlier sessions are checked against
-//! the old history, and later ones against the new one.
+//! With `Options::gives_up`, the disk is behind. Then exactly the commits missing from it may be lost. Earlier sessions
+//! are checked against the old history, and later ones against the new history.
 
 use packmaster_core::datadir::survivor::Survivor;
 use packmaster_core::datadir::survivors::{Consent, Survivors};
@@ -17,7 +17,8 @@ use packmaster_proto::admin::admin_request::Verb;
 use super::World;
 use crate::faults::Fault;
 
-/// Fewer than `ctl rescue` leaves unused: each oid takes space in later bases, which are fetched in very small blocks here.
+/// Number of oids that a rescue skips. It is less than in `ctl rescue`: each oid takes space in later bases, which are
+/// fetched in very small blocks here.
 const OIDS_AHEAD: u64 = 1 << 14;
 
 impl World {
@@ -28,7 +29,7 @@ impl World {
         self.until(self.now + 2_000_000, |_| false);
     }
 
-    /// Returns how many acknowledged commits are given up.
+    /// Discards the commits that `node` is missing from the checkers' history. Returns how many were acknowledged.
     fn give_up_what_lacks(&mut self, node: usize, has_all: usize) -> u64 {
         let (_, old) = self.ledger.current(has_all).expect("it has a file");
         self.judge_copies(old);
@@ -54,7 +55,7 @@ impl World {
         Survivors::of(nodes.map(read).collect())
     }
 
-    /// Beside a witness: the master continues alone, and fails. Its disk returns after the other data node has taken over.
+    /// With a witness: the master continues alone, and fails. Its disk returns after the other data node took over.
     pub(super) fn lose_master_and_accept(&mut self) {
         self.cut_off(0, 0..2);
         let Some(lost) = self.ledger.master().filter(|_| self.ledger.has_begun()) else { return };
@@ -63,8 +64,8 @@ impl World {
         self.dies(lost, true, 1000);
         self.until(self.now + 2_000_000, |_| false);
         if self.ledger.is_alone(lost)
-            && self.ledger.current(lost).map(|it| it.0)
-                == self.ledger.current(transfer_target).map(|it| it.0)
+            && self.ledger.current(lost).map(|current| current.0)
+                == self.ledger.current(transfer_target).map(|current| current.0)
         {
             self.give_up_what_lacks(transfer_target, lost);
             self.ledger.is_given_up(lost);
@@ -117,12 +118,12 @@ impl World {
         self.hosts.iter().for_each(|host| host.medium.lock().unmount());
     }
 
-    /// Types `ctl rescue apply` for the disk of `chosen`. Of the other disks, a minority is left.
+    /// Simulates `ctl rescue apply` on the disk of `chosen`. Of the other disks, a minority is left.
     fn rescue(&mut self, chosen: usize, has_most: usize) {
         let nodes = self.hosts.len();
         let others: Vec<usize> = (0..nodes).filter(|node| *node != chosen).collect();
         let (old, wiped) = others.split_at(self.rng.index(nodes.div_ceil(2)));
-        // Old disks need not be at hand.
+        // The administrator may not have all old disks at hand.
         let compared = &old[..self.rng.index(old.len() + 1)];
         let remains = self.remains([chosen].into_iter().chain(compared.iter().copied()));
         let survivor = &remains.survivors[0];
@@ -135,7 +136,7 @@ impl World {
         ));
         if self.options.gives_up {
             let lost = self.give_up_what_lacks(chosen, has_most);
-            // The other figures say that more may be lost.
+            // A figure that is not a plain number means that more may be lost.
             if let Ok(typed) = figure.parse::<u64>() {
                 assert!(
                     lost <= typed,

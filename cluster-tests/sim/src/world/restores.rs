@@ -1,5 +1,5 @@
-//! An administrator who restores earlier states at random while the faults go on, and the shells of the nodes, which take their turns
-//! for an archive. The archive is only the number of its newest generation.
+//! An administrator who restores earlier states at random while the faults continue, and the nodes' shells, which take
+//! their turns for an archive. The simulated archive consists only of the number of its newest generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,10 @@ use super::host::Clocks;
 use super::{Event, World};
 use crate::parse::{Hash, Kind, Tx};
 
-/// The number of all requests of the shells, between those of administrators and of copiers.
+/// The request number that all shells use. It lies between the numbers of administrators and those of copiers.
 pub(super) const TURN: u64 = 1 << 39;
 const TURN_EVERY_US: u64 = 200_000;
-/// The clocks of the hosts differ by 5 s, and a node tolerates as much again.
+/// How far a commit's time may be ahead: the hosts' clocks differ by 5 s, and a node tolerates as much again.
 const AHEAD_US_MAX: u64 = 11_000_000;
 const REPLACED_WITHIN_US: u64 = 10_000_000;
 
@@ -28,7 +28,7 @@ pub(super) struct Restorer {
     orders: BTreeMap<usize, ArchiveOrders>,
     /// The newest generation that the archive has.
     archived: u64,
-    /// `keep.bytes` was asked for, to which the files for the archive yield.
+    /// Whether `keep.bytes` was ever requested. That limit may remove files that the archive still needs.
     pub(super) is_limited: bool,
     /// The store does not answer.
     is_stalled: bool,
@@ -70,7 +70,7 @@ impl World {
         self.ask(by, Verb::Restore(Restore { source: Some(source), ..Default::default() }));
     }
 
-    /// `ctl restore` takes a restore back from the file of the generation before it. No run lasts a day.
+    /// Checks that nodes keep the generation before each restore, which can undo it for a day. No run lasts that long.
     fn check_ways_back(&mut self) {
         let states = self.ledger.past_states();
         let is_restore = |pair: &&[(&Tx, &Tx)]| {
@@ -177,7 +177,7 @@ impl World {
             .insert(node, ArchiveOrders::decode(&reply.data[..]).expect("parse the orders"));
     }
 
-    /// In the healthy cluster, one node is the archiver, and another one takes over when it dies.
+    /// Checks that the healthy cluster has exactly one archiver, and that another node takes over when it dies.
     pub(super) fn last_archiver(&mut self) {
         if !self.options.restores
             || self.hosts.len() == 1

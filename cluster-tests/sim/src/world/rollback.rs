@@ -1,7 +1,7 @@
-//! All disks are put back to an earlier moment, while the proxies and their clients live on.
+//! All disks are rolled back to an earlier point in time, while the proxies and their clients keep running.
 //!
-//! The history up to the rollback is judged at once. Afterwards the ledger knows only what the disks have. A session that survives may
-//! see its old cache for a while, so what it sees is not judged any more. What it commits is, and so is every later session.
+//! The history up to the rollback is checked at once. Afterwards the ledger knows only what the disks have. A surviving
+//! session may see its old cache for a while, so its reads are no longer checked. Its commits and later sessions are.
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{Pack, PackVerb, Promote};
@@ -11,7 +11,7 @@ use crate::disk::Image;
 use crate::{judge as history, oids};
 
 impl World {
-    /// Takes snapshots of all disks at one moment, runs on for a while, and puts them back.
+    /// Takes simultaneous snapshots of all disks, runs for a while, and rolls the disks back to the snapshots.
     pub(super) fn roll_all_back(&mut self) {
         let nodes = self.hosts.len();
         if self.ledger.tags.is_empty() || (0..nodes).any(|node| self.ledger.current(node).is_none())
@@ -75,7 +75,7 @@ impl World {
         World::add(&mut self.sometimes, "acknowledged commit given up", lost);
     }
 
-    /// Some proxies return only when the new history has grown past their positions, perhaps through packs.
+    /// Keeps some proxies disconnected until the new history has grown past their positions, perhaps through packs.
     fn keep_proxies_away(&mut self) {
         for proxy in 0..self.options.proxies {
             let away_us = [0, 1_500_000, 4_000_000][self.rng.index(3)];

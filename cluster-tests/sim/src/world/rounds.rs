@@ -14,7 +14,7 @@ use super::proxies::Direction;
 use super::words::describe;
 use super::{Event, World, copies};
 
-/// Of 1,000 inputs, this many are the last ones of their round although more wait.
+/// Of 1,000 inputs, this many end their round although more inputs are waiting.
 const ROUND_ENDS_PERMILLE: u64 = 200;
 
 impl World {

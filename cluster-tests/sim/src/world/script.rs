@@ -54,7 +54,7 @@ const CHANGES_MAX: u32 = 1_000_000;
 const PATIENCE_US: u64 = 25_000_000;
 /// Time for clients to finish and leave. A client of a node that is cut off does not finish.
 const REST_US: u64 = 500_000;
-/// Down until the script starts the node again.
+/// A downtime so long that it lasts until the script starts the node again.
 const FOR_NOW_US: u64 = 1 << 40;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,7 +73,7 @@ pub enum Step {
     Arm,
     /// One client on each node commits until this many more commits were acknowledged. Then the clients leave.
     Commits(u64),
-    /// The same, but the clients continue.
+    /// Like `Commits`, but the clients keep committing.
     Busy(u64),
     /// The clients leave.
     Rest,
@@ -105,9 +105,9 @@ pub enum Step {
     Hold(MessageKind),
     /// Waits until a message was held back.
     SomeHeld,
-    /// Ends the holding. The messages that were held back arrive first.
+    /// Stops holding messages back. The held messages arrive first.
     Release,
-    /// Ends the holding. The messages that were held back are lost.
+    /// Stops holding messages back. The held messages are lost.
     Drop,
     /// Sets durability to `local`.
     Local,
@@ -145,7 +145,7 @@ pub(super) struct Run {
     changes: Vec<u32>,
     crash: Option<CrashAt>,
     happened: bool,
-    /// The fate of this crash has the same outcome as another one, so the run is given up.
+    /// The crash has the same outcome as one with another `fate`, so the run is abandoned.
     moot: bool,
     away: Option<usize>,
     generation: u64,
@@ -167,7 +167,7 @@ pub struct Scripted {
     pub violation: Option<String>,
     /// Number of changes on each node's disk while the script was armed.
     pub changes: Vec<u32>,
-    /// Whether the crash happened and its fate had an outcome of its own.
+    /// Whether the crash happened, and its outcome differed from those of the other fates.
     pub crashed: bool,
     pub counts: std::collections::BTreeMap<&'static str, u64>,
     trace: Trace,
@@ -193,7 +193,7 @@ fn run_on(script: &Script, seed: u64, crash: Option<CrashAt>, lying: bool) -> Sc
     let trace = Trace::new(std::env::var("SIM_ECHO").is_ok());
     let begins = |act| script.steps.first() == Some(&Step::Fork(act));
     let nodes = if begins(Act::Five) { 5 } else { 3 };
-    // The usual distance would take most of the time of these runs.
+    // The default compaction interval would take most of the time of these runs.
     let compact_every = script.steps.contains(&Step::Compacted).then_some(COMPACT_EVERY);
     let spares = usize::from(begins(Act::MembersChange));
     let usual = Options::default();
@@ -391,7 +391,7 @@ impl World {
         }
     }
 
-    /// Cuts both directions, until the script ends that.
+    /// Cuts both directions, until the script reconnects the nodes.
     fn cut_between(&mut self, node: usize, other: usize) {
         self.cut((node, other), FOR_NOW_US);
         self.cut((other, node), FOR_NOW_US);

@@ -1,4 +1,4 @@
-//! A long period of narrow lines, after all other faults are healed.
+//! A long period of throttled network links, after all other faults are healed.
 //!
 //! A client stores a transaction that takes longer to send than several elections last. When the master has it on its
 //! disk, the master's process is killed and restarted at once, and only a majority of the nodes is running. So no other
@@ -10,9 +10,9 @@ use crate::client::Client;
 
 /// Rate of each lane, in bytes per second.
 const BYTES_PER_S: u64 = 12_000;
-/// Time that the large commit takes on such a line, in microseconds.
+/// Time that the large commit takes on such a lane, in microseconds.
 const TAKES_US: u64 = 9_000_000;
-/// Additional time for failure detection, elections, probes, and other messages on the line.
+/// Additional time for failure detection, elections, probes, and other messages on the link.
 const BESIDES_US: u64 = 6_000_000;
 /// Time between two restarts of the master: longer than an election, and shorter than the commit.
 const RESTART_US: u64 = 2_500_000;

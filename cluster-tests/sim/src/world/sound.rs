@@ -1,11 +1,11 @@
 //! SoundIsEnough: damage to the data files of all nodes, or to the disk of the only voter, and what must follow.
 //!
-//! This module computes from the disks which files are *restorable*: each damaged byte is sound in another file that has
-//! the same history there, or is the only flipped bit of a short transaction. If enough voters have such a file, the
-//! cluster must become healthy by itself.
+//! This module computes from the disks which files can be reconstructed (are *restorable*): each damaged byte is intact
+//! in another file that has the same history there, or is the only flipped bit of a short transaction. If enough voters
+//! have such a file, the cluster must become healthy by itself.
 //!
-//! Otherwise the faults end, and the status decides. If it says that the cluster is healthy or recovers automatically, the
-//! run ends as usual, and so that must be true. If not, it must name the damage and a way on, and no byte may be gone.
+//! Otherwise the faults end, and the status decides. If it says that the cluster is healthy or recovers automatically,
+//! the usual final checks verify that. If not, it must name the damage and a remedy, and no byte may be gone.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,21 +20,21 @@ use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 use crate::parse;
 
-/// Time after the faults within which damaged files are restored, in microseconds.
+/// Time after the faults within which damaged files must be reconstructed, in microseconds.
 const RESTORED_WITHIN_US: u64 = 30_000_000;
 /// Time after the faults until the status must say what is wrong.
 const SAYS_WITHIN_US: u64 = 12_000_000;
 /// For how long the other data node is cut off from a master that is to be the only voter.
 const ALONE_US: u64 = 5_000_000;
-/// In a longer transaction, no flipped bit is found without a copy.
+/// Length of the longest transaction in which a flipped bit can be found without a copy, in bytes.
 const SHORT_BYTES_MAX: usize = 16 << 10;
-/// Commands that help a cluster which cannot help itself.
+/// The commands that a status may suggest when the cluster cannot recover by itself.
 const WAYS_ON: [&str; 3] = ["shelf repair", "--accept-loss", "ctl rescue show"];
 
 /// What the checks of this module remember.
 #[derive(Default)]
 pub(super) struct Soundness {
-    /// Files were damaged, and enough of them are restorable.
+    /// Files were damaged, and enough of them can be reconstructed.
     is_enough: bool,
     /// For each node with a damaged file, the last bytes of that file.
     ends: BTreeMap<usize, Vec<u8>>,
@@ -46,7 +46,7 @@ pub(super) struct Soundness {
 /// A data file before the damage, and the damage.
 pub(super) struct DataFile {
     bytes: Vec<u8>,
-    /// What one hash covers: the base with its seal, and then each complete transaction.
+    /// The ranges that one hash each covers: the base with its seal, and then each complete transaction.
     units: Vec<Range<usize>>,
     seal_at: usize,
     /// The flipped bits of each damaged byte.
@@ -103,7 +103,7 @@ impl World {
     pub(super) fn damage_all(&mut self) -> bool {
         let Some(mut files) = self.data_files() else { return false };
         let base = |file: &DataFile| file.bytes[file.units[0].clone()].to_vec();
-        // A hole in unsynced data is further damage, which no other file need have sound.
+        // A hole in unsynced data is further damage, and no other file need have these bytes intact.
         let may_have_hole =
             |file: &DataFile| file.last().end < file.bytes.len() && matches!(self.loss, Loss::Any);
         if files.iter().any(|file| base(file) != base(&files[0]) || may_have_hole(file)) {
@@ -132,7 +132,7 @@ impl World {
         true
     }
 
-    /// `before`: the place that was chosen last, in this file or another one. With `is_common`, it is chosen again.
+    /// Chooses an offset to damage. `before` is the last choice, in this file or another; `is_common` repeats it.
     fn choose_place(&mut self, file: &DataFile, before: Option<usize>, is_common: bool) -> usize {
         let (last, seal_end) = (file.last(), file.units[0].end);
         let before = before.filter(|at| *at < last.end);
@@ -151,7 +151,7 @@ impl World {
         range.start + self.rng.index(range.len())
     }
 
-    /// Carries the damage out.
+    /// Applies the chosen bit flips to the disks.
     pub(super) fn spoil(&mut self, files: &[DataFile]) {
         self.soundness.ends.clear();
         for (node, file) in files.iter().enumerate().filter(|(_, file)| !file.flips.is_empty()) {
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Whether the voters with restorable files can elect a master.
+    /// Whether the voters whose files can be reconstructed suffice to elect a master.
     pub(super) fn are_enough_restorable(&self, files: &[DataFile]) -> bool {
         let restorable: Vec<usize> =
             (0..files.len()).filter(|node| files[*node].is_restorable(files)).collect();
@@ -185,7 +185,7 @@ impl World {
         2 * restorable.len() > files.len()
     }
 
-    /// No other disk is damaged until the cluster has healed. If it need not heal, the faults end now.
+    /// Prevents further disk damage until the cluster has healed. Without `must_heal`, the faults end now.
     pub(super) fn expect_healing(&mut self, must_heal: bool) {
         self.fragile = true;
         self.soundness.is_enough = must_heal;
@@ -211,7 +211,7 @@ impl World {
         self.inject(&fault);
     }
 
-    /// A bit has flipped on the disk of a node that may be the only voter. `before`: the data files until then.
+    /// Notes a flipped bit on the disk of a node that may be the only voter. `before`: the data files before the flip.
     pub(super) fn on_sole_voter_rotten(&mut self, node: usize, before: Option<Vec<DataFile>>) {
         let Some(mut files) = before else { return self.expect_healing(false) };
         let disk_state = self.hosts[node].medium.lock();
@@ -223,7 +223,7 @@ impl World {
         self.expect_healing(is_enough);
     }
 
-    /// After the faults: checks that the nodes restore their files, if enough bytes are sound.
+    /// Checks after the faults that the nodes reconstruct their files, if enough bytes are intact.
     pub(super) fn check_restored(&mut self) {
         if !self.soundness.is_enough {
             return;
@@ -236,13 +236,13 @@ impl World {
         );
     }
 
-    /// After damage that the cluster need not heal. Returns whether it says that it does; otherwise checks what it says.
+    /// For damage that need not heal: whether the status says that the cluster heals. If not, checks its advice.
     pub(super) fn says_it_heals(&mut self) -> bool {
         self.mend();
         self.until(self.now + SAYS_WITHIN_US, |_| false);
         let committed = self.ledger.committed_top.map_or(0, |(seq, _)| seq);
         if let Some(node) = (0..self.hosts.len()).find(|node| self.ledger.says(*node).is_master) {
-            // Its own disk may be behind those of its slaves for a moment.
+            // The master's own disk may briefly be behind those of its slaves.
             let has_all = |world: &mut World| world.ledger.last_seq(node) >= committed;
             assert!(
                 self.until(self.now + SAYS_WITHIN_US, has_all),

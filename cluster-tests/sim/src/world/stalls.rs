@@ -2,18 +2,18 @@
 
 use super::{Event, World};
 
-/// Time in which the cluster comes to rest, and pulses are measured, in microseconds.
+/// Time for the cluster to settle and for pulses to be measured, in microseconds.
 const CALM_US: u64 = 1_500_000;
-/// A master that was punctual is fenced within this time, in microseconds.
+/// A stalled master whose pulses were punctual is fenced within this time, in microseconds.
 const NOTICED_US: u64 = 250_000;
-/// A stall that is too short for an election, and one that only a master with punctual pulses is replaced for.
+/// Two stalls: one is too short for an election, and one causes an election only if the master's pulses were punctual.
 const STALLS_US: [u64; 2] = [120_000, 300_000];
 
-/// Time after which a stall is forgotten; within which an idle master that is asked is fenced; and of a stall just longer than that.
+/// Three times: until a stall is forgotten, until an idle master that is asked is fenced, and a slightly longer stall.
 const FORGOTTEN_US: u64 = 10_000_000;
 const ASKED_US: u64 = 120_000;
 const SHORT_STALL_US: u64 = 125_000;
-/// After so many short stalls, no further one causes an election.
+/// After this many short stalls, further ones must cause no election.
 const SHORT_STALLS: usize = 12;
 
 impl World {

@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::physics::LARGE_BYTES;
 
 const FAST_CLIENTS: u64 = 4;
-/// Attempts before a client counts as starving, and some more in which its reservations grow.
+/// The attempts until a client counts as starving, plus some more in which its reservations grow.
 const ATTEMPTS_MAX: u64 = 16;
 /// Time for these attempts, in microseconds.
 const ATTEMPTS_US: u64 = 60_000_000;
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// The client fails again, perhaps often enough for a reservation. Then it stops after a sync.
+    /// Lets the slow client conflict again, perhaps often enough for a reservation, and then hang after a sync.
     fn hang(&mut self, slow: usize, fast: &[usize]) {
         let begun = self.clients[slow].commits_begun() + self.rng.between(1, 4);
         self.until(self.now + ATTEMPTS_US, |world| {
@@ -67,7 +67,7 @@ impl World {
             client.commits_begun() >= begun && client.awaits_sync()
         });
         self.until(self.now + ATTEMPTS_US, |world| world.clients[slow].is_idle());
-        // Its next turn does not come.
+        // This cancels the client's next turn.
         self.clients[slow].turn += 1;
         let stored =
             |world: &World| fast.iter().map(|nth| world.clients[*nth].commits_here).sum::<u64>();

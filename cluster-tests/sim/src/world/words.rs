@@ -69,7 +69,7 @@ pub(super) fn words(message: &PeerMessage) -> Option<String> {
             report.epoch,
             report.position.as_ref().map(|p| (p.generation, tip(&p.tip))),
             report.next_generation,
-            report.quarantined.as_ref().map_or("", |it| &it.why)
+            report.quarantined.as_ref().map_or("", |quarantine| &quarantine.why)
         ),
         Message::FetchReply(reply) => {
             format!("fetch reply {} at {}: {} bytes", reply.id, reply.offset, reply.data.len())

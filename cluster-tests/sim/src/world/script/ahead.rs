@@ -1,7 +1,7 @@
-//! Scripts about a master that had written more than the next one, and lost it.
+//! Scripts about a master that had written more than its successor, and loses these transactions.
 //!
-//! * `LONGER_FORK`: it takes part in an election before it has cut its file back.
-//! * `TOLD_AHEAD`: its client was told of these transactions before a commit. The next master has others at their seqs.
+//! * `LONGER_FORK`: the old master takes part in an election before it has cut its file back.
+//! * `TOLD_AHEAD`: its client learns of these transactions before a commit. The next master has others at their seqs.
 
 use super::forks::Act;
 use super::{FOR_NOW_US, MessageKind, Script, Step, Who};
@@ -13,7 +13,7 @@ const LONGEST_IS_OLDER: &str = "the longest file in an election is of an older e
 /// Counted when a commit waits behind several others that only the master has.
 const BEHIND_OTHERS: &str = "a client commits behind transactions that will be lost";
 
-/// With all rules kept, the shorter file of the newer epoch counts.
+/// Expected outcome: the election prefers the shorter file of the newer epoch.
 pub const LONGER_FORK: Script = {
     use Step::*;
     Script {
@@ -39,7 +39,7 @@ pub const LONGER_FORK: Script = {
     }
 };
 
-/// With all rules kept, the commit is in conflict with those of the new master's client.
+/// Expected outcome: the commit conflicts with those of the new master's client.
 pub const TOLD_AHEAD: Script = {
     use Step::*;
     Script {
@@ -73,7 +73,7 @@ impl World {
         self.script().away = Some(new);
     }
 
-    /// Three further clients of the master change a counter each. Then its own client changes another one.
+    /// Three more clients of the master change a counter each. Then the master's usual client changes another counter.
     pub(super) fn commit_behind_others(&mut self) {
         let master = self.who(Who::Master);
         let before = self.ledger.last_seq(master);

@@ -21,7 +21,7 @@ const REPEATED_US: u64 = 3_000_000;
 /// Counted when the acknowledgement reaches the master after the slave has lost what it acknowledged.
 pub const OLD_ACK: &str = "an acknowledgement of an earlier epoch came late";
 
-/// With all rules kept, the late acknowledgement is ignored.
+/// Expected outcome: the late acknowledgement is ignored.
 pub const LATE_ACK: Script = {
     use Step::*;
     Script {
@@ -31,7 +31,7 @@ pub const LATE_ACK: Script = {
     }
 };
 
-/// With all rules kept, the slave does not believe the number, and can cut the transaction off.
+/// Expected outcome: the slave rejects the position as implausible, and can cut the transaction off.
 pub const FAR_COMMIT: Script = {
     use Step::*;
     Script {

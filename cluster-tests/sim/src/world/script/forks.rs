@@ -1,7 +1,7 @@
 //! Scripts about a commit that only a master has, and about messages that arrive after another history has replaced it.
 //!
-//! * `CUT_ID`: a commit that only one master had is cut off there. The node of its client could not ask the master in
-//!   between. It asks the same process for the commit when that is master again.
+//! * `CUT_ID`: a master cuts off a commit that only it had. Meanwhile, the node of the commit's client cannot reach it.
+//!   That node sends the commit to the same process again when the process is master again.
 //! * `LATE_CUT`: the message that says where two histories differ arrives a second time, when the file already has the
 //!   right history.
 //! * `APPEND_AT_CUT`: an append that was refused arrives a second time, while the slave's disk cuts the file back.
@@ -22,7 +22,7 @@ use crate::world::{Event, World};
 const SLOW: u64 = 40;
 /// Time after the beginning of the cut at which the copies arrive, in microseconds.
 const AT_CUT_US: u64 = 200;
-/// Time in which a question without an answer gets under way, in microseconds.
+/// Time for a request to be sent that will get no answer, in microseconds.
 const ASKED_US: u64 = 200_000;
 /// Counted when the same process is master again while the client still waits for the commit that was cut off there.
 pub const ASKS_AGAIN: &str = "a client waits for a commit that the new master had and has cut off";
@@ -40,7 +40,7 @@ pub enum Act {
     CommitOnLast,
     /// The master's client commits this many times.
     OnMaster(u64),
-    /// The client of the node that is away syncs, and gets no answer.
+    /// The client of the absent node syncs, and gets no answer.
     AsksAway,
     /// Waits until another node has become master and committed something.
     NewMaster,
@@ -72,7 +72,7 @@ pub enum Act {
     CommitBehindOthers,
     /// See `five`.
     FarCommit,
-    /// Makes a node master on which the client that unlinks objects is not.
+    /// Promotes a node other than the one to which the client that unlinks objects is connected.
     MasterElsewhere,
     /// The client that has unlinked an object links it again without loading it.
     LinkUnloaded,
@@ -100,7 +100,7 @@ pub enum Act {
     PackWithoutSpace,
 }
 
-/// With all rules kept, the node that has cut off the commit stores it a second time.
+/// Expected outcome: the node that has cut off the commit stores it a second time.
 pub const CUT_ID: Script = {
     use Step::*;
     Script {
@@ -128,7 +128,7 @@ pub const CUT_ID: Script = {
     }
 };
 
-/// With all rules kept, the repeated message finds nothing to cut.
+/// Expected outcome: the repeated message cuts nothing off.
 pub const LATE_CUT: Script = {
     use Step::*;
     Script {
@@ -153,7 +153,7 @@ pub const LATE_CUT: Script = {
     }
 };
 
-/// With all rules kept, the slave accepts nothing before the cut is done.
+/// Expected outcome: the slave accepts nothing before the cut is done.
 pub const APPEND_AT_CUT: Script = {
     use Step::*;
     Script {
@@ -176,7 +176,7 @@ pub const APPEND_AT_CUT: Script = {
     }
 };
 
-/// With all rules kept, the client waits until it is told that transactions which it saw are lost.
+/// Expected outcome: the client waits until it learns that transactions which it saw are lost.
 pub const SHOWN_ALONE: Script = {
     use Step::*;
     Script {
@@ -203,7 +203,7 @@ pub const SHOWN_ALONE: Script = {
     }
 };
 
-/// With all rules kept, the node's clients load the records that were there before the lost transactions.
+/// Expected outcome: the node's clients load the records from before the lost transactions.
 pub const LOADED_ALONE: Script = {
     use Step::*;
     Script {

@@ -2,9 +2,9 @@
 //!
 //! * `LATE_SEAL`: the seal of a cancelled pack reaches the Raft leader during the next pack of the same epoch. This
 //!   needs five things in order: a master that does not lead Raft, a seal that is delayed, a cancel, a client that
-//!   links garbage again, and a new pack before the old seal arrives. 806 random seeds did not reach it.
+//!   links garbage again, and a new pack before the old seal arrives.
 //! * `LOST_ELSEWHERE`: with durability `local`, the master has the commit of another node's client on its own disk
-//!   only, and dies. 345 random seeds did not show a difference.
+//!   only, and dies.
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{ConfigSet, Pack, PackVerb, Promote};
@@ -27,7 +27,7 @@ pub const SEAL_RELEASED: &str = "a cancelled pack's seal released during the nex
 pub const ALONE_ELSEWHERE: &str =
     "another node's client waits for a commit that only the master has";
 
-/// With all rules kept, the old seal is refused, and the second pack completes with its own seal.
+/// Expected outcome: the old seal is refused, and the second pack completes with its own seal.
 pub const LATE_SEAL: Script = {
     use Step::*;
     Script {
@@ -53,7 +53,7 @@ pub const LATE_SEAL: Script = {
     }
 };
 
-/// With all rules kept, the client gets its answer after the next master has stored the commit.
+/// Expected outcome: the client gets its answer after the next master has stored the commit.
 pub const LOST_ELSEWHERE: Script = {
     use Step::*;
     Script {
@@ -165,7 +165,7 @@ impl World {
         flights.into_iter().for_each(|flight| self.fly(flight));
     }
 
-    /// Loses the messages that were held back.
+    /// Discards the messages that were held back.
     pub(super) fn drop_held(&mut self) {
         self.script().holding = HeldMessages::default();
     }
@@ -183,7 +183,7 @@ impl World {
         self.commit_alone(client);
     }
 
-    /// This client of a slave commits. Waits until the master's disk has the commit.
+    /// Lets `client` commit, and waits until the master's disk has the commit.
     pub(super) fn commit_alone(&mut self, client: usize) {
         self.clients[client].quiet = false;
         self.clients[client].change();

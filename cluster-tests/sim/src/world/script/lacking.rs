@@ -1,4 +1,4 @@
-//! Scripts in which the nodes that run lack something that the cluster has relied on.
+//! Scripts in which the running nodes are missing something that the cluster has relied on.
 //!
 //! * `ELECTED_BEHIND`: the only node that may be master lacks commits.
 //! * `FILE_IS_LOST`: of the two nodes with the last commits, one is down and the other one has lost its file.
@@ -20,7 +20,7 @@ const SLOW: u64 = 400;
 /// Time in which the leader gets an answer that does not wait for a disk, in microseconds.
 const ANSWERED_US: u64 = 15_000;
 
-/// With all rules kept, it fetches them from the node that may not be master.
+/// Expected outcome: the elected node fetches the missing commits from the node that may not be master.
 pub const ELECTED_BEHIND: Script = {
     use Step::*;
     Script {
@@ -40,7 +40,7 @@ pub const ELECTED_BEHIND: Script = {
     }
 };
 
-/// With all rules kept, nobody is elected until the master is back.
+/// Expected outcome: no node is elected until the master is back.
 pub const FILE_IS_LOST: Script = {
     use Step::*;
     Script {
@@ -60,7 +60,7 @@ pub const FILE_IS_LOST: Script = {
     }
 };
 
-/// With all rules kept, the node gives no vote.
+/// Expected outcome: the node that has lost its log does not vote.
 pub const LOG_IS_LOST: Script = {
     use Step::*;
     Script {
@@ -77,7 +77,7 @@ pub const LOG_IS_LOST: Script = {
     }
 };
 
-/// With all rules kept, the leader has not heard of the entry from that node, and does not accuse it.
+/// Expected outcome: the node has not acknowledged the entry, so the leader does not accuse it.
 pub const POWER_FAILS_IN_RAFT: Script = {
     use Step::*;
     Script {

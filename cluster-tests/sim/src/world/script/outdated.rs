@@ -1,8 +1,8 @@
 //! A script about a node that stays quarantined while its master reaches it.
 //!
-//! With random faults, a quarantined node starts again within milliseconds, or another node keeps accusing it. Then other rules
-//! keep it silent. Here only its Raft log is outdated, so only the Raft leader accuses it. Afterwards it hears only the master,
-//! and so does not know whether the others could let it come back.
+//! With random faults, a quarantined node restarts within milliseconds, or another node keeps accusing it. Then other
+//! rules keep it silent. Here only its Raft log is outdated, so only the Raft leader accuses it. Afterwards it hears
+//! only the master, and so does not know whether the others could readmit it.
 
 use packmaster_proto::admin::SetPause;
 use packmaster_proto::admin::admin_request::Verb;
@@ -14,12 +14,12 @@ use crate::world::World;
 const DOWN_US: u64 = 100_000;
 /// Time in which a command reaches every Raft log, in microseconds.
 const AGREED_US: u64 = 300_000;
-/// Longer than an accusation counts, and than a silent node counts as alive, in microseconds.
+/// Time after which an accusation has expired and a silent node no longer counts as alive, in microseconds.
 const FORGOTTEN_US: u64 = 2_000_000;
-/// Counted if the node is still quarantined when its line to the master works again.
+/// Counted if the node is still quarantined when its link to the master works again.
 const STAYS: &str = "a quarantined node hears only the master";
 
-/// With all rules kept, the node answers nothing, and comes back when it hears both other nodes.
+/// Expected outcome: the node answers nothing, and comes back when it hears both other nodes.
 pub const OUTDATED: Script = {
     use Step::*;
     Script {
@@ -41,7 +41,7 @@ pub const OUTDATED: Script = {
     }
 };
 
-/// With all rules kept, the next process is quarantined too, although nobody accuses it.
+/// Expected outcome: the node's next process is quarantined too, although no node accuses it.
 pub const OUTDATED_RESTARTS: Script = {
     use Step::*;
     Script {

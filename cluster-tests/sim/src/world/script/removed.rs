@@ -17,7 +17,7 @@ use crate::world::World;
 /// Counted when the commit with the link is refused.
 const LINK_REFUSED: &str = "a link to an object that a pack drops was refused";
 
-/// With all rules kept, the commit is refused.
+/// Expected outcome: the commit is refused.
 pub const REMOVED_LINKED: Script = {
     use Step::*;
     Script {
@@ -27,7 +27,7 @@ pub const REMOVED_LINKED: Script = {
     }
 };
 
-/// With all rules kept, the commit is refused.
+/// Expected outcome: the commit is refused.
 pub const SEALED_LINKED: Script = {
     use Step::*;
     Script {
@@ -48,7 +48,7 @@ pub const SEALED_LINKED: Script = {
     }
 };
 
-/// With all rules kept, the copy is refused as well.
+/// Expected outcome: the copy of the commit is refused as well.
 pub const REFUSED_AGAIN: Script = {
     use Step::*;
     Script {
@@ -73,7 +73,7 @@ pub const REFUSED_AGAIN: Script = {
     }
 };
 
-/// With all rules kept, the election cancels the pack, and the next one keeps the object.
+/// Expected outcome: the election cancels the pack, and the next pack keeps the object.
 pub const ELECTION_IN_PACK: Script = {
     use Step::*;
     Script {
@@ -98,7 +98,7 @@ pub const ELECTION_IN_PACK: Script = {
     }
 };
 
-/// With all rules kept, the mark is extended, and keeps the object.
+/// Expected outcome: the mark is extended, and keeps the object.
 pub const LINKED_IN_MARK: Script = {
     use Step::*;
     Script {
@@ -121,7 +121,7 @@ pub const LINKED_IN_MARK: Script = {
 };
 
 impl World {
-    /// Waits until a disk has the commit with the link.
+    /// Links the object again, and waits until a disk has that commit.
     pub(super) fn link_in_flight(&mut self) {
         self.clients[HOLDER].link_unloaded();
         self.wait(|world| {
@@ -130,7 +130,7 @@ impl World {
         });
     }
 
-    /// A commit is a message only if its client is not on the master's node.
+    /// Moves the mastership away from the node of `HOLDER`, so that its commits travel as messages between nodes.
     pub(super) fn move_master_from_holder(&mut self) {
         if self.ledger.master() == Some(HOLDER) {
             let to = HOLDER + 1;

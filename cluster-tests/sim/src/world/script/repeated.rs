@@ -14,10 +14,10 @@ use crate::world::World;
 
 /// Time in which a node repeats a request several times, or reports its free space. In microseconds.
 const REPEATED_US: u64 = 3_000_000;
-/// A commit that is so much longer is not repeated without a question, in bytes.
+/// Extra bytes that make a commit so large that a node asks about it before sending it again.
 const LARGE: usize = 3000;
 
-/// With all rules kept, the client gets its answer when the voter is back.
+/// Expected outcome: the client gets its answer when the voter is back.
 pub const ASKED_UNDER_ALL: Script = {
     use Step::*;
     Script {
@@ -27,7 +27,7 @@ pub const ASKED_UNDER_ALL: Script = {
     }
 };
 
-/// With all rules kept, the commit is sent once more.
+/// Expected outcome: the commit is sent again only once.
 pub const QUESTIONS_PILE_UP: Script = {
     use Step::*;
     Script {
@@ -37,7 +37,7 @@ pub const QUESTIONS_PILE_UP: Script = {
     }
 };
 
-/// With all rules kept, no pack begins.
+/// Expected outcome: no pack begins.
 pub const PACK_REQUEST_AGAIN: Script = {
     use Step::*;
     Script {

@@ -1,4 +1,4 @@
-//! Scripts in which a node starts at a moment that random faults hardly ever meet.
+//! Scripts in which a node starts in a situation that random faults hardly ever produce.
 //!
 //! * `BAD_BASE`: with a flipped bit among the objects of a base whose checksums are saved.
 //! * `LOG_IS_LATE`: it hears the other nodes at once, and gets the Raft log only after seconds.
@@ -15,7 +15,7 @@ use crate::world::World;
 
 /// With counters of this length in bytes, the base has several checked blocks of 4 KiB.
 const COUNTER_BYTES: usize = 3000;
-/// In the second block.
+/// Offset of the flipped bit, in the second block.
 const FLIPPED_AT: usize = 6000;
 /// Longer than a silent node counts as alive, in microseconds.
 const SILENT_US: u64 = 1_500_000;
@@ -24,7 +24,7 @@ const SLOW: u64 = 40;
 const WITHOUT_LOG: &str = "a node that hears the others waits for the Raft log";
 const POWER_FAILS: &str = "the last voter lost its power when the other one left";
 
-/// With all rules kept, the block is repaired before anybody reads it.
+/// Expected outcome: the block is repaired before anything reads it.
 pub const BAD_BASE: Script = {
     use Step::*;
     Script {
@@ -34,7 +34,7 @@ pub const BAD_BASE: Script = {
     }
 };
 
-/// With all rules kept, the node takes nothing from the master before it has the log.
+/// Expected outcome: the node accepts nothing from the master before it has the Raft log.
 pub const LOG_IS_LATE: Script = {
     use Step::*;
     Script {
@@ -44,7 +44,7 @@ pub const LOG_IS_LATE: Script = {
     }
 };
 
-/// With all rules kept, the last voter has the removal on its disk by then, and needs nobody's vote.
+/// Expected outcome: the last voter has the removal on its disk by then, and needs no other vote.
 pub const LAST_BUT_ONE_LEAVES: Script = {
     use Step::*;
     Script {
@@ -118,7 +118,7 @@ impl World {
         self.dies(last, true, SILENT_US);
     }
 
-    /// Waits until the removed node has ended.
+    /// Removes a member, and waits until its process has exited.
     fn remove_member(&mut self, node: usize, by: usize) {
         let name = format!("n{}", node + 1);
         let remove = RemoveMember { node: name, force: true, ..RemoveMember::default() };

@@ -10,7 +10,7 @@ use crate::world::{Event, World};
 
 /// This node may never be master.
 pub(super) const NEVER: usize = 2;
-/// Raft leaders are killed up to this many times, until that node leads Raft.
+/// Raft leaders are killed up to this many times, until node `NEVER` leads Raft.
 const TRIES: usize = 30;
 const DOWN_US: u64 = 400_000;
 /// Longer than Raft waits before it elects a leader, in microseconds.
@@ -22,7 +22,7 @@ const AGAIN_US: u64 = 10_000_000;
 /// Counted when the election that the stop causes reaches the process which is being stopped.
 pub const REPORTED_AT_STOP: &str = "a master was asked for its position while it was being stopped";
 
-/// With all rules kept, the stopped node becomes master when it is back.
+/// Expected outcome: the stopped node becomes master when it is back.
 pub const STOPPED: Script = {
     use Step::*;
     Script {
