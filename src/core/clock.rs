@@ -18,11 +18,11 @@ use crate::types::{NodeId, Now};
 
 /// Clocks agree if they differ by at most this. A heartbeat that was delayed looks like a clock that is behind.
 pub const TOLERANCE_US: u64 = 5_000_000;
-/// A jump is believed when the new time has held for as long as the jump, or for this long.
+/// A jump is accepted when the new time has held for as long as the jump, or for this long at most.
 pub const SETTLED_US: u64 = 86_400_000_000;
-/// At a start, the clock is believed up to this long after the last time that is known.
+/// At a start, the clock is trusted if it shows at most this much after the last known time.
 pub const START_GRACE_US: u64 = 3_600_000_000;
-/// For how long the clock in a heartbeat counts.
+/// For how long the clock reading in a heartbeat stays valid.
 const SAMPLE_VALID_MS: u64 = 10_000;
 /// The clocks are compared this often, and at once if this node's has jumped.
 const COMPARE_EVERY_MS: u64 = 100;
@@ -39,7 +39,7 @@ fn agree(one: i64, other: i64) -> bool {
     one.abs_diff(other) <= TOLERANCE_US
 }
 
-/// The time of the transaction after one of `last_us`. Times in a file never decrease.
+/// The time for a transaction whose predecessor has the time `last_us`. Times in a file never decrease.
 ///
 /// A step of exactly one microsecond marks a time that is known to be false (see [`is_marked_false`]).
 fn transaction_time_us(last_us: u64, now_us: u64) -> u64 {
@@ -60,14 +60,14 @@ pub fn is_marked_false(last_us: u64, time_us: u64) -> bool {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct JumpFilter {
     believed: i64,
-    /// The present offset if it is another one, and when it was first seen.
+    /// The clock's present offset if it differs from `believed`, and when it was first seen.
     jump: Option<(i64, Now)>,
     /// The clock has shown the believed time in this process.
     was_seen: bool,
 }
 
 impl JumpFilter {
-    /// `last_known_us` is the newest time from before this process; 0 if there is none.
+    /// Creates the filter at a start. `last_known_us` is the newest time from before this process; 0 if there is none.
     pub fn starting(now: Now, last_known_us: u64) -> JumpFilter {
         let limit = if last_known_us == 0 {
             u64::MAX
@@ -91,7 +91,7 @@ impl JumpFilter {
         }
     }
 
-    /// The time up to which ages are measured: the earlier one of the clock and of what it showed before a jump.
+    /// The time up to which ages are measured: the clock's time, or its time without a recent jump if that is earlier.
     pub fn ages_us(&self, now: Now) -> u64 {
         self.jump.map_or(now.wall_us, |_| now.wall_us.min(wall_us(self.believed, now)))
     }
@@ -106,16 +106,16 @@ pub(crate) struct Clock {
     others: BTreeMap<NodeId, (i64, Now)>,
     /// This node's own clock at the last comparison.
     compared: Option<Now>,
-    /// The clock that counts; None: this node's own.
+    /// The offset of the clock in use; `None` if that is this node's own clock.
     chosen: Option<i64>,
     last_agreed: Option<i64>,
-    /// None until a majority has agreed.
+    /// The jump filter for the agreed time. `None` until a majority has agreed.
     filter: Option<JumpFilter>,
     /// Several clocks have agreed in this process.
     was_confirmed: bool,
     /// Other clocks are known, but no majority agrees.
     is_disputed: bool,
-    /// The last time that the previous process has believed, if it has stored one.
+    /// The last time that the previous process trusted, if it has stored one.
     believed_before_us: Option<u64>,
 }
 
@@ -143,7 +143,7 @@ impl Clock {
         })
     }
 
-    /// `last_us` is the time of this node's newest transaction.
+    /// Compares the voters' clocks, and chooses one to use. `last_us` is the time of this node's newest transaction.
     pub fn compare(&mut self, me: NodeId, voters: &[NodeId], last_us: u64) {
         let (now, own) = (self.own, offset(self.own));
         self.compared = Some(now);
@@ -177,8 +177,8 @@ impl Clock {
         Now { wall_us, ..self.own }
     }
 
-    /// The time of the transaction after one of `last_us`. A node that has not seen another clock since its start lets the
-    /// time stand, since a false time in the future would stay in the file.
+    /// The time for a transaction whose predecessor has the time `last_us`. A node that has not seen another clock
+    /// since its start hardly advances the time, since a false time in the future would stay in the file.
     pub fn next_transaction_us(&self, last_us: u64) -> u64 {
         let is_unchecked = self.last_agreed.is_none() && !self.is_disputed && last_us > 0;
         transaction_time_us(last_us, if is_unchecked { last_us - 1 } else { self.now().wall_us })

@@ -9,24 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Now;
 
-/// Something that is repeated because it may have had no effect: a question, a proposal, a line in the log.
+/// Times the repetition of an action that may have had no effect, such as a request, a proposal or a log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Retry {
     last: Option<Now>,
 }
 
 impl Retry {
-    /// It was done at that time.
+    /// A timer whose action was last done at `now`.
     pub fn since(now: Now) -> Retry {
         Retry { last: Some(now) }
     }
 
-    /// Was it never done, or `after_ms` milliseconds ago or more?
+    /// Whether the action was never done, or at least `after_ms` milliseconds ago.
     pub fn is_due(&self, after_ms: u64, now: Now) -> bool {
         self.last.is_none_or(|last| now.since_ms(last) >= after_ms)
     }
 
-    /// The same; if it is due, the caller does it now.
+    /// Like `is_due`, but also records a due action as done now. The caller must then do it.
     pub fn take(&mut self, after_ms: u64, now: Now) -> bool {
         let due = self.is_due(after_ms, now);
         if due {
@@ -35,12 +35,12 @@ impl Retry {
         due
     }
 
-    /// It is due at once.
+    /// Makes the action due at once.
     pub fn reset(&mut self) {
         self.last = None;
     }
 
-    /// Was it done since it was last reset?
+    /// Whether the action was done since the last reset.
     pub fn was_done(&self) -> bool {
         self.last.is_some()
     }
@@ -53,23 +53,23 @@ impl Retry {
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
-/// The same for a leader whose disk a member of 0.2.0 does not know.
+/// Pause between attempts to hand over Raft leadership if a member of 0.2.0 does not know the leader's disk.
 pub const LEAD_FOR_STALE_MS: u64 = 2000;
 /// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
 pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
 /// The controller runs after every event that concerns it, and at least this often.
 pub const CONTROLLER_EVERY_US: u64 = 10_000;
-/// A proposal to Raft that the state does not show was lost on its way: it is made again.
+/// A Raft proposal that does not show in the state after this long counts as lost, and is proposed again.
 pub const PROPOSE_AGAIN_MS: u64 = 300;
-/// The controller asks a voter for its position again.
+/// The controller asks a voter for its position again after this long.
 pub const FENCE_AGAIN_MS: u64 = 100;
 /// What a heartbeat says about third nodes is ignored when the heartbeat is older than this.
 pub const VIEW_VALID_MS: u64 = 1000;
 /// Elections that are held only so that a recovered node counts again are at least this far apart, for each process.
 pub const RECOVER_ELECTION_EVERY_MS: u64 = 60_000;
-/// A master calls a slave absent that has lacked its durable data for this long without any progress.
+/// A master reports a slave as absent if the slave has been missing durable data for this long without any progress.
 pub const SLAVE_STALLED_MS: u64 = 1000;
-/// One process becomes a data voter at most once in this time. Otherwise a line that fails again and again would stop commits each time.
+/// A process becomes a data voter at most once in this time. Otherwise a flapping link would stop commits each time.
 pub const VOTER_AGAIN_MS: u64 = 30_000;
 /// A node that was asked to stop hands over first, and stops after this long in any case.
 pub const STOP_PATIENCE_MS: u64 = 5000;
@@ -81,20 +81,20 @@ pub const STOP_PATIENCE_MS: u64 = 5000;
 pub const CUT_OFF_MS: u64 = 1200;
 /// For this long after the election of a new generation, nodes may still be changing their files.
 pub const SWITCH_MS: u64 = 2000;
-/// A question for readiness waits this long for such a switch to end.
+/// A readiness check waits this long for a generation switch to end.
 pub const SWITCH_PATIENCE_MS: u64 = 1000;
 /// A process sends each other node a pulse this often (`failover::silence`).
 pub const PULSE_EVERY_MS: u64 = 50;
-/// A master does so this often while it has clients, since the others then suspect it sooner (`failover::watch`).
+/// A master sends pulses this often while it has clients, since the others then suspect it sooner (`failover::watch`).
 pub const BUSY_PULSE_EVERY_MS: u64 = 20;
-/// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a line that loses much,
-/// every loss would cause another one.
+/// Heartbeats that carry news are sent without waiting for the interval, but at least this far apart: on a lossy link,
+/// every loss would cause another heartbeat.
 pub const BEAT_SOON_US: u64 = 1000;
 /// A disk task that has not ended after this long, beyond the time its bytes need, means that the disk is stuck.
 pub const DISK_STUCK_MS: u64 = 2000;
 /// How often the free space of the disk is read.
 pub const FREE_SPACE_EVERY_MS: u64 = 1000;
-/// What a node tells for people goes along with every heartbeat that carries news, at the beginning of each connection, and this often.
+/// A node's status report is sent this often, with every heartbeat that carries news, and on each new connection.
 pub const REPORT_EVERY_MS: u64 = 250;
 /// Paths and the command line of a process never change and are long: a report carries them this often, and at the beginning of
 /// each connection.
@@ -108,7 +108,7 @@ pub const FOUND_AFTER_MS: u64 = 400;
 pub const NEWCOMER_MS: u64 = 10_000;
 /// An administrator's request waits this long for a Raft leader: longer than an election takes, shorter than ctl waits.
 pub const LEADER_WAIT_MS: u64 = 2000;
-/// An administrator's request that the Raft leader has not answered is sent to it again.
+/// An administrator's request that the Raft leader has not answered is forwarded again after this long.
 pub const FORWARD_AGAIN_MS: u64 = 300;
 /// A tool's request for the list of files waits this long for a majority's confirmation, and for this node to catch up: longer
 /// than an election takes. Then the tool asks another node.
@@ -118,19 +118,19 @@ pub const REQUEST_FORGOTTEN_MS: u64 = 60_000;
 
 // ---- clients ----
 
-/// A request to the master without an answer is sent again.
+/// An unanswered request to the master is sent again after this long.
 pub const ASK_AGAIN_MS: u64 = 300;
-/// After a master has opened, every living node registers its sessions within this time; oids of the master before are given out
-/// only then.
+/// After a master has opened, every living node registers its sessions within this time. Only then are oids of the
+/// previous master given out.
 pub const REGISTER_MS: u64 = 20;
-/// On a busy machine that takes longer. While all nodes work and a registration is missing, the master waits this long before it
-/// takes new oids.
+/// On a busy host, registration takes longer. While all nodes work and a registration is missing, the master waits
+/// this long before it takes new oids.
 pub const REGISTER_MS_MAX: u64 = 200;
 /// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that command
 /// would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;
-/// The shortest commit reservation: a client that is fast and near has sent its data by then. That of a starving client grows
-/// (`durus::attempts`).
+/// The shortest commit reservation: a fast, nearby client has sent its data by then. The reservation of a starving
+/// client grows (`durus::attempts`).
 pub const RESERVATION_MS: u64 = 30;
 /// A session that has no reservation after this long commits without one, unless its client starves.
 pub const RESERVATION_WAIT_MS: u64 = 100;
@@ -145,7 +145,7 @@ pub const CONTENTION_MS: u64 = 2000;
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;
 /// Clients of an empty database wait this long for the first one to create the root object.
 pub const FIRST_ROOT_WAIT_MS: u64 = 2000;
-/// A loss that the replicated state does not show is reported again.
+/// A loss that the replicated state does not show is reported again after this long.
 pub const LOSS_AGAIN_MS: u64 = 500;
 
 // ---- proxies ----
@@ -154,17 +154,17 @@ pub const LOSS_AGAIN_MS: u64 = 500;
 pub const PING_EVERY_MS: u64 = 100;
 /// A proxy leaves a node that is silent for this long: sooner than the other nodes replace a master whose core hangs.
 pub const NODE_SILENT_MS: u64 = 400;
-/// A proxy leaves a node that answers pings, but gets nothing else done for this long.
+/// A proxy leaves a node that answers pings, but is otherwise stuck for this long.
 pub const NODE_STUCK_MS: u64 = 1000;
-/// A proxy avoids such a node for this long.
+/// A proxy avoids a stuck node for this long.
 pub const NODE_AVOIDED_MS: u64 = 10_000;
-/// Nodes learn of an election at slightly different times. That is no reason to change from one to another.
+/// A proxy tolerates an unfit node for this long, because nodes learn of an election at slightly different times.
 pub const NODE_UNFIT_MS: u64 = 40;
-/// A proxy leaves a node that works for one that has been the better choice for this long.
+/// A proxy leaves a working node once another node has been the better choice for this long.
 pub const NODE_BETTER_MS: u64 = 1000;
 /// A proxy prefers the master for this long after a commit of one of its clients.
 pub const WRITING_MS: u64 = 60_000;
-/// A proxy that finds only the master of an older epoch for this long asks whether the cluster was put back to that epoch.
+/// A proxy that finds only the master of an older epoch for this long asks whether the cluster was rolled back.
 pub const OLDER_EPOCH_MS: u64 = 300;
 /// A proxy that reaches only another cluster for this long disconnects its clients.
 pub const STRAY_MS: u64 = 3000;
@@ -174,9 +174,9 @@ pub const REMEMBERED_CLUSTER_MS: u64 = 1000;
 pub const ROOT_HOLDER_SILENT_MS: u64 = 500;
 /// Both sides close a link on which nothing has arrived for this long.
 pub const LINK_SILENT_MS: u64 = 10_000;
-/// A proxy gives a handover up if its sessions do not come to rest within this time. All clients wait meanwhile.
+/// A proxy abandons a handover if its sessions do not become idle within this time. All clients wait meanwhile.
 pub const HANDOVER_PATIENCE_MS: u64 = 2000;
-/// A proxy asks again for an object that its node is repairing.
+/// A proxy asks again after this long for an object that its node is repairing.
 pub const LOAD_AGAIN_MS: u64 = 20;
 
 // ---- replication ----
@@ -184,9 +184,9 @@ pub const LOAD_AGAIN_MS: u64 = 20;
 /// A committed position for which no client of a slave waits goes along with the next append, if one follows within this time.
 /// Waking a slave for it would delay the next commit.
 pub const ANNOUNCE_US: u64 = 5000;
-/// A question for the common point of two files is repeated after this long, then after twice as long each time.
+/// A probe for the common point of two files is repeated after this long, then after twice as long each time.
 pub const PROBE_RETRY_MS: u64 = 100;
-/// A new connection repeats that question if it is older than this.
+/// A new connection repeats the probe for the common point if the last probe is older than this.
 pub const PROBE_PAUSE_MS: u64 = 5;
 /// A slave that acknowledges nothing for this long, beyond the time that the bytes on their way need, is asked again what it has.
 pub const STALL_MS: u64 = 400;
@@ -197,13 +197,13 @@ pub const NOTE_SYNCED_MS: u64 = 1000;
 
 // ---- packs ----
 
-/// The controller tells a node again that it may build, or the master that it must hold commits.
+/// How often the controller repeats to a node that it may build, or to the master that it must hold commits.
 pub const PACK_TURN_AGAIN_MS: u64 = 100;
 /// Once a majority has the new generation, a slave that is still building and makes progress is waited for this long.
 pub const BUILDER_PATIENCE_MS: u64 = 3_600_000;
-/// A master that hands over at the end of a pack holds new commits for this long at most...
+/// A master that hands over at the end of a pack holds new commits for at most this long.
 pub const HOLD_COMMITS_MS: u64 = 300;
-/// ...and tries again after this long.
+/// After `HOLD_COMMITS_MS` has run out, the master tries again after this long.
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
 /// The next generation's file is brought forward in steps that are this far apart: 64 KiB take about 0.6 ms of the core's thread.
 pub const FOLLOW_EVERY_US: u64 = 2000;
@@ -214,27 +214,27 @@ pub const OLD_FILES_EVERY_MS: u64 = 5000;
 
 // ---- a node that is behind ----
 
-/// After every way to the current generation has failed, all of them are tried again.
+/// If every way to reach the current generation has failed, all are tried again after this long.
 pub const REBASE_AGAIN_MS: u64 = 1000;
-/// So long another node must be the better archiver before it takes over from one that answers.
+/// Another node must be the better archiver for this long before it takes over from an archiver that still answers.
 pub const ARCHIVER_PATIENCE_MS: u64 = 1000;
-/// So long a node that could not write to the archive is passed over. A dead store does not fill the history with archivers.
+/// A node that could not write to the archive is passed over for this long, so a dead store does not fill the history.
 pub const ARCHIVE_FAILED_MS: u64 = 600_000;
-/// A peer that does not answer a question for transactions is replaced by the next one.
+/// A peer that does not answer a request for transactions within this time is replaced by the next peer.
 pub const TAIL_FETCH_PATIENCE_MS: u64 = 700;
-/// The node that reported the greatest position, and has not written it yet, is asked again.
+/// The node that reported the greatest position, and has not written it yet, is asked again after this long.
 pub const ASK_HOLDER_AGAIN_MS: u64 = 50;
-/// A peer that is opening an old file for us is asked again...
+/// A peer that is opening an old file for this node is asked again after this long.
 pub const ASK_OPENING_AGAIN_MS: u64 = 200;
-/// ...and replaced by the next one after this long.
+/// A peer that is still opening the old file after this long is replaced by the next peer.
 pub const OPENING_PATIENCE_MS: u64 = 600_000;
-/// A peer that does not send the list of its base's blocks is replaced by another one.
+/// A peer that does not send the list of its base's blocks within this time is replaced by another peer.
 pub const LIST_PATIENCE_MS: u64 = 3000;
-/// A peer that has no such list yet is asked again.
+/// A peer that has no block list yet is asked again after this long.
 pub const LIST_AGAIN_MS: u64 = 300;
-/// A peer that has not said whether it has the base is asked again.
+/// A peer that has not reported whether it has the base is asked again after this long.
 pub const SOURCE_PROBE_AGAIN_MS: u64 = 700;
-/// A source that sends nothing for this long has lost our questions; twice as long each time, up to the maximum.
+/// Requests to a source that sends nothing for this long count as lost. The time doubles, up to the maximum.
 pub const SOURCE_PATIENCE_MS: u64 = 3000;
 /// The longest that `SOURCE_PATIENCE_MS` grows to.
 pub const SOURCE_PATIENCE_MS_MAX: u64 = 48_000;
@@ -245,17 +245,17 @@ pub const SOURCE_REFUSED_MS_MAX: u64 = 320_000;
 
 // ---- damaged files ----
 
-/// From the end of one check that all files still have their names to the next.
+/// Pause between two checks that all files still exist under their names.
 pub const NAMES_EVERY_MS: u64 = 500;
-/// A file that is gone and can't be restored is logged this often.
+/// A file that is gone and cannot be reconstructed is logged this often.
 pub const SAY_AGAIN_MS: u64 = 60_000;
-/// A scrub that failed is not repeated sooner, unless somebody asks for one.
+/// A failed scrub is repeated after this long at the earliest, unless somebody asks for a scrub.
 pub const SCRUB_AGAIN_MS: u64 = 60_000;
 /// The index of a growing data file is saved at most this often.
 pub const INDEX_EVERY_MS: u64 = 60_000;
 /// The saved index is removed if a repair has failed, and the damage is known for this long.
 pub const INDEX_WITHDRAWN_AFTER_MS: u64 = 3000;
-/// While that damage lasts, a node checks this often that the index is gone.
+/// While damage remains unrepaired, a node checks this often that the saved index is gone.
 pub const INDEX_WITHDRAW_AGAIN_MS: u64 = 200;
 /// A block that could not be repaired is tried again after this long; twice as long each time, up to the maximum.
 pub const REPAIR_AGAIN_MS: u64 = 250;
@@ -268,24 +268,24 @@ pub const EXAMINE_AGAIN_MS: u64 = 500;
 pub const EXAMINE_AGAIN_MS_MAX: u64 = 600_000;
 /// A block whose repair waits only for this node (a commit, a write) is looked at this often.
 pub const REPAIR_SOON_MS: u64 = 20;
-/// A block that is reported again this soon after it was judged or repaired waits, too: the reader may be at fault.
+/// A block that is reported again this soon after it was verified or repaired waits, too: the reader may be at fault.
 pub const DAMAGE_RETURNS_MS: u64 = 10_000;
-/// A peer that does not answer a request for a block is replaced by another one.
+/// A peer that does not answer a request for a block within this time is replaced by another peer.
 pub const LENDER_PATIENCE_MS: u64 = 2000;
-/// A damaged file is restored from other damaged ones if no undamaged one has helped for this long.
+/// A damaged file is reconstructed from other damaged copies if no intact copy has helped for this long.
 pub const RESTORE_AFTER_MS: u64 = 2000;
-/// If that fails, the pause doubles up to this time. It is longer for a large file.
+/// After a failed reconstruction, the pause doubles up to this time. It is longer for a large file.
 pub const RESTORE_AGAIN_MS_MAX: u64 = 8000;
-/// A peer that is busy is asked again.
+/// A peer that is too busy to serve a block is asked again after this long.
 pub const LENDER_BUSY_MS: u64 = 50;
 /// A master whose uncommitted transactions are damaged hands over after this long.
 pub const DAMAGED_MASTER_PATIENCE_MS: u64 = 1000;
-/// A slave whose end is damaged, and which can't find the common point with its master because of that, cuts the end off.
+/// A slave cuts off its damaged tail after this long, if the damage hides the common point with its master.
 pub const DAMAGED_TAIL_PATIENCE_MS: u64 = 5000;
 /// A report to an election waits this long for the repair of damage that was just found.
 pub const REPAIR_BEFORE_REPORT_MS: u64 = 500;
 
-/// A drained master whose heir was not elected tries again after this time. Clients wait in every attempt.
+/// A drained master whose transfer target was not elected tries again after this time. Clients wait in every attempt.
 pub const DRAIN_AGAIN_MS: u64 = 5000;
 /// `promote --when-idle` waits until nothing was committed for this long.
 pub const IDLE_MS: u64 = 2000;

@@ -1,4 +1,4 @@
-//! Tells the shell how far commands, commits and elections have come, for metrics, logs and traces.
+//! Reports the progress of commands, commits and elections to the shell, for metrics, logs and traces.
 //!
 //! Time stands still during a step of the core, so the core cannot measure anything that begins and ends in one step. It only lists what
 //! was reached. The shell takes the list after each step and adds the time (`telemetry::observer`).
@@ -25,7 +25,7 @@ pub enum Milestone {
     Appended(CommitId, Seq),
     /// This node's file is durable up to here.
     Durable(Seq),
-    /// On the master: the client of this transaction may be told that it is stored.
+    /// On the master: this transaction may be acknowledged to its client.
     Acknowledged(Seq),
     /// A client has to repeat its transaction. The id is `NONE` if it has sent no data.
     Conflict(CommitId, Conflict),
@@ -57,7 +57,7 @@ pub enum Conflict {
     Packed,
     /// The changes since the commit's base are no longer known.
     TooOld,
-    /// The client gave up its commit when it was told what has changed.
+    /// The client aborted its commit when it was told what has changed.
     Aborted,
     /// The client tried to load an object that has changed since its last sync.
     StaleLoad,
@@ -66,7 +66,7 @@ pub enum Conflict {
 /// An entry of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decided {
-    /// As in `ctl history`.
+    /// The number of the entry, as in `ctl history`.
     pub number: u64,
     /// When it was proposed, by the clock of the Raft leader.
     pub wall_us: u64,
@@ -74,24 +74,24 @@ pub struct Decided {
     pub epoch: Epoch,
     /// "fence", "elect", "opened", "pack start", ...
     pub what: String,
-    /// For people.
+    /// The reason for the decision, for people.
     pub why: String,
-    /// A person, or "automatic".
+    /// Who asked for the decision: a person, or "automatic".
     pub asked_by: String,
     /// The name of the member that it concerns.
     pub node: Option<String>,
-    /// For "opened"; otherwise 0.
+    /// For "opened", how long clients have waited; otherwise 0.
     pub clients_waited_us: u64,
-    /// The cause of the epoch's election; None when that has ended.
+    /// The cause of the epoch's election; None once that election has ended.
     pub reason: Option<Reason>,
 }
 
 /// A pass over a whole data file, which can take minutes at a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pass {
-    /// An import copies it.
+    /// An import copies the file.
     Copy,
-    /// Its chain is verified.
+    /// The file's chain is verified.
     Verify,
     /// What is not known to be synced is written again.
     WriteAgain,
@@ -118,7 +118,7 @@ pub fn take(each: impl FnMut(Milestone)) {
     });
 }
 
-/// From now on, `watcher` is told how many bytes of how many a pass of this thread has done.
+/// From now on, calls `watcher` with the bytes done and the total bytes of each pass of this thread.
 pub fn watch_passes(watcher: Option<fn(Pass, u64, u64)>) {
     WATCHER.set(watcher);
 }

@@ -1,8 +1,8 @@
 //! Rules that tests can break on purpose.
 //!
-//! A checker that has never found anything may be unable to. So every rule that protects acknowledged data has a switch
-//! at the place where the code follows it: `if mutants::broken(Mutant::X)`. With the switch on, the simulator must find
-//! a violation (`cluster-tests/sim/tests/mutants.rs`).
+//! A checker that has never found a bug may be unable to find one. So every rule that protects acknowledged data has a
+//! switch at the place where the code follows it: `if mutants::broken(Mutant::X)`. With the switch on, the simulator
+//! must find a violation (`cluster-tests/sim/tests/mutants.rs`).
 //!
 //! A switch is on only inside `with`, for the calling thread, in a build with debug assertions.
 //! There is no flag, setting or environment variable for it, so a real process cannot break a rule. In
@@ -349,7 +349,7 @@ mod switch {
 #[cfg(debug_assertions)]
 pub use switch::{broken, with};
 
-/// No rule is broken.
+/// Always false: no rule can be broken in this build.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn broken(_: Mutant) -> bool {

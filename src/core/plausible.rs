@@ -77,7 +77,7 @@ pub const CLAIM_REPEATS: u32 = 3;
 pub const CLAIM_MS: u64 = 200;
 /// A claim that is not repeated for this many milliseconds is forgotten.
 pub const CLAIM_STALE_MS: u64 = 1000;
-/// Longest text about one case, in bytes.
+/// Longest text of an oddity, in bytes.
 const TEXT_MAX: usize = 300;
 
 /// An implausible number.
@@ -113,7 +113,7 @@ pub enum Claim {
     FarAhead,
     /// This node's disk lacks something that this node has reported.
     DiskForgotten,
-    /// The same for an epoch that this node does not know yet.
+    /// Like `DiskForgotten`, but for an epoch that this node does not know yet.
     Unsettled,
     /// The peer is Raft leader and has other entries where this node's are committed.
     OtherLog,
@@ -143,7 +143,7 @@ impl ClaimCount {
 }
 
 impl Claims {
-    /// The peer makes the claim once more. Returns true if it is accepted.
+    /// Records that the peer has made the claim once more. Returns true if the claim is accepted.
     pub fn make(&mut self, from: NodeId, claim: Claim, now: Now) -> bool {
         let fresh = ClaimCount { first: now, last: now, times: 0 };
         let made = self.made.entry((from, claim)).or_insert(fresh);
@@ -155,7 +155,7 @@ impl Claims {
         made.stands()
     }
 
-    /// The peer said otherwise.
+    /// Drops a claim because the peer has said otherwise.
     pub fn withdraw(&mut self, from: NodeId, claim: Claim) {
         self.made.remove(&(from, claim));
     }
@@ -171,7 +171,7 @@ impl Claims {
     }
 }
 
-/// Something unusual about a peer, for people.
+/// Something unusual about a peer, to be shown to administrators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Oddity {
     pub text: String,
@@ -180,26 +180,27 @@ pub struct Oddity {
     pub times: u64,
 }
 
-/// By peer and kind.
+/// The latest oddities, by peer and kind.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Oddities {
     peers: BTreeMap<(NodeId, i32), Oddity>,
 }
 
 impl Oddities {
-    /// Returns true if this is new and should be logged.
+    /// Records an oddity. Returns true if it is new and should be logged.
     pub fn note(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
         /// The same text is logged again after this many milliseconds.
         const AGAIN_MS: u64 = 10_000;
         let text = &text[..text.floor_char_boundary(TEXT_MAX)];
         let known = self.peers.get(&(from, kind.into()));
-        let times = known.map_or(0, |it| it.times) + 1;
-        let news = known.is_none_or(|it| it.text != text || now.since_ms(it.last) >= AGAIN_MS);
+        let times = known.map_or(0, |oddity| oddity.times) + 1;
+        let news =
+            known.is_none_or(|oddity| oddity.text != text || now.since_ms(oddity.last) >= AGAIN_MS);
         self.peers.insert((from, kind.into()), Oddity { text: text.to_string(), last: now, times });
         news
     }
 
-    /// The case is over.
+    /// Removes an oddity that no longer applies.
     pub fn forget(&mut self, from: NodeId, kind: OddityKind) {
         self.peers.remove(&(from, kind.into()));
     }

@@ -1,7 +1,7 @@
 //! Records what a step of the core reads, and returns the same again in a replay (see `recorder`).
 //!
 //! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes through [`read`], and the
-//! tables are marked `#[serde(skip)]`. Like `work`, the tape belongs to the thread, so that no function has to pass it on.
+//! tables are marked `#[serde(skip)]`. Like `work`, the log is thread-local, so that no function has to pass it on.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -34,7 +34,7 @@ pub struct ReplayLog {
     pub is_spoilt: bool,
 }
 
-/// Ends a replayed step that reads other things than the recorded one did.
+/// The panic payload that ends a replayed step whose reads differ from the recorded ones.
 pub struct Divergence;
 
 impl ReplayLog {
@@ -81,7 +81,7 @@ pub fn take<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
     Ok(value)
 }
 
-/// This thread's reads go onto `replay_log`, until `end_recording`.
+/// Records this thread's reads into `tape`, until `end_recording`.
 pub fn record(tape: ReplayLog) {
     WRITTEN.set(tape);
     MODE.set(Mode::Recording);
@@ -98,7 +98,7 @@ pub fn replay(reads: Bytes) {
     MODE.set(Mode::Replaying);
 }
 
-/// Returns whether everything was read.
+/// Ends the replay of a step. Returns whether all recorded reads were consumed.
 pub fn end_replay() -> bool {
     MODE.set(Mode::Off);
     UNREAD.take().is_empty()
@@ -144,7 +144,7 @@ fn next<T: DeserializeOwned>() -> T {
     UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(Divergence)))
 }
 
-/// serde would encode a slice byte by byte.
+/// Serializes a slice as one byte string; serde would encode it byte by byte.
 struct Raw<'a>(&'a [u8]);
 
 impl Serialize for Raw<'_> {
@@ -158,17 +158,17 @@ impl Serialize for Raw<'_> {
 /// A constant text in a recorded type. Its field needs `#[serde(deserialize_with = "replay_log::literal")]`.
 pub type Literal = &'static str;
 
-/// Only replays call this, so the leak is bounded by a recording.
+/// Deserializes a `Literal` by leaking it. Only replays call this, so the leak is bounded by a recording.
 pub fn literal<'de, D: Deserializer<'de>>(from: D) -> Result<Literal, D::Error> {
     Ok(String::deserialize(from)?.leak())
 }
 
-/// A replay sets its own log.
+/// A logger that discards everything, for deserialized state. A replay sets its own logger.
 pub fn no_log() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
-/// The core only uses the text of an error, and whether the disk is full.
+/// Serializes an I/O error as its text and whether the disk is full, which is all that the core uses.
 pub mod io_error {
     use std::io::{Error, ErrorKind};
 
@@ -185,12 +185,12 @@ pub mod io_error {
     }
 }
 
-/// For a `Vec<u8>` that may be long: copies it at once, or finds at once that it does not fit.
+/// Serializes a `Vec<u8>` that may be long in one piece, or finds at once that it does not fit.
 pub fn at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }
 
-/// A hash that is not finished.
+/// Serializes the state of an unfinished SHA-1 hash.
 pub mod hasher {
     use serde::de::Error;
     use sha1::Sha1;

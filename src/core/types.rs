@@ -92,12 +92,12 @@ impl Chain {
     /// Stands for "no transaction", for example in the seal of the first generation, which has no previous one.
     pub const ZERO: Chain = Chain([0; 20]);
 
-    /// Takes exactly 20 bytes.
+    /// Converts a slice of exactly 20 bytes; None for other lengths.
     pub fn from_slice(bytes: &[u8]) -> Option<Chain> {
         Some(Chain(bytes.try_into().ok()?))
     }
 
-    /// Takes 40 hex digits.
+    /// Parses exactly 40 hex digits.
     pub fn from_hex(text: &str) -> Option<Chain> {
         Chain::from_slice(&HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?)
     }
@@ -125,7 +125,7 @@ pub struct BlockRoot(pub [u8; 20]);
 pub struct CommitId(pub [u8; 16]);
 
 impl BootId {
-    /// The ids of proxies are even and those of nodes are odd, so that a proxy cannot make the commit ids of a node.
+    /// Makes this id even. Proxies have even ids and nodes odd ones, so that their commit ids cannot collide.
     pub fn for_proxy(self) -> BootId {
         BootId(self.0 & !1)
     }
@@ -215,7 +215,7 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
     crate::parse::bytes(text).ok()
 }
 
-/// "17 B", "1.5 MiB".
+/// Formats a number of bytes for people, such as "17 B" or "1.5 MiB".
 pub fn bytes_text(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {

@@ -20,22 +20,23 @@ pub const PROGRAM_VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const PROTOCOLS: Protocols = Protocols { oldest: 1, newest: 1 };
 /// The newest format of a data directory that this program can use, and the one that it writes.
 pub const DIRECTORY_FORMAT: u32 = 1;
-/// The oldest one. It stays when the other number is raised: every release opens what earlier ones have stored.
+/// The oldest format that this program can use. It is never raised: every release opens what earlier ones have stored.
 pub const OLDEST_DIRECTORY_FORMAT: u32 = 1;
 
-/// A range of protocol versions, with both ends.
+/// An inclusive range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocols {
-    /// The first version.
+    /// The oldest version in the range.
     pub oldest: u32,
-    /// The last one.
+    /// The newest version in the range.
     pub newest: u32,
 }
 
 impl Protocols {
     /// The newest version in both ranges.
     pub fn shared_with(self, other: Protocols) -> Option<u32> {
-        Some(self.newest.min(other.newest)).filter(|it| *it >= self.oldest.max(other.oldest))
+        Some(self.newest.min(other.newest))
+            .filter(|version| *version >= self.oldest.max(other.oldest))
     }
 }
 
@@ -84,7 +85,7 @@ pub fn negotiate(hello: &Hello) -> Result<u32, NoSharedProtocol> {
     })
 }
 
-/// For the reports to other nodes.
+/// The protocol versions and the directory format of this program, for the reports to other nodes.
 pub fn formats() -> Formats {
     Formats {
         protocol_oldest: PROTOCOLS.oldest,

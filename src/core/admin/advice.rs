@@ -34,56 +34,56 @@ pub struct NodeLocation {
     pub host: String,
     /// Its peer address, HOST:PORT, which ctl connects to.
     pub peer: String,
-    /// What it last reported about its process; `None` if the answering node has never received a heartbeat from it.
+    /// What the node last reported about its process; `None` if the answering node has never had a heartbeat from it.
     pub process: Option<Process>,
 }
 
 /// What an administrator should do next. As text, a command and the reason: one line of `next` in the status.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Advice {
-    /// Its process stopped because its disk was full, and waits for free space.
+    /// The node's process stopped because its disk was full, and waits for free space.
     FreeSpaceToStart {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its port refuses connections, so no process runs there.
+    /// The node's port refuses connections, so no process runs there.
     Start {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// It does not answer, and its port does not refuse connections: it hangs, or its host or the network is down.
+    /// The node does not answer, and its port does not refuse connections: it hangs, or its host or network is down.
     Restart {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// It does not answer, and nothing is known about its process, or the network is the likely reason.
+    /// The node does not answer, and nothing is known about its process, or the network is the likely reason.
     AskIt {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// Its process runs, and has not finished its start.
+    /// The node's process runs, but has not finished starting.
     AskHowFar {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// It recovers automatically.
+    /// The node recovers automatically.
     Watch {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// Its Raft log, its promise or its whole disk is lost or older than it was.
+    /// The node's Raft log, its promise or its whole disk is lost or was rolled back.
     PutDirectoryBack {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// It runs on another disk than the cluster knows.
+    /// The node runs on a different disk from the one that the cluster knows.
     ReplaceDisk {
         /// The node that this is about.
         at: NodeLocation,
     },
-    /// It does not answer, and a process at this address reports that the node has moved there.
+    /// The node does not answer, and a process at the address `peer` reports that the node has moved there.
     SetAddress {
         /// The node that this is about.
         at: NodeLocation,
@@ -97,42 +97,42 @@ pub enum Advice {
         /// Its peer address, HOST:PORT.
         peer: String,
     },
-    /// A person must check its file.
+    /// A person must check the node's data file.
     VerifyFile {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its data file was removed while it runs and cannot be restored. Only the process still has the file open.
+    /// The running node's data file was removed and cannot be recreated. Only the process still has the file open.
     KeepRunning {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Other files of its directory cannot be restored, or the directory is not the right one.
+    /// Other files of the node's directory cannot be recreated, or the directory is not the right one.
     LookAtDirectory {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// It reports that its disk is slow, full or failing.
+    /// The node reports that its disk is slow, full or failing.
     LookAtDisk {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its file is damaged, and no node can provide the data for the repair.
+    /// The node's data file is damaged, and no node can provide the data for the repair.
     LookAtKernelLog {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its certificate expires soon, has expired or was revoked.
+    /// The node's certificate expires soon, has expired or was revoked.
     RenewCertificate {
         /// The node that this is about.
         at: NodeLocation,
@@ -141,21 +141,21 @@ pub enum Advice {
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its certificate, which would renew itself, has expired or was revoked.
+    /// The node's certificate, which is normally renewed automatically, has expired or was revoked.
     InviteAgain {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Only one member has the key of the cluster's own authority.
+    /// Only one member has the key of the cluster's own CA.
     CopyAuthority {
-        /// That member.
+        /// The member that has the key.
         at: NodeLocation,
-        /// Another one.
+        /// The member that should get a copy of the key.
         to: NodeLocation,
     },
-    /// No running member has that key, or the authority expires soon.
+    /// No running member has the CA key, or the CA expires soon.
     ReplaceAuthority {
         /// The problem, as the advice prints it.
         why: String,
@@ -167,21 +167,21 @@ pub enum Advice {
         /// Full days until it expires.
         days_left: i64,
     },
-    /// An authority in its chain expires before its own certificate, and soon.
+    /// A CA in the node's certificate chain expires soon, and before the node's own certificate.
     RenewAuthority {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// It runs, but the changed files of its certificate cannot be used, or it and another node refuse each other.
+    /// The node runs, but its changed certificate files cannot be used, or it and another node refuse each other.
     CheckConfiguration {
         /// The node that this is about.
         at: NodeLocation,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its disk has too little free space for a pack.
+    /// The node's disk has too little free space for a pack.
     FreeSpaceToPack {
         /// The node that this is about.
         at: NodeLocation,
@@ -205,23 +205,23 @@ pub enum Advice {
     },
     /// A node's log has the details of a problem.
     ReadLog {
-        /// That node.
+        /// The node whose log should be read.
         name: String,
         /// The problem, as the advice prints it.
         why: String,
     },
-    /// Its clock differs from those of the others.
+    /// The node's clock differs from those of the others.
     CheckClock {
         /// The node that this is about.
         at: NodeLocation,
-        /// In seconds; negative if it is behind.
+        /// How far the clock is ahead, in seconds; negative if it is behind.
         ahead_s: i64,
     },
-    /// Its disk works, but slowly.
+    /// The node's disk works, but slowly.
     MeasureDisk {
         /// The node that this is about.
         at: NodeLocation,
-        /// How long an append waits for it.
+        /// How long an append waits for the disk, in milliseconds.
         ms: u64,
     },
     /// Clients have to repeat many of their transactions.
@@ -234,12 +234,12 @@ pub enum Advice {
         /// The node whose file is to be repaired. The others then fetch the block from it.
         at: NodeLocation,
     },
-    /// No node can repair its damage, which holds only garbage.
+    /// A node has damage that no node can repair, and the damaged blocks hold only garbage.
     PackPastDamage {
         /// The first such node.
         at: NodeLocation,
     },
-    /// No node can repair its damage, which may hold live objects.
+    /// A node has damage that no node can repair, and the damaged blocks may hold live objects.
     Salvage {
         /// The first such node.
         at: NodeLocation,
@@ -267,14 +267,14 @@ pub enum Advice {
     CancelPack {
         /// The member's name.
         name: String,
-        /// Its phase, which has the reason.
+        /// The node's phase in the pack, which includes the reason for the failure.
         phase: String,
     },
     /// A pack is in progress.
     FollowPack,
     /// Older generations are kept for a member that is down or behind.
     ListGenerations,
-    /// A node with a higher priority is in step.
+    /// A node with a higher priority than the master is in sync.
     PromoteBetter {
         /// The node to promote.
         name: String,
@@ -283,7 +283,7 @@ pub enum Advice {
     },
 }
 
-/// The most urgent first.
+/// All advice for the cluster, the most urgent first.
 pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let nodes = view.state.members.iter().zip(&status.nodes);
     let mut given: Vec<Advice> =
@@ -303,7 +303,7 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         let is_odd = |name: &str| status.node(name).is_some_and(|node| node.odd_build.is_some());
         let failed = |node: &&PackNode| node.has_failed() && !is_odd(&node.name);
         given.push(match pack.nodes.iter().find(failed) {
-            Some(it) => Advice::CancelPack { name: it.name.clone(), phase: it.phase.clone() },
+            Some(node) => Advice::CancelPack { name: node.name.clone(), phase: node.phase.clone() },
             None => Advice::FollowPack,
         });
     }
@@ -315,8 +315,8 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
         status.proxies.connected.iter().filter_map(|proxy| proxy.certificate.clone());
     let expiring = BTreeMap::from_iter(
         certificates
-            .filter(|it| it.days_left < EXPIRES_SOON_DAYS)
-            .map(|it| (it.name, it.days_left)),
+            .filter(|certificate| certificate.days_left < EXPIRES_SOON_DAYS)
+            .map(|certificate| (certificate.name, certificate.days_left)),
     );
     given.extend(
         expiring
@@ -328,20 +328,20 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
     let asking = view
         .newcomers
         .iter()
-        .filter(|it| !was_removed(view, &it.name))
-        .map(|it| (it.name.clone(), it.peer.clone()));
+        .filter(|newcomer| !was_removed(view, &newcomer.name))
+        .map(|newcomer| (newcomer.name.clone(), newcomer.peer.clone()));
     given.extend(asking.map(|(name, peer)| Advice::AddMember { name, peer }));
     given
 }
 
-/// A removed node that is started with an empty directory asks to join. Its own log says how to add it on purpose.
+/// Whether this member was removed. Started with an empty directory, it asks to join; its own log says how to add it.
 fn was_removed(view: &ClusterView, name: &str) -> bool {
     let mut removals =
         view.state.history.iter().filter(|decision| decision.what == "member leaves");
     removals.any(|removal| removal.why.split(' ').next() == Some(name))
 }
 
-/// A node with a higher priority is in step and could become master.
+/// Advises a promote if a node with a higher priority is in sync and could become master.
 fn better_master(view: &ClusterView, status: &Status) -> Option<Advice> {
     let master = status.node(status.master.as_deref()?)?;
     let ready = status.nodes.iter().filter(|node| node.eligible && node.in_step);

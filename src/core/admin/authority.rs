@@ -1,4 +1,4 @@
-//! The cluster's own authority, which `packmaster serve` has made: who has its key, and how far a change has come.
+//! The cluster's own CA, which `packmaster serve` creates: who has its key, and how far its replacement has come.
 
 use packmaster_proto::control::EnrolmentReport;
 use serde::{Deserialize, Serialize};
@@ -8,24 +8,24 @@ use super::shell::printable;
 use super::view::ClusterView;
 use crate::types::NodeId;
 
-/// The name of the authority's directory, in a data directory.
+/// The name of the CA's directory, in a data directory.
 pub const DIRECTORY: &str = "authority";
 
-/// The name of the configuration that `serve` and `join` write there.
+/// The name of the configuration file that `serve` and `join` write into a data directory.
 pub const CONFIGURATION: &str = "packmaster.toml";
 
-/// The newest authority that a member reports. The lists have names of members.
+/// The newest CA that any member reports. The lists contain names of members.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AuthorityStatus {
-    /// SHA-256 of its certificate, 64 hex digits.
+    /// SHA-256 of the CA's certificate, 64 hex digits.
     pub fingerprint: String,
-    /// Those that have its key, as they last reported.
+    /// The members that have the CA key, as they last reported.
     pub holders: Vec<String>,
-    /// Those that do not trust it yet, or have not reported.
+    /// The members that do not trust this CA yet, or have not reported.
     pub not_trusting: Vec<String>,
-    /// Those whose certificate is from another authority, or that have not reported.
+    /// The members whose certificate is from another CA, or that have not reported.
     pub not_certified: Vec<String>,
-    /// A member still trusts an older one.
+    /// A member still trusts an older CA.
     pub changing: bool,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn report(view: &ClusterView, id: NodeId) -> Option<&EnrolmentReport>
     view.beat(id)?.report().enrolment.as_ref()
 }
 
-/// None unless `serve` or `join` has begun a member.
+/// The status of the cluster's own CA. `None` unless a member was set up by `serve` or `join`.
 pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
     let members = Vec::from_iter(
         view.state.members.iter().map(|member| (&member.name, report(view, NodeId(member.id)))),
@@ -55,7 +55,7 @@ pub(super) fn authority(view: &ClusterView) -> Option<AuthorityStatus> {
     })
 }
 
-/// A sentence for each imported file that somebody goes on using.
+/// A sentence for each imported file that somebody is still using.
 pub(super) fn originals_used(view: &ClusterView) -> impl Iterator<Item = String> {
     view.state.members.iter().filter_map(|member| {
         let file = &report(view, NodeId(member.id))?.original_used;
@@ -75,7 +75,7 @@ pub fn lacks_ledger(node: &NodeStatus) -> bool {
     ["0.2.", "0.3."].iter().any(|release| node.version.starts_with(release))
 }
 
-/// Sentences for the summary: that no running member has the CA key, and why a copy of it does not count.
+/// Sentences for the summary: that no running member has the CA key, and why a member cannot use its copy of the key.
 pub(super) fn key_warnings(view: &ClusterView, status: &Status) -> String {
     let Some(authority) = &status.authority else { return String::new() };
     let mut text = String::new();

@@ -14,9 +14,9 @@ use crate::types::NodeId;
 pub struct Backups {
     /// `null` unless `archive.url` is set.
     pub archive: Option<ArchiveStatus>,
-    /// When `ctl backup` has last copied the present state, in RFC 3339; `null` if no node knows of that.
+    /// When `ctl backup` last copied the present state, in RFC 3339; `null` if no node knows of a backup.
     pub last_backup: Option<String>,
-    /// Its age.
+    /// The age of the last backup.
     pub last_backup_seconds_ago: Option<f64>,
 }
 
@@ -25,29 +25,29 @@ pub struct Backups {
 pub struct ArchiveStatus {
     /// The setting `archive.url`.
     pub url: String,
-    /// The node that writes to it.
+    /// The node that writes to the archive.
     pub node: Option<String>,
     /// The setting `archive.every`.
     pub every_seconds: f64,
-    /// Its last transaction.
+    /// The last transaction in the archive.
     pub seq: u64,
-    /// It has every commit that is older than this.
+    /// The archive has every commit that is older than this.
     pub behind_seconds: Option<f64>,
     /// The oldest state that can be restored with the present key.
     pub reaches_back_to: Option<String>,
-    /// When the last pass began that has read all of it back and found it whole.
+    /// The start of the last verification that read the whole archive back and found it intact.
     pub verified: Option<String>,
     /// How long ago that was.
     pub verified_seconds_ago: Option<f64>,
     /// Why the last update, verification or removal of old folders has failed.
     pub error: Option<String>,
-    /// What the last reading has found missing or damaged.
+    /// What the last verification found missing or damaged.
     pub fault: Option<String>,
-    /// The newest states that it lacks between two others.
+    /// The newest gap: a range of states that is missing between two archived ones.
     pub gap: Option<String>,
 }
 
-/// Of the node that has brought the present archive furthest.
+/// The archive report of the node that has brought the present archive furthest.
 pub(super) fn newest_report(view: &ClusterView) -> Option<&ArchiveReport> {
     let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
     let present = reports

@@ -16,7 +16,7 @@ pub fn days_left(expires_s: i64, now_s: i64) -> i64 {
     expires_s.saturating_sub(now_s).div_euclid(DAY_S)
 }
 
-/// "expires in 3 days", to follow the name of a certificate. `authority` is the one in its chain that ends first.
+/// A text such as "expires in 3 days", to follow a certificate's name. `authority`: a CA in its chain that ends first.
 pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
     let when = match days_left {
         ..0 => "has expired".to_owned(),
@@ -29,7 +29,7 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
     })
 }
 
-/// As the node reported it last; None without TLS.
+/// The node's certificate, as the node last reported it; `None` without TLS.
 pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateStatus> {
     let told = view.beat(id)?.report().certificate.as_ref()?;
     let seconds = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
@@ -41,7 +41,7 @@ pub(super) fn certificate(view: &ClusterView, id: NodeId) -> Option<CertificateS
         wrong.push("was revoked, so the other nodes refuse new connections".to_owned());
     }
     if days_left < 0 {
-        // Nodes do not check the dates of the authorities that they trust.
+        // Nodes do not check the dates of the CAs that they trust.
         let effect = if limited_by.is_some() { "may refuse" } else { "refuse" };
         wrong.push(format!(
             "{}, so the other nodes {effect} new connections",
@@ -70,7 +70,7 @@ impl CertificateStatus {
         self.days_left < EXPIRES_SOON_DAYS
     }
 
-    /// The directory of its file.
+    /// The directory of the certificate's file.
     pub fn directory(&self) -> &str {
         self.file.rsplit_once('/').map_or(".", |(directory, _)| directory)
     }

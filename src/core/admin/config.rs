@@ -12,14 +12,14 @@ pub struct ConfigListing {
     pub version: u32,
     /// The cluster's name.
     pub cluster: String,
-    /// In the order of the table of settings.
+    /// All settings, in the order of the table of settings.
     pub settings: Vec<Setting>,
 }
 
 /// One setting of the cluster, in the output of `ctl config show`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Setting {
-    /// As `ctl config set` takes it.
+    /// The setting's name, as `ctl config set` takes it.
     pub name: String,
     /// The present value.
     pub value: String,
@@ -35,7 +35,7 @@ pub struct Setting {
     pub help: String,
 }
 
-/// `keep_generations` comes from the configuration of the answering node.
+/// Lists the settings. `keep_generations` comes from the configuration of the answering node.
 pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> ConfigListing {
     let setting = |known: &crate::control::settings::Definition| {
         let default = match known.name {
@@ -91,7 +91,7 @@ mod tests {
         let settings = [("pack.rate".to_owned(), "20971520".to_owned())].into();
         let shown = show("c", &ControlState { settings, ..Default::default() }, 3);
         assert_eq!(shown.settings.len(), TABLE.len());
-        let find = |name: &str| shown.settings.iter().find(|it| it.name == name).unwrap();
+        let find = |name: &str| shown.settings.iter().find(|setting| setting.name == name).unwrap();
         let rate = find("pack.rate");
         assert_eq!((rate.value.as_str(), rate.is_default), ("20971520", false));
         assert_eq!(readable(rate), "20.0 MiB");

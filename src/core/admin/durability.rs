@@ -16,11 +16,11 @@ pub struct DurabilityStatus {
     /// Transactions that the master has acknowledged and that no majority is known to have. They would be lost if the
     /// master failed now.
     pub only_on_master: u64,
-    /// For how many milliseconds this has been true of the oldest of them.
+    /// For how many milliseconds the oldest of these transactions has been only on the master.
     pub only_on_master_ms: u64,
     /// With durability `all`: the voters that are down, and without which no commit is acknowledged.
     pub waits_for: Vec<String>,
-    /// How long the oldest commit has waited for them, in milliseconds; 0: no commit waits.
+    /// How long the oldest commit has waited for those voters, in milliseconds; 0 if no commit waits.
     pub waits_ms: u64,
     /// Upper bound for all acknowledged transactions that were lost so far.
     pub lost_transactions: u64,
@@ -35,15 +35,15 @@ pub struct LossStatus {
     pub node: String,
     /// The epoch in which they were written.
     pub epoch: u64,
-    /// Upper bound.
+    /// An upper bound for the number of lost transactions.
     pub transactions: u64,
     /// The last transaction before the lost ones.
     pub after_seq: u64,
     /// The last lost transaction.
     pub to_seq: u64,
-    /// The file in the node's data directory that has them now.
+    /// The file in the node's data directory in which the lost transactions are saved.
     pub kept: String,
-    /// RFC 3339.
+    /// When the loss was recorded, in RFC 3339.
     pub at: Option<String>,
 }
 
@@ -85,7 +85,7 @@ fn loss(view: &ClusterView, lost: &TailLost) -> LossStatus {
 }
 
 impl DurabilityStatus {
-    /// The names, as in "n2 and n3"; empty if commits do not wait.
+    /// The names of the voters that commits wait for, as in "n2 and n3"; empty if commits do not wait.
     pub fn awaited(&self) -> String {
         self.waits_for.join(" and ")
     }

@@ -14,7 +14,7 @@ use super::model::Status;
 use super::rfc3339;
 use crate::types::Now;
 
-/// Every election changes the verdict, and leaves all nodes without a role, for a moment. These count when they have lasted so long.
+/// Every election briefly changes the verdict and leaves all nodes without a role. Such changes count after this time.
 const SETTLE_MS: u64 = 1000;
 
 /// What a hook can wait for.
@@ -23,7 +23,7 @@ const SETTLE_MS: u64 = 1000;
 pub enum EventKind {
     /// This node's role has changed.
     Role,
-    /// Another master than before has opened.
+    /// A different node has started to serve as master.
     Promote,
     /// A pack has begun or ended.
     Pack,
@@ -45,17 +45,17 @@ impl EventKind {
 /// The JSON that a hook is given. Fields may be added, never changed.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Event {
-    /// The same in each attempt; for a decision, also on each node.
+    /// The event's id. It is the same in each attempt of a hook and, for a decision, also on each node.
     pub id: String,
-    /// Its kind.
+    /// The kind of event.
     pub event: EventKind,
-    /// What is the case now, such as `master` or `degraded`.
+    /// The new state, such as `master` or `degraded`.
     pub state: String,
-    /// The member that it concerns.
+    /// The member that the event concerns.
     pub node: Option<String>,
-    /// For people.
+    /// A description for people.
     pub text: String,
-    /// RFC 3339.
+    /// When the event happened, in RFC 3339.
     pub time: Option<String>,
     /// The cluster's name.
     pub cluster: String,
@@ -70,7 +70,7 @@ pub struct Event {
 /// What one process has reported so far.
 #[derive(Default)]
 pub struct Events {
-    /// A starting node applies old decisions again. Until it is in step, those before its start are skipped.
+    /// A starting node applies old decisions again. Until it is in sync, those from before this start time are skipped.
     started_wall_us: Option<u64>,
     decision: u64,
     opened: Option<String>,
@@ -96,9 +96,9 @@ impl Events {
     /// What has happened since the last call.
     pub fn step(&mut self, status: &Status, history: &[Decision], now: Now) -> Vec<Event> {
         let new = self.decision + 1..=status.decisions;
-        let new = history.iter().filter(|it| new.contains(&it.number));
+        let new = history.iter().filter(|decision| new.contains(&decision.number));
         let mut events: Vec<Event> =
-            new.filter_map(|it| self.of_decision(status, it, now)).collect();
+            new.filter_map(|decision| self.of_decision(status, decision, now)).collect();
         if status.own().is_some_and(|own| own.in_step) && !self.needs_history(status) {
             self.started_wall_us = None;
         }
@@ -127,7 +127,7 @@ impl Events {
         events
     }
 
-    /// `first` is the state that is assumed at the start.
+    /// Returns the event if its state has differed from the reported one for `settle_ms`. `first` is the initial state.
     fn if_changed(&mut self, event: Event, first: &str, settle_ms: u64, now: Now) -> Option<Event> {
         let first = || Reported { state: first.to_owned(), differs_since: None };
         let reported = self.states.entry((event.event, event.node.clone())).or_insert_with(first);

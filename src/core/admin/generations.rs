@@ -43,11 +43,11 @@ pub struct NodeGenerations {
 pub struct GenerationFile {
     /// The generation; each pack makes the next one.
     pub number: u64,
-    /// 40 hex digits; `null` if the cluster no longer remembers this generation.
+    /// The base hash, as 40 hex digits; `null` if the cluster no longer remembers this generation.
     pub base_hash: Option<String>,
     /// The transaction up to which the base has the objects.
     pub cut_seq: Option<u64>,
-    /// RFC 3339.
+    /// When the generation became current, in RFC 3339.
     pub since: Option<String>,
     /// Length of the file.
     pub bytes: u64,
@@ -60,7 +60,7 @@ pub struct GenerationFile {
 pub struct RetainedFiles {
     /// The members that are behind.
     pub by: Vec<String>,
-    /// Counted on the node that keeps the most.
+    /// The number of retained generations, on the node that keeps the most.
     pub generations: u64,
     /// Total length of those files.
     pub bytes: u64,
@@ -83,7 +83,7 @@ pub fn generations(view: &ClusterView) -> Generations {
     }
 }
 
-/// None if no generation is kept only for a member.
+/// The generations that are kept only because a member is behind; `None` if there are none.
 pub fn held_back(view: &ClusterView) -> Option<RetainedFiles> {
     let needed = |member: &Member| {
         let beat = view.fresh_beat(NodeId(member.id))?;
@@ -147,7 +147,7 @@ fn why(
     members: &[OtherMember],
 ) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
-        view.state.generations.iter().map(|it| (it.number, it.since_wall_us)).collect();
+        view.state.generations.iter().map(|record| (record.number, record.since_wall_us)).collect();
     let rules = Rules {
         settings,
         keep_generations: beat.report().keep_generations,

@@ -14,7 +14,7 @@ pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit
 /// An older latency is not shown: the node's clients do not commit at present.
 const LATENCY_AGE_MS_MAX: u64 = 1500;
 
-/// The verdict, whether the data is safe, and what to type. A command that does not fit is never cut, but left to the lines below.
+/// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
 pub fn headline(status: &Status, width: usize) -> String {
     let (verdict, verb) = match status.verdict {
         Verdict::Healthy => ("Healthy", "Next"),

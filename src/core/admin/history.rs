@@ -22,7 +22,7 @@ pub struct History {
 pub struct Decision {
     /// Counts from 1. Numbers are never reused.
     pub number: u64,
-    /// RFC 3339.
+    /// When the decision was made, in RFC 3339.
     pub time: Option<String>,
     /// The epoch in which the decision was made, or that it began.
     pub epoch: u64,
@@ -53,7 +53,7 @@ impl Decision {
     }
 }
 
-/// The history lacks the decision that was asked for.
+/// The history does not have the decision that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoDecision {
     /// The number is outside the range that the state keeps.

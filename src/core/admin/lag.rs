@@ -26,7 +26,7 @@ pub(super) fn lag(view: &ClusterView, node: NodeId, beat: &Beat) -> Lag {
     Lag { transactions, bytes, seconds: (behind_us / 1000) as f64 / 1000.0 }
 }
 
-/// The time of the oldest transaction that the node lacks, as the nodes that have it report.
+/// The time of the oldest transaction that the node is missing, as reported by the nodes that have it.
 fn oldest_lacking_us(view: &ClusterView, node: NodeId, beat: &Beat) -> Option<u64> {
     let next = tip(beat).seq.saturating_add(1);
     let reported = view.heard.iter().flat_map(|(by, heard)| {

@@ -21,21 +21,21 @@ pub struct MaintenanceStatus {
     pub promote: Option<Scheduled>,
 }
 
-/// A moment at which something is to happen.
+/// A point in time at which something is to happen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Due {
-    /// RFC 3339.
+    /// The time, in RFC 3339.
     pub time: String,
-    /// By the clock of the answering node; 0 if it has passed.
+    /// The time left by the clock of the answering node; 0 if it has passed.
     pub seconds_left: u64,
 }
 
-/// A node of `ctl pause NODE`.
+/// A node that was paused with `ctl pause NODE`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PausedNode {
     /// The member's name.
     pub node: String,
-    /// `null`: until `ctl resume NODE`.
+    /// When the pause ends; `null` if it lasts until `ctl resume NODE`.
     pub until: Option<Due>,
 }
 
@@ -44,7 +44,7 @@ pub struct PausedNode {
 pub struct Scheduled {
     /// The member that is to become master.
     pub node: String,
-    /// `null`: when no client commits.
+    /// When the promote is due; `null` means as soon as no client commits.
     pub at: Option<Due>,
     /// The administrator, as the history names them.
     pub asked_by: String,
@@ -68,10 +68,10 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
         pause_until: due(arranged.pause_until_wall_us),
         paused: paused.collect(),
         drained: arranged.drained.keys().map(name).collect(),
-        promote: arranged.promote.as_ref().map(|it| Scheduled {
-            node: name(&it.target),
-            at: due(it.at_wall_us),
-            asked_by: it.asked_by.clone(),
+        promote: arranged.promote.as_ref().map(|promote| Scheduled {
+            node: name(&promote.target),
+            at: due(promote.at_wall_us),
+            asked_by: promote.asked_by.clone(),
         }),
     }
 }
@@ -103,15 +103,16 @@ impl Due {
 }
 
 impl MaintenanceStatus {
-    /// Lines for `ctl status`. `paused`: the whole cluster is.
+    /// Lines for `ctl status`. `paused` says whether the whole cluster is paused.
     pub(super) fn lines(&self, paused: bool, master: Option<&str>) -> String {
         let until = |due: &Option<Due>| due.as_ref().map_or("it is resumed".to_owned(), Due::text);
         let mut out = String::new();
         if paused {
             out += &format!("PAUSED  no automatic failover until {}\n", until(&self.pause_until));
         }
-        for it in &self.paused {
-            out += &format!("paused  {} keeps its role until {}\n", it.node, until(&it.until));
+        for pause in &self.paused {
+            out +=
+                &format!("paused  {} keeps its role until {}\n", pause.node, until(&pause.until));
         }
         for node in &self.drained {
             out += &if master == Some(node) {

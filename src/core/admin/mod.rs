@@ -6,7 +6,7 @@
 //! agree.
 //!
 //! Only `policy::eligible` decides who may become master. The failover controller, `promote --dry-run` and status all ask it,
-//! so status never calls a node "in step" that promote would refuse.
+//! so status never calls a node in sync that promote would refuse.
 //!
 //! Nothing here reads a clock, a file or a socket.
 

@@ -22,7 +22,7 @@ pub struct Status {
     pub survives_failures: u32,
     /// The newest epoch in the replicated state.
     pub epoch: u64,
-    /// `null` before the first master was elected.
+    /// The current generation; `null` before the first master was elected.
     pub generation: Option<GenerationStatus>,
     /// The open master, which takes commits; `null` if there is none.
     pub master: Option<String>,
@@ -59,7 +59,7 @@ pub struct Status {
     pub next: Vec<String>,
     /// The node that answered.
     pub answered_by: String,
-    /// Whether that node is cut off.
+    /// Whether the answering node is cut off.
     #[serde(default)]
     pub readiness: super::readiness::Readiness,
     /// How far the newest election has come.
@@ -75,23 +75,23 @@ pub struct Status {
     /// The highest level of commands that the cluster has used. A version that does not know it cannot run here.
     #[serde(default)]
     pub command_level: u32,
-    /// The cluster's own authority; `null` unless `packmaster serve` has begun the cluster.
+    /// The cluster's own CA; `null` unless `packmaster serve` has created the cluster.
     #[serde(default)]
     pub authority: Option<super::authority::AuthorityStatus>,
     /// What would be left if all hosts were lost.
     #[serde(default)]
     pub backups: super::backups::Backups,
-    /// The state that the pack in progress restores; `null` if it is no restore.
+    /// The state that the pack in progress restores; `null` if no restore is in progress.
     #[serde(default)]
     pub restoring: Option<String>,
 }
 
-/// What the program of a node speaks and writes.
+/// The protocol versions and the data format that a node's binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Formats {
     /// The oldest version of the protocol between nodes that it speaks.
     pub protocol_oldest: u32,
-    /// The newest one.
+    /// The newest version of that protocol that it speaks.
     pub protocol_newest: u32,
     /// The format of its data directory.
     pub directory: u32,
@@ -101,7 +101,7 @@ pub struct Formats {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// There is an open master, and every voter is in step.
+    /// There is an open master, and every voter is in sync.
     Healthy,
     /// There are an open master and a majority, but something is wrong.
     Degraded,
@@ -126,13 +126,13 @@ pub enum Phase {
 /// The current generation: which base it has, and since when.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GenerationStatus {
-    /// Each pack makes the next number.
+    /// The generation's number, which each pack increments.
     pub number: u64,
-    /// 40 hex digits.
+    /// The base hash, as 40 hex digits.
     pub base_hash: String,
     /// The transaction up to which the base has the objects; 0 for the first generation.
     pub cut_seq: u64,
-    /// RFC 3339.
+    /// When the generation became current, in RFC 3339.
     pub since: Option<String>,
 }
 
@@ -143,17 +143,17 @@ pub struct PackStatus {
     pub generation: u64,
     /// `mark`, `build` or `switch`: the present phase of the pack in the cluster.
     pub phase: String,
-    /// RFC 3339.
+    /// When the pack started, in RFC 3339.
     pub since: Option<String>,
     /// Who started it.
     pub asked_by: String,
-    /// P, F and the number of dead objects; `null` while the master marks.
+    /// P, the transaction at which marking began. It is `null` while the master marks, like the next two fields.
     pub pack_seq: Option<u64>,
     /// F, the transaction up to which the new base has the objects.
     pub cut_seq: Option<u64>,
     /// How many objects the pack removes.
     pub dead_objects: Option<u64>,
-    /// 40 hex digits; `null` until a node has built the base.
+    /// The hash of the new base, as 40 hex digits; `null` until a node has built the base.
     pub base_hash: Option<String>,
     /// Length of the new base; `null` until a node has built it.
     pub base_bytes: Option<u64>,
@@ -168,18 +168,18 @@ pub struct PackNode {
     pub name: String,
     /// `waiting`, `mark`, `build`, `verify`, `rechain`, `ready`, `differs: ...`, `failed: ...` or `unknown`.
     pub phase: String,
-    /// Progress of the phase; the following fields as well.
+    /// Progress of the current phase. The following fields also refer to that phase.
     pub percent: f64,
     /// Bytes read and written, or re-chained.
     #[serde(default)]
     pub done_bytes: u64,
-    /// An estimate; `null` if unknown.
+    /// An estimate of the total bytes; `null` if unknown.
     #[serde(default)]
     pub total_bytes: Option<u64>,
     /// The average rate of this phase; 0 if unknown.
     #[serde(default)]
     pub bytes_per_s: u64,
-    /// At the present rate; `null` if unknown.
+    /// The time left at the present rate; `null` if unknown.
     #[serde(default)]
     pub seconds_left: Option<f64>,
 }
@@ -193,7 +193,7 @@ pub struct PromoteStatus {
     pub node: String,
     /// The administrator, as the history names them.
     pub asked_by: String,
-    /// Bytes that the target lacks of the master's file. The promote begins when this is little.
+    /// Bytes of the master's file that the target does not have yet. The promote begins when this number is small.
     pub lacks_bytes: u64,
     /// Why the promote was cancelled; `null` if it was not.
     pub called_off: Option<String>,
@@ -202,7 +202,7 @@ pub struct PromoteStatus {
 /// What would happen if the master failed now: who would be elected, and what would be lost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct IfMasterDied {
-    /// `null` if no node could take over; `others` has the reasons.
+    /// The node that would be elected; `null` if no node could take over, and then `others` has the reasons.
     pub winner: Option<String>,
     /// Acknowledged transactions that would be lost; always 0 unless durability is `local`.
     pub transactions_at_risk: u64,
@@ -241,9 +241,9 @@ pub struct NodeStatus {
     pub generation: u64,
     /// `seq`, `offset` and `chain` are the end of its newest durable transaction.
     pub seq: u64,
-    /// In bytes from the start of the file.
+    /// The end of that transaction, in bytes from the start of the file.
     pub offset: u64,
-    /// 40 hex digits.
+    /// The chain hash of that transaction, as 40 hex digits.
     pub chain: String,
     /// The epoch in which that transaction was written. Of two nodes, the one with the greater (`tip_epoch`, `seq`) has more.
     #[serde(default)]
@@ -270,21 +270,21 @@ pub struct NodeStatus {
     /// How long its clients waited for a commit, as the mean of the newest second with commits; `null` if there were none.
     #[serde(default)]
     pub commit_latency_ms: Option<f64>,
-    /// The age of that figure, in milliseconds.
+    /// The age of `commit_latency_ms`, in milliseconds.
     #[serde(default)]
     pub commit_latency_age_ms: Option<u64>,
     /// The size of its file, and its free space.
     pub disk: DiskStatus,
-    /// `null` if the answering node has not received anything from it since it started.
+    /// Time since the answering node last received anything from this node; `null` if it has not since its own start.
     pub seen_ms_ago: Option<u64>,
     /// The version of packmaster that it runs.
     pub version: String,
-    /// `null` if it has not reported them. Version 0.1.0 does not.
+    /// The formats that the node supports; `null` if it has not reported them, as with version 0.1.0.
     #[serde(default)]
     pub formats: Option<Formats>,
     /// Where clients and other nodes reach it.
     pub addresses: Addresses,
-    /// It was seen recently enough to count.
+    /// The node was seen recently enough to count as answering.
     pub answering: bool,
     /// It is the open master, or follows it with a matching position.
     pub in_step: bool,
@@ -304,7 +304,7 @@ pub struct NodeStatus {
     pub stopped: Option<String>,
     /// Bytes of file data that rebases have fetched from other nodes since the node started.
     pub fetched_bytes: u64,
-    /// The same for repairs of damaged blocks.
+    /// Bytes that repairs of damaged blocks have fetched from other nodes since the node started.
     #[serde(default)]
     pub repair_bytes: u64,
     /// The method of the last rebase; `null` if there was none.
@@ -312,7 +312,7 @@ pub struct NodeStatus {
     /// Statistics of its rebases, and the one in progress.
     #[serde(default)]
     pub rebases: RebaseStatus,
-    /// Its newest base differs from that of two other nodes: which base, and what to do; `null` if not.
+    /// If the node's newest base differs from that of two other nodes: which base, and what to do; otherwise `null`.
     #[serde(default)]
     pub odd_build: Option<String>,
     /// Implausible messages in this node's name, as other nodes report them. They were ignored.
@@ -324,7 +324,7 @@ pub struct NodeStatus {
     /// Files that were removed, renamed or replaced while its process ran.
     #[serde(default)]
     pub files: FilesStatus,
-    /// On its own host; `null` if it has not reported it.
+    /// The node's data directory, on its own host; `null` if it has not reported it.
     #[serde(default)]
     pub data_dir: Option<String>,
     /// The member's number, which no other member ever gets.
@@ -333,19 +333,19 @@ pub struct NodeStatus {
     /// The disk that the cluster knows as this member's, 32 hex digits; `null` before its first start.
     #[serde(default)]
     pub disk_id: Option<String>,
-    /// Whether it counts in Raft.
+    /// Whether the node is a voter in Raft.
     #[serde(default)]
     pub raft_voter: bool,
     /// Its disk is new, or has lost its Raft log.
     #[serde(default)]
     pub has_no_votes: bool,
-    /// Whether it is meant to be master.
+    /// Whether the node is a voter that is allowed to become master.
     #[serde(default)]
     pub may_be_master: bool,
     /// Time of its newest durable transaction, RFC 3339; `null` if not reported.
     #[serde(default)]
     pub tip_time: Option<String>,
-    /// What it shows to other nodes and to `ctl`; `null` without TLS.
+    /// The certificate that the node presents to other nodes and to `ctl`; `null` without TLS.
     #[serde(default)]
     pub certificate: Option<CertificateStatus>,
 }
@@ -353,19 +353,19 @@ pub struct NodeStatus {
 /// The certificate that a node shows to others.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CertificateStatus {
-    /// The earliest end in its chain, RFC 3339.
+    /// The earliest expiry in the certificate's chain, in RFC 3339.
     pub expires: Option<String>,
-    /// The same in seconds since 1970.
+    /// `expires` in seconds since 1970.
     pub expires_seconds: u64,
     /// Full days until then, by the clock of the answering node; negative: it has expired.
     pub days_left: i64,
-    /// On its own host.
+    /// The path of the certificate, on the node's own host.
     pub file: String,
     /// For people: that it has expired or was revoked, or why its changed files are not used; `null` if nothing is wrong.
     pub wrong: Option<String>,
     /// Why its changed files are not used; `null` if they are.
     pub unused: Option<String>,
-    /// The authority in its chain that ends at `expires`; `null` if the certificate itself does.
+    /// The CA in the chain that expires at `expires`; `null` if the certificate itself does.
     #[serde(default)]
     pub limited_by: Option<String>,
     /// The name of its owner; `null` if the node does not report it, like the next field.
@@ -376,14 +376,14 @@ pub struct CertificateStatus {
     pub serial: Option<String>,
 }
 
-/// Files of a node that were removed, renamed or replaced while its process ran (`storage::names`).
+/// Files of a node that were removed, renamed or replaced while its process ran (`storage::file_check`).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct FilesStatus {
-    /// Files restored since its process started.
+    /// Files recreated since the node's process started.
     pub restored: u64,
-    /// Why its data file cannot be restored, so that nothing written to it counts; `null` if it exists.
+    /// Why the node's data file cannot be recreated, so that nothing written to it counts; `null` if it exists.
     pub nameless: Option<String>,
-    /// Why other files cannot be restored; `null` if they exist.
+    /// Why other files cannot be recreated; `null` if they exist.
     pub failed: Option<String>,
 }
 
@@ -427,9 +427,9 @@ pub enum Content {
     Repairing,
     /// The examination runs.
     Examining,
-    /// A pack needs none of their bytes, and removes them.
+    /// A pack needs none of the bytes in the blocks, and removes them.
     Garbage,
-    /// A pack needs some of their bytes, or nothing proves that it does not.
+    /// A pack needs some of the bytes in the blocks, or nothing proves that it does not.
     Needed,
     /// The file is not the current one, or the node's version does not say.
     #[default]
@@ -478,7 +478,7 @@ pub struct Disbelieved {
 }
 
 /// How a node has moved to newer generations since it started, by method: `local`: built from its own file; `tail`:
-/// first fetched what its file lacked, then built; `base`: fetched the packed file.
+/// first fetched what was missing from its file, then built; `base`: fetched the packed file.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RebaseStatus {
     /// Rebases that built the base from the node's own file.
@@ -494,9 +494,9 @@ pub struct RebaseStatus {
     /// Bytes of bases that it sent to other nodes.
     #[serde(default)]
     pub given_bytes: u64,
-    /// The last completed one; `null` if there was none since the node started.
+    /// The last completed rebase; `null` if there was none since the node started.
     pub last: Option<LastRebase>,
-    /// The one in progress.
+    /// The rebase in progress.
     pub now: Option<RebaseNow>,
 }
 
@@ -539,24 +539,24 @@ pub struct RebaseNow {
     pub doing: String,
     /// How much of `total_bytes` is done.
     pub bytes: u64,
-    /// `null` if unknown, like the next three fields.
+    /// The total bytes of the current work; `null` if unknown, like the next three fields.
     pub total_bytes: Option<u64>,
     /// Progress of what it is doing, from 0 to 1.
     pub share: Option<f64>,
     /// The present rate.
     pub bytes_per_second: Option<u64>,
-    /// An estimate, at that rate.
+    /// The estimated time left at the present rate.
     pub seconds_left: Option<f64>,
 }
 
 /// Distance to the newest known commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lag {
-    /// How many committed transactions the node lacks.
+    /// How many committed transactions the node is missing.
     pub transactions: u64,
-    /// How much file data it lacks.
+    /// How many bytes of file data the node is missing.
     pub bytes: u64,
-    /// The age of the oldest committed transaction that it lacks.
+    /// The age of the oldest committed transaction that the node is missing.
     pub seconds: f64,
 }
 
@@ -565,9 +565,9 @@ pub struct Lag {
 pub struct Verified {
     /// The last transaction that was verified.
     pub seq: u64,
-    /// RFC 3339.
+    /// When it was verified, in RFC 3339.
     pub at: Option<String>,
-    /// By the clocks of that node and of the answering node.
+    /// The age of the verification, by the clocks of that node and of the answering node.
     #[serde(default)]
     pub seconds_ago: f64,
 }
@@ -610,7 +610,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The host at which the other members reach it.
+    /// The host at which the other members reach the node.
     pub fn host(&self) -> &str {
         self.peer.rsplit_once(':').map_or(&self.peer, |(host, _)| host)
     }
@@ -641,7 +641,7 @@ impl DiskStatus {
 }
 
 impl Status {
-    /// None if no member has this name.
+    /// The row of the member with this name, if there is one.
     pub fn node(&self, name: &str) -> Option<&NodeStatus> {
         self.nodes.iter().find(|node| node.name == name)
     }

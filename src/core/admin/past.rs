@@ -8,12 +8,12 @@ use crate::clock::TOLERANCE_US;
 use crate::policy::way_back::{self, PreRestoreFiles};
 use crate::types::NodeId;
 
-/// The time up to which that node measures ages.
+/// The time up to which the node that sent `beat` measures the ages of its files.
 pub(super) fn ages_wall_us(view: &ClusterView, beat: &Beat) -> u64 {
     view.now_wall_us.saturating_sub(beat.report().age_lag_ms.saturating_mul(1000))
 }
 
-/// What that node is to keep.
+/// The files from before restores that the node that sent `beat` should keep.
 pub(super) fn ways_back(view: &ClusterView, beat: &Beat) -> Vec<PreRestoreFiles> {
     let restores = view.state.restores.as_ref().map_or(&[][..], |restores| &restores.done);
     let reported = view.heard.values().map(|heard| heard.beat.report().released_restore);

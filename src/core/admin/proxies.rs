@@ -14,9 +14,9 @@ const LISTED_MAX: usize = 5;
 /// All enrolled proxies.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ProxiesStatus {
-    /// By name.
+    /// The proxies that a node hears, sorted by name.
     pub connected: Vec<ProxyStatus>,
-    /// How many have not left, although no node hears them.
+    /// The number of proxies that are still enrolled, although no node hears them.
     pub silent: usize,
     /// The names of proxies that belong to another cluster, and reach only this one. They serve no client. Left out if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -32,7 +32,7 @@ pub struct ProxyStatus {
     pub node: String,
     /// Number of its clients.
     pub clients: u64,
-    /// `null` without TLS.
+    /// The proxy's certificate; `null` without TLS.
     #[serde(default)]
     pub certificate: Option<ProxyCertificate>,
 }
@@ -40,9 +40,9 @@ pub struct ProxyStatus {
 /// The certificate that a proxy shows to nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProxyCertificate {
-    /// As `packmaster cert renew` takes it.
+    /// The name in the certificate, as `packmaster cert renew` takes it.
     pub name: String,
-    /// The earliest end in its chain, in seconds since 1970.
+    /// The earliest expiry in the certificate's chain, in seconds since 1970.
     pub expires_seconds: u64,
     /// Full days until then.
     pub days_left: i64,
@@ -54,26 +54,27 @@ pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
         let its =
             view.fresh_beat(NodeId(member.id)).into_iter().flat_map(|beat| &beat.report().proxies);
         reports.extend(
-            its.filter(|it| view.state.proxies.contains_key(&it.id)).map(|it| (it, &member.name)),
+            its.filter(|proxy| view.state.proxies.contains_key(&proxy.id))
+                .map(|proxy| (proxy, &member.name)),
         );
     }
     // The node that a proxy has left may still report it.
-    reports.sort_by_key(|(it, _)| it.incarnation);
-    let newest = reports.into_iter().map(|(it, node)| {
-        let certificate = i64::try_from(it.certificate_expires_s)
+    reports.sort_by_key(|(proxy, _)| proxy.incarnation);
+    let newest = reports.into_iter().map(|(proxy, node)| {
+        let certificate = i64::try_from(proxy.certificate_expires_s)
             .ok()
             .filter(|expires| *expires > 0)
             .map(|expires| ProxyCertificate {
-                name: it.certificate_name.clone(),
-                expires_seconds: it.certificate_expires_s,
+                name: proxy.certificate_name.clone(),
+                expires_seconds: proxy.certificate_expires_s,
                 days_left: days_left(expires, (view.now_wall_us / 1_000_000) as i64),
             });
         (
-            it.id,
+            proxy.id,
             ProxyStatus {
-                name: it.name.clone(),
+                name: proxy.name.clone(),
                 node: node.clone(),
-                clients: it.clients,
+                clients: proxy.clients,
                 certificate,
             },
         )
@@ -89,15 +90,15 @@ pub(super) fn proxies(view: &ClusterView) -> ProxiesStatus {
     }
 }
 
-/// The number with its noun.
+/// The count as text, such as "1 client" or "3 clients".
 pub fn clients(count: u64) -> String {
     format!("{count} client{}", if count == 1 { "" } else { "s" })
 }
 
 impl ProxiesStatus {
-    /// None if there is no proxy.
+    /// A one-line summary of the proxies; `None` if there is no proxy.
     pub fn summary(&self) -> Option<String> {
-        let all = self.connected.iter().map(|it| it.clients).fold(0, u64::saturating_add);
+        let all = self.connected.iter().map(|proxy| proxy.clients).fold(0, u64::saturating_add);
         let mut text = format!("{} connected, with {}", self.connected.len(), clients(all));
         if self.silent > 0 {
             text += &format!("; {} silent (forgotten after 10 minutes)", self.silent);
@@ -111,8 +112,13 @@ impl ProxiesStatus {
     pub(super) fn lines(&self, lists_each: bool) -> String {
         let Some(summary) = self.summary() else { return String::new() };
         let mut out = format!("proxies {summary}\n");
-        for it in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {
-            out += &format!("proxy   {} follows {}, {}\n", it.name, it.node, clients(it.clients));
+        for proxy in self.connected.iter().take(if lists_each { LISTED_MAX } else { 0 }) {
+            out += &format!(
+                "proxy   {} follows {}, {}\n",
+                proxy.name,
+                proxy.node,
+                clients(proxy.clients)
+            );
         }
         if lists_each && self.connected.len() > LISTED_MAX {
             out +=

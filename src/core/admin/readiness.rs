@@ -19,7 +19,7 @@ use crate::types::NodeId;
 /// With slow heartbeats, a node is cut off only when this many are missing.
 const HEARTBEATS_MISSED: u64 = 3;
 
-/// What the answers need beside the rest of the status. It is about the answering node.
+/// What the readiness checks need besides the rest of the status. It describes the answering node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Readiness {
     /// Why its clients wait although a master is elected; `null` if no such reason is known.
@@ -32,7 +32,7 @@ pub struct Readiness {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Isolation {
-    /// It does not hear its master, is not heard by it, or data does not flow between the two.
+    /// The node does not hear its master, is not heard by it, or data does not flow between the two.
     #[error("this node is cut off from the master")]
     FromMaster,
     /// Its master, which may be this node, has too few voters.
@@ -43,13 +43,13 @@ pub enum Isolation {
     Superseded,
 }
 
-/// Yes, with a word for people; or no, with the reason.
+/// The result of a readiness check: a short text for people if it passes, or the reason why it fails.
 pub type Judgement = Result<&'static str, Unavailable>;
 
-/// Why the answer is no.
+/// Why a readiness check fails.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
-    /// It keeps no data.
+    /// The node is a witness, which keeps no data.
     #[error("this node is a witness, and serves no clients")]
     Witness,
     /// The node with this name is not in its own list of members.
@@ -64,16 +64,16 @@ pub enum Unavailable {
     /// A master is elected, but cannot serve the clients of this node.
     #[error(transparent)]
     Isolated(Isolation),
-    /// By `ctl drain`.
+    /// The node was drained with `ctl drain`.
     #[error("this node is drained")]
     Drained,
-    /// The question was for a slave.
+    /// The check asked for a slave, but this node is the master.
     #[error("this is the master")]
     IsMaster,
-    /// The node has this state.
+    /// The node is not in sync, and has this state.
     #[error("not in step: {0}")]
     NotInStep(String),
-    /// It lacks this many bytes, which is more than the question allows.
+    /// The node is this many bytes behind, which is more than the check allows.
     #[error("{0} bytes behind")]
     Behind(u64),
     /// The node is quarantined or failing, and has this state.
@@ -127,8 +127,8 @@ fn silence_ms(view: &ClusterView, by: NodeId, of: NodeId) -> Option<u64> {
 }
 
 impl Unavailable {
-    /// Whether the switch to a new generation explains it. That takes moments, for which clients wait without noticing. So a
-    /// question waits as well, for `delays::SWITCH_PATIENCE_MS` at most.
+    /// Whether the switch to a new generation explains this failure. The switch is brief, and clients wait for it
+    /// without noticing. So a check waits as well, for `delays::SWITCH_PATIENCE_MS` at most.
     pub fn is_passing(&self, status: &Status) -> bool {
         let is_election = matches!(
             self,
@@ -148,7 +148,7 @@ fn is_named_master(status: &Status) -> bool {
     status.master.as_ref() == Some(&status.answered_by)
 }
 
-/// A drained master serves until it has handed over.
+/// Whether this node is drained and not the master. A drained master serves until it has handed over.
 fn is_drained(status: &Status) -> bool {
     status.maintenance.drained.contains(&status.answered_by) && !is_named_master(status)
 }

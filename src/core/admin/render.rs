@@ -51,7 +51,7 @@ pub fn short_status(status: &Status) -> String {
     format!("{}{}\n{}", verdict(status), table.trim_fmt(), below_nodes(status, Some(facts), WIDTH))
 }
 
-/// The summary of a healthy cluster is short enough to be its headline.
+/// The headline and the summary. The summary of a healthy cluster is short enough to be its headline.
 fn verdict(status: &Status) -> String {
     let summary = wrap::paragraph(&status.summary, WIDTH);
     if status.verdict == Verdict::Healthy {
@@ -66,7 +66,7 @@ pub fn details(status: &Status, width: usize) -> String {
     below_nodes(status, None, width)
 }
 
-/// `short_facts` stands for all that is usual.
+/// The text below the table of nodes. If `short_facts` is given, it replaces the routine details.
 fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> String {
     let is_full = short_facts.is_none();
     let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
@@ -256,8 +256,9 @@ fn held_back(status: &Status) -> String {
 }
 
 fn open_ports(status: &Status) -> String {
-    let is_open =
-        |node: &&NodeStatus| node.disbelieved.iter().any(|it| it.is(OddityKind::Unprotected));
+    let is_open = |node: &&NodeStatus| {
+        node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::Unprotected))
+    };
     let open: Vec<&str> =
         status.nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
     if open.is_empty() {
@@ -270,11 +271,18 @@ fn open_ports(status: &Status) -> String {
     )
 }
 
-/// Those that expire soon. What is wrong with others is in the first line.
+/// A line about certificates that expire soon. Other certificate problems are in the first line of the status.
 fn certificates(status: &Status) -> String {
     let soon = status.nodes.iter().filter_map(|node| {
-        let it = node.certificate.as_ref().filter(|it| it.wrong.is_none() && it.expires_soon())?;
-        Some(format!("{}'s {}", node.name, expiry_text(it.days_left, it.limited_by.as_deref())))
+        let certificate = node
+            .certificate
+            .as_ref()
+            .filter(|certificate| certificate.wrong.is_none() && certificate.expires_soon())?;
+        Some(format!(
+            "{}'s {}",
+            node.name,
+            expiry_text(certificate.days_left, certificate.limited_by.as_deref())
+        ))
     });
     let soon: Vec<String> = soon.collect();
     if soon.is_empty() { String::new() } else { format!("certs   {}\n", soon.join(" · ")) }
@@ -329,7 +337,7 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
     out
 }
 
-/// None if the count is 0.
+/// The count with its noun in singular or plural; `None` if the count is 0.
 fn counted(count: u64, one: &str, many: &str) -> Option<String> {
     match count {
         0 => None,
@@ -358,7 +366,7 @@ pub fn pack_nodes(pack: &PackStatus) -> Table {
     table
 }
 
-/// The same in one line, for logs.
+/// The progress of all nodes in one line, for logs.
 pub fn pack_nodes_line(pack: &PackStatus) -> String {
     let node = |node: &PackNode| match (node.total_bytes, node.seconds_left) {
         (Some(_), Some(left)) => format!(
@@ -375,7 +383,7 @@ pub fn pack_nodes_line(pack: &PackStatus) -> String {
     pack.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
 }
 
-/// "12.3 MiB/s".
+/// Formats a rate, such as "12.3 MiB/s".
 fn rate(bytes_per_s: u64) -> String {
     format!("{}/s", bytes(bytes_per_s))
 }
@@ -485,7 +493,7 @@ pub fn history(history: &History, cut: bool) -> String {
     out
 }
 
-/// "opened n2, clients waited 81.5 ms".
+/// The heading of a decision, such as "opened n2, clients waited 81.5 ms".
 fn heading(decision: &Decision) -> String {
     let mut text = decision.what.clone();
     text.extend(decision.node.as_ref().map(|node| format!(" {node}")));
@@ -539,12 +547,12 @@ fn waited(ms: f64) -> String {
     )
 }
 
-/// "81.5 ms", "2.3 s".
+/// Formats a duration with one decimal, such as "81.5 ms" or "2.3 s".
 pub fn milliseconds(ms: f64) -> String {
     if ms < 1000.0 { format!("{ms:.1} ms") } else { format!("{:.1} s", ms / 1000.0) }
 }
 
-/// "12 ms", "61 s", "3 min", "2 h".
+/// Formats a duration in whole units, such as "12 ms", "61 s", "3 min" or "2 h".
 pub fn seconds(ms: u64) -> String {
     match ms / 1000 {
         0 => format!("{ms} ms"),

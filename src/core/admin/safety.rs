@@ -1,4 +1,4 @@
-//! Judges whether the data is safe, how many failures the cluster survives, and which node would take over.
+//! Determines whether the data is safe, how many failures the cluster survives, and which node would take over.
 //!
 //! Unknown counts as bad: a cluster is healthy only if nothing is wrong. Everything that can be wrong is a
 //! [`Shortfall`], and both the verdict and the sentence that explains it are made from these, so they always agree.
@@ -18,8 +18,8 @@ use crate::policy::quorums::{self, Voters};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
-/// A slave that lacks more transactions than this counts as behind. A busy cluster commits some hundreds between two
-/// heartbeats.
+/// A slave that is missing more transactions than this counts as behind. A busy cluster commits some hundreds between
+/// two heartbeats.
 const BEHIND_TRANSACTIONS: u64 = 5_000;
 /// The same limit in bytes, for large transactions.
 const BEHIND_BYTES: u64 = 32 << 20;
@@ -27,11 +27,11 @@ const BEHIND_BYTES: u64 = 32 << 20;
 /// Why a cluster that takes commits is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shortfall {
-    /// A voter is not in step.
+    /// A voter is not in sync.
     NotInStep(NodeId),
     /// A member that was dropped from the voters is back, and does not count again yet.
     NotCounted(NodeId),
-    /// A voter is in step but lacks much.
+    /// A voter is in sync but far behind.
     Behind { node: NodeId, transactions: u64, bytes: u64 },
     /// The node has damaged blocks that are not repaired.
     Damaged { node: NodeId, blocks: u64 },
@@ -41,9 +41,9 @@ pub(super) enum Shortfall {
     Certificate { node: NodeId, wrong: String },
     /// Two voters that answer cannot reach each other, or data does not flow between them.
     BrokenLink([NodeId; 2]),
-    /// No other master could be elected.
+    /// There is no Raft leader, so no other master could be elected.
     NoRaftLeader,
-    /// No other master would be elected automatically.
+    /// Failover is paused, so no other master would be elected automatically.
     Paused,
 }
 
@@ -76,13 +76,13 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
         }
     }
     // Members that are to vote, and do not yet.
-    let is_awaited = |it: &&Member| {
-        let id = NodeId(it.id);
-        Role::of(it) == Some(Role::Voter)
-            && !view.state.leaving.contains(&it.id)
+    let is_awaited = |member: &&Member| {
+        let id = NodeId(member.id);
+        Role::of(member) == Some(Role::Voter)
+            && !view.state.leaving.contains(&member.id)
             && !view.voters().contains(&id)
     };
-    let awaited = view.state.members.iter().filter(is_awaited).map(|it| NodeId(it.id));
+    let awaited = view.state.members.iter().filter(is_awaited).map(|member| NodeId(member.id));
     for node in awaited {
         match view.fresh_beat(node) {
             None => found.push(Shortfall::NotInStep(node)),
@@ -102,7 +102,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
         if let Some(scrub) = beat.report().scrub.as_ref().filter(|scrub| !scrub.found.is_empty()) {
             found.push(Shortfall::Scrub { node, found: scrub.found.clone() });
         }
-        if let Some(wrong) = certificate(view, node).and_then(|it| it.wrong) {
+        if let Some(wrong) = certificate(view, node).and_then(|certificate| certificate.wrong) {
             found.push(Shortfall::Certificate { node, wrong });
         }
     }
@@ -122,7 +122,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
     found
 }
 
-/// How many transactions and bytes this node lacks, if it counts as behind.
+/// How many transactions and bytes this node is missing, if it counts as behind.
 fn lag_of(view: &ClusterView, node: NodeId) -> Option<(u64, u64)> {
     let lag = lag(view, node, view.fresh_beat(node)?);
     let is_behind = lag.transactions > BEHIND_TRANSACTIONS || lag.bytes > BEHIND_BYTES;
@@ -142,7 +142,7 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
     if view.durability() == Durability::All {
         return 0;
     }
-    // Commits would wait for a node that lacks much.
+    // Commits would wait for a node that is far behind.
     let in_step = view.in_step_voters();
     let near = in_step.iter().filter(|&&id| lag_of(view, id).is_none()).count();
     // The worst case: the nodes that could replace the master fail first.

@@ -23,7 +23,7 @@ pub const PUBLIC: [&str; 20] = [
     "timing",
     "tls",
 ];
-/// The keys of this table are names that users choose, which may equal a public key.
+/// The table of hooks. Its keys are names that users choose, which may equal a name in `PUBLIC`.
 pub const HOOKS: &str = "hook";
 /// Stands for a value that may be secret.
 pub const LEFT_OUT: &str = "(left out)";

@@ -134,8 +134,9 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         why_not: fit.err().map(|why| why.to_string()),
         raft: raft(view, id).to_owned(),
         clients: if answering { beat.report().clients } else { 0 },
-        commit_latency_ms: latency.map(|(it, _)| it.mean_us as f64 / 1000.0),
-        commit_latency_age_ms: latency.map(|(it, heard)| it.age_ms.saturating_add(heard.age_ms)),
+        commit_latency_ms: latency.map(|(latency, _)| latency.mean_us as f64 / 1000.0),
+        commit_latency_age_ms: latency
+            .map(|(latency, heard)| latency.age_ms.saturating_add(heard.age_ms)),
         disk: DiskStatus {
             file_bytes: beat.file_bytes,
             free_bytes: beat.free_bytes,
@@ -154,8 +155,8 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
         in_step: view.in_step(id),
         written_seq: beat.written_seq,
         priority: member.priority,
-        quarantined: beat.quarantined.as_ref().map(|it| it.why.clone()),
-        suspect: beat.quarantined.as_ref().map(|it| it.why.clone()),
+        quarantined: beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone()),
+        suspect: beat.quarantined.as_ref().map(|quarantine| quarantine.why.clone()),
         failing: non_empty(&beat.failing),
         stopped: non_empty(&beat.stopped),
         fetched_bytes: beat.report().fetched_bytes,
@@ -235,16 +236,16 @@ fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
 }
 
 fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<Disbelieved> {
-    let told = |by: NodeId, age_ms: u64, it: &Disbelief| Disbelieved {
+    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| Disbelieved {
         seen_by: view.name(by),
-        kind: oddity_name(it.kind()).to_owned(),
-        what: it.what.clone(),
-        seconds_ago: it.age_ms.saturating_add(age_ms) as f64 / 1000.0,
-        times: it.times,
+        kind: oddity_name(oddity.kind()).to_owned(),
+        what: oddity.what.clone(),
+        seconds_ago: oddity.age_ms.saturating_add(age_ms) as f64 / 1000.0,
+        times: oddity.times,
     };
     let seen = |(by, heard): (&NodeId, &LastBeat)| {
-        let of_it = heard.beat.report().disbeliefs.iter().filter(|it| it.node == id.0);
-        of_it.map(|it| told(*by, heard.age_ms, it)).collect::<Vec<_>>()
+        let of_it = heard.beat.report().disbeliefs.iter().filter(|oddity| oddity.node == id.0);
+        of_it.map(|oddity| told(*by, heard.age_ms, oddity)).collect::<Vec<_>>()
     };
     view.heard.iter().flat_map(seen).collect()
 }
@@ -315,7 +316,7 @@ fn role(view: &ClusterView, member: &Member) -> String {
     role.name().to_owned()
 }
 
-/// The others continue without this voter, beside a witness.
+/// Whether this voter was dropped: the others continue without it, with the help of a witness.
 fn is_dropped(view: &ClusterView, id: NodeId) -> bool {
     view.may_shrink() && view.raft_voters().contains(&id) && !view.voters().contains(&id)
 }
@@ -324,7 +325,7 @@ fn counts(view: &ClusterView, id: u64) -> bool {
     view.voters().contains(&NodeId(id)) || view.state.raft_voters.contains(&id)
 }
 
-/// The most important first. Long reasons are shortened; other fields and the advice have them in full.
+/// A node's most important state, for people. Long reasons are shortened; other fields and the advice are complete.
 fn state(view: &ClusterView, id: NodeId) -> String {
     let stopped = view.beat(id).map_or("", |beat| beat.stopped.as_str());
     if !stopped.is_empty() && id != view.own {
@@ -345,14 +346,14 @@ fn state(view: &ClusterView, id: NodeId) -> String {
             None => "has not reported yet".to_owned(),
         };
     };
-    if let Some(it) = &beat.quarantined {
-        return match it.cause() {
+    if let Some(quarantine) = &beat.quarantined {
+        return match quarantine.cause() {
             QuarantineCause::Recovering if view.is_unrestored(id) => {
                 "damaged, and no other node can restore its file".to_owned()
             }
             QuarantineCause::Recovering => "recovering what its file lost".to_owned(),
             QuarantineCause::AwaitsEpoch => "recovering, counts from the next epoch on".to_owned(),
-            _ => format!("quarantined: {}", it.in_short()),
+            _ => format!("quarantined: {}", quarantine.in_short()),
         };
     }
     if !beat.failing.is_empty() {

@@ -61,7 +61,7 @@ fn stalled_links(view: &ClusterView) -> Option<String> {
         .then(|| format!(" Data does not flow {}, although heartbeats do.", pairs.join(", or ")))
 }
 
-/// The master is stalled, and stays although another node could work.
+/// A sentence for the case that the master is stalled, and stays master although another node could take over.
 fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     let master =
         view.open_master().filter(|_| view.is_master_stalled() && !view.is_failover_paused())?;
@@ -85,9 +85,9 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
     ))
 }
 
-/// A single node cannot always know whether its data directory was new or only missing, so whoever looks must be told.
+/// A sentence about an import at the start, since a single node cannot always tell a new directory from a missing one.
 fn imported(view: &ClusterView) -> Option<String> {
-    /// For how long an import is mentioned of which no earlier one is known.
+    /// For how long an import is mentioned if no earlier import is known.
     const RECENT_US: u64 = 3_600_000_000;
     let Imported { file, wall_us, doubt } =
         view.beat(view.own)?.report().process.as_ref()?.imported.as_ref()?;
@@ -106,10 +106,11 @@ fn different(status: &Status) -> String {
     let mut pairs = BTreeSet::new();
     let mut told = String::new();
     for node in &status.nodes {
-        for it in node.disbelieved.iter().filter(|it| it.is(OddityKind::Configuration)) {
-            let (one, other) = (&node.name, &it.seen_by);
+        for oddity in node.disbelieved.iter().filter(|oddity| oddity.is(OddityKind::Configuration))
+        {
+            let (one, other) = (&node.name, &oddity.seen_by);
             if pairs.insert((one.min(other), one.max(other))) {
-                told += &format!(" {one} and {other} are configured differently: {}.", it.what);
+                told += &format!(" {one} and {other} are configured differently: {}.", oddity.what);
             }
         }
     }
@@ -119,28 +120,28 @@ fn different(status: &Status) -> String {
 /// Unusual findings about a node, each kind once: implausible messages in its name (from a faulty node, or from another
 /// process that uses its name), other processes that claim to be this node, and nodes that it refuses.
 fn disbelieved(node: &NodeStatus) -> String {
-    /// For how long the first line shows it. The node's row keeps it longer.
+    /// For how long the first line shows a finding. The node's row keeps it longer.
     const RECENT_SECONDS: f64 = 3600.0;
     let newest = |kind: &str| {
-        let of_kind = node.disbelieved.iter().filter(|it| it.kind == kind);
+        let of_kind = node.disbelieved.iter().filter(|oddity| oddity.kind == kind);
         of_kind.min_by(|a, b| a.seconds_ago.total_cmp(&b.seconds_ago))
     };
     let name = &node.name;
     let mut told = String::new();
-    if let Some(it) = newest("number").filter(|it| it.seconds_ago < RECENT_SECONDS) {
+    if let Some(oddity) = newest("number").filter(|oddity| oddity.seconds_ago < RECENT_SECONDS) {
         told += &format!(
             " An implausible message in the name of {name} was ignored: {}, reported by {} {:.0} s ago.",
-            it.what, it.seen_by, it.seconds_ago
+            oddity.what, oddity.seen_by, oddity.seconds_ago
         );
     }
-    if let Some(it) = newest("stranger").filter(|it| it.seconds_ago < RECENT_SECONDS) {
+    if let Some(oddity) = newest("stranger").filter(|oddity| oddity.seconds_ago < RECENT_SECONDS) {
         told += &format!(
             " Another process that claims to be {name} was refused: {}, reported by {} {:.0} s ago.",
-            it.what, it.seen_by, it.seconds_ago
+            oddity.what, oddity.seen_by, oddity.seconds_ago
         );
     }
-    if let Some(it) = newest("turns away").filter(|it| it.what != STARTING) {
-        told += &format!(" {} cannot connect to {name}: {}.", it.seen_by, it.what);
+    if let Some(oddity) = newest("turns away").filter(|oddity| oddity.what != STARTING) {
+        told += &format!(" {} cannot connect to {name}: {}.", oddity.seen_by, oddity.what);
     }
     told
 }
@@ -152,8 +153,8 @@ fn healthy(status: &Status) -> String {
     format!("Healthy: {master} is master, all {all} are in step{but}. {}", what_holds(status))
 }
 
-/// "the learner n4 is not", for those that do not follow the master. They do not change the verdict, since neither commits nor
-/// elections need them.
+/// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
+/// neither commits nor elections need them.
 pub(super) fn learners_apart(status: &Status) -> Option<String> {
     let apart = status.nodes.iter().filter(|node| node.is(NodeRole::Learner) && !node.in_step);
     match apart.map(|node| node.name.as_str()).collect::<Vec<_>>()[..] {
@@ -211,8 +212,9 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
     let common =
         view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
     let mut others = safety::shortfalls(view);
-    others.retain(|it| {
-        common.is_none() || !matches!(it, Shortfall::Damaged { .. } | Shortfall::Scrub { .. })
+    others.retain(|shortfall| {
+        common.is_none()
+            || !matches!(shortfall, Shortfall::Damaged { .. } | Shortfall::Scrub { .. })
     });
     common.into_iter().chain(others.iter().map(text)).collect::<Vec<String>>().join(" and ")
 }
@@ -223,7 +225,7 @@ pub(super) fn is_majority_damaged(status: &Status) -> bool {
     sound <= status.nodes.len() / 2
 }
 
-/// The other members do not count yet.
+/// Whether the cluster has several members, but only one of them counts as a data voter yet.
 pub(super) fn is_alone(status: &Status) -> bool {
     let counts = |node: &&NodeStatus| node.is_data_voter();
     status.nodes.len() > 1 && status.nodes.iter().filter(counts).count() == 1
@@ -266,7 +268,7 @@ fn has_two_voters(status: &Status) -> bool {
     voters.len() == 2 && voters.iter().all(|node| node.is_data_voter() && node.in_step)
 }
 
-/// The first election needs all members.
+/// Explains why no master was elected yet. The first election needs all members.
 fn not_begun(status: &Status) -> String {
     let missing = status.nodes.iter().filter(|node| !node.answering);
     let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Longest time of a count, in milliseconds.
+/// The longest sampling period, in milliseconds.
 pub const COUNT_MS_MAX: u32 = 30_000;
-/// A node names at most so many clients, and so many objects by each of their three counts.
+/// A node lists at most this many clients, and this many objects for each of their three counts.
 pub const ROWS_MAX: usize = 100;
 
 /// The answer of one node.
@@ -12,15 +12,15 @@ pub const ROWS_MAX: usize = 100;
 pub struct NodeTop {
     /// The member's name.
     pub node: String,
-    /// For how long it has counted.
+    /// The length of the sampling period.
     pub seconds: f64,
     /// Open connections at the end of that time.
     pub connected: u64,
-    /// Of all its clients, also those that are not listed.
+    /// The counts of all the node's clients, including those that are not listed.
     pub total: Counts,
-    /// The busiest first.
+    /// The clients, the busiest first.
     pub clients: Vec<TopClient>,
-    /// Those with most conflicts, loads or commits. Their counts are lower bounds if thousands of objects were used.
+    /// The objects with most conflicts, loads or commits. Counts are lower bounds if thousands of objects were used.
     pub objects: Vec<TopObject>,
 }
 
@@ -29,7 +29,7 @@ pub struct NodeTop {
 pub struct Counts {
     /// Commits that were stored.
     pub commits: u64,
-    /// Commits that were refused or given up, and loads of objects that had changed.
+    /// Commits that were refused or abandoned, and loads of objects that had changed.
     pub conflicts: u64,
     /// Objects that were asked for.
     pub loads: u64,
@@ -44,33 +44,33 @@ impl std::ops::AddAssign for Counts {
 }
 
 impl Counts {
-    /// All three together.
+    /// The sum of commits, conflicts and loads.
     pub fn sum(&self) -> u64 {
         self.commits + self.conflicts + self.loads
     }
 }
 
-/// One connection.
+/// The activity of one client connection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopClient {
-    /// Its number in the node's log; 0 for all clients of a proxy.
+    /// The connection's number in the node's log; 0 for all clients of a proxy.
     pub connection: u64,
-    /// Where it comes from; `null` if it has ended.
+    /// Where the connection comes from; `null` if it is closed.
     pub from: Option<String>,
-    /// What it did.
+    /// The client's commits, conflicts and loads.
     pub counts: Counts,
-    /// The data of its stored commits.
+    /// Bytes of data in the client's stored commits.
     pub written_bytes: u64,
 }
 
-/// One object.
+/// The activity on one object.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TopObject {
-    /// As `shelf show` takes it.
+    /// The object's id, as `shelf show` takes it.
     pub oid: u64,
     /// Its Python class; `null` if the node did not read it.
     pub class: Option<String>,
-    /// What it was involved in.
+    /// The commits, conflicts and loads that involved the object.
     pub counts: Counts,
 }
 

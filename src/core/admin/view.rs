@@ -1,4 +1,4 @@
-//! What one node knows about the cluster at one moment, with the questions that the other files here ask.
+//! What one node knows about the cluster at one point in time, with the queries that the other `admin` modules use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,17 +29,17 @@ pub struct ClusterView {
     pub refused: BTreeSet<NodeId>,
     /// Members whose ports accept connections, or were not tried yet. They may run, even if nothing is heard from them.
     pub accepting: BTreeSet<NodeId>,
-    /// Members that run on another disk than the cluster knows, and whether that can replace the known one.
+    /// Members that run on a disk unknown to the cluster, and for each whether that disk can replace the known one.
     pub other_disks: BTreeMap<NodeId, bool>,
     /// Members that take themselves for the only member: their directory is new, or from before the cluster grew.
     pub believe_to_be_alone: BTreeSet<NodeId>,
-    /// A member that has a Raft leader knows another disk of the node that answers.
+    /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
     /// Nodes that ask to join, as they describe themselves.
     pub newcomers: Vec<Member>,
-    /// Members that report from this other address that they have moved there, and wait for an administrator.
+    /// Members that report that they have moved, with their new addresses. They wait for an administrator.
     pub moved: BTreeMap<NodeId, String>,
-    /// None if this node knows of no leader.
+    /// The Raft leader; `None` if this node knows of none.
     pub raft_leader: Option<NodeId>,
     /// A member that was not heard from for longer than this does not count, in milliseconds.
     pub silence_ms: u64,
@@ -54,7 +54,7 @@ pub struct ClusterView {
 pub struct LastBeat {
     /// What the member has reported about itself.
     pub beat: Beat,
-    /// By the answering node's monotonic clock.
+    /// The age of the heartbeat, by the answering node's monotonic clock.
     pub age_ms: u64,
 }
 
@@ -81,7 +81,7 @@ impl ClusterView {
 
     /// For how long `by` has heard nothing from `of`, in milliseconds; None if `by` does not answer.
     pub(super) fn silent_ms(&self, by: NodeId, of: NodeId) -> Option<u64> {
-        Some(self.fresh_beat(by)?.views.iter().find(|it| it.node == of.0)?.silent_ms)
+        Some(self.fresh_beat(by)?.views.iter().find(|peer| peer.node == of.0)?.silent_ms)
     }
 
     pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
@@ -134,23 +134,23 @@ impl ClusterView {
 
     /// The members that report a slow disk, and how many milliseconds an append waits for it.
     pub(super) fn slow_disks(&self) -> impl Iterator<Item = (&Member, u64)> {
-        self.state.members.iter().filter_map(|it| {
-            let ms = self.fresh_beat(NodeId(it.id))?.report().slow_disk_ms;
-            (ms > 0).then_some((it, ms))
+        self.state.members.iter().filter_map(|member| {
+            let ms = self.fresh_beat(NodeId(member.id))?.report().slow_disk_ms;
+            (ms > 0).then_some((member, ms))
         })
     }
 
     /// The offset of a block that is damaged in the current files of all nodes, as they last reported.
     pub(super) fn common_damage(&self) -> Option<u64> {
-        let mut places = self.data_members().map(|it| {
-            let bad = eligible::damage(self.beat(NodeId(it.id))?)?;
+        let mut places = self.data_members().map(|member| {
+            let bad = eligible::damage(self.beat(NodeId(member.id))?)?;
             Some((bad.generation, bad.offset))
         });
         let first = places.next()??;
-        places.all(|it| it == Some(first)).then_some(first.1)
+        places.all(|place| place == Some(first)).then_some(first.1)
     }
 
-    /// Whether the node has started with a damaged file, and has found that no other node helps to restore it.
+    /// Whether the node has started with a damaged file, and has found that no other node helps to reconstruct it.
     pub(super) fn is_unrestored(&self, id: NodeId) -> bool {
         let report = self.fresh_beat(id).and_then(|beat| beat.report.as_ref());
         report.is_some_and(|report| report.unrestored_from > 0)
@@ -163,7 +163,7 @@ impl ClusterView {
             && told.any(|told| told.node == id.0 && told.what == super::model::STARTING)
     }
 
-    /// None if the replicated state has no such member.
+    /// The member with this id, if the replicated state has one.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.state.members.iter().find(|member| member.id == id.0)
     }
@@ -186,7 +186,7 @@ impl ClusterView {
         fresh.then_some(&heard.beat)
     }
 
-    /// The settled data voters; before the first one the configured voters.
+    /// The settled data voters; before there are any, the elected master's voters, or else the configured ones.
     pub fn voters(&self) -> Vec<NodeId> {
         match &self.state.mastership {
             _ if !self.state.settled_voters.is_empty() => {
@@ -253,7 +253,7 @@ impl ClusterView {
         self.state.paused
             || self
                 .mastership()
-                .is_some_and(|it| self.state.maintenance().is_paused(NodeId(it.master)))
+                .is_some_and(|elect| self.state.maintenance().is_paused(NodeId(elect.master)))
     }
 
     /// The newest election, unless a newer epoch is fenced.
@@ -272,8 +272,8 @@ impl ClusterView {
 
     /// Whether the node counts for commits: it is the open master, or a clean slave that follows it. A process that was
     /// suspended reports its old epoch until it hears of the new one; a node in a later epoch follows another master.
-    /// One that has just started, or whose disk lacks what it has said, acknowledges nothing. A witness is in step if
-    /// it votes.
+    /// A node that has just started, or whose disk is missing what it has reported, acknowledges nothing. A witness is
+    /// in sync if it votes.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {

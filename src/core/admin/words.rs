@@ -18,7 +18,7 @@ pub enum NodeRole {
     Witness,
     /// Is to vote, and does not count yet.
     Joining,
-    /// The other voters continue without it, beside a witness.
+    /// A voter without which the other voters continue, with the help of a witness.
     Dropped,
     /// Is to be a learner, and its vote still counts.
     BecomingLearner,
@@ -69,7 +69,7 @@ impl NodeStatus {
         self.is(NodeRole::Master) || self.is(NodeRole::Slave)
     }
 
-    /// Whether it has taken all steps to its role, and is in step.
+    /// Whether the node has completed all steps towards its role, and is in sync.
     pub fn has_its_role(&self) -> bool {
         let counts = (self.is_data_voter() || self.is(NodeRole::Witness)) && self.raft_voter;
         self.in_step && (counts || self.is(NodeRole::Learner))
@@ -84,7 +84,7 @@ impl Disbelieved {
 }
 
 impl PackNode {
-    /// Heartbeats have the phase and the reason of a failure in one text.
+    /// Whether the pack has failed on this node. Heartbeats have the phase and the reason of a failure in one text.
     pub(super) fn has_failed(&self) -> bool {
         self.phase.starts_with("failed")
     }

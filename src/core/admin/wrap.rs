@@ -7,22 +7,22 @@ use super::shell::printable;
 /// Where the text begins after a label.
 const INDENT: &str = "        ";
 
-/// Each line of the text within `width`. The result ends in a newline, unless it is empty.
+/// Wraps each labelled line of the text to `width`. The result ends in a newline, unless it is empty.
 pub fn labelled(text: &str, width: usize) -> String {
     text.lines().map(|line| fill(printable(line).split(' '), "", INDENT, width)).collect()
 }
 
-/// One line, which continues in this column.
+/// Wraps one line, and indents its continuation lines to `column`.
 pub fn indented(line: &str, column: usize, width: usize) -> String {
     fill(printable(line).split(' '), "", &" ".repeat(column), width)
 }
 
-/// The same for a text without a label.
+/// Wraps a text that has no label, without an indent.
 pub fn paragraph(text: &str, width: usize) -> String {
     fill(printable(text).split(' '), "", "", width)
 }
 
-/// An entry of `next` as its command and its reason.
+/// Splits an entry of `next` into its command and its reason.
 pub fn split_advice(line: &str) -> (&str, &str) {
     let mut outside = outside_quotes();
     let comment =
@@ -30,7 +30,7 @@ pub fn split_advice(line: &str) -> (&str, &str) {
     comment.map_or((line, ""), |(at, _)| (&line[..at], &line[at + 4..]))
 }
 
-/// An entry of `next`. What follows the label can still be pasted into a shell.
+/// Labels and wraps an entry of `next`. What follows the label can still be pasted into a shell.
 pub fn advice(line: &str, width: usize) -> String {
     let line = format!("next    {}", printable(line));
     if line.chars().count() <= width {
@@ -52,7 +52,7 @@ pub fn example(line: &str, width: usize) -> String {
         + &fill(command.split(|c| outside(c) && c == ' '), " \\", "      ", width)
 }
 
-/// Is given the characters of a command in order, and says of each whether it is outside the quotes of `shell::quoted`.
+/// A predicate that takes a command's characters in order, and says if each is outside the quotes of `shell::quoted`.
 fn outside_quotes() -> impl FnMut(char) -> bool {
     let (mut quoted, mut escaped) = (false, false);
     move |c| {
@@ -62,7 +62,7 @@ fn outside_quotes() -> impl FnMut(char) -> bool {
     }
 }
 
-/// A broken line ends with `end`, and the next one begins with `begin`.
+/// Fills lines of `width` with the words. A broken line ends with `end`, and the next one begins with `begin`.
 fn fill<'a>(
     mut words: impl Iterator<Item = &'a str>,
     end: &str,

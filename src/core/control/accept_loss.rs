@@ -1,4 +1,4 @@
-//! A dropped voter takes over although it lacks commits (`ctl promote --accept-loss`).
+//! A dropped voter takes over although it is missing commits (`ctl promote --accept-loss`).
 //!
 //! Beside a witness, one data node can continue alone. If its disk is then lost, Raft still works, but no node has all commits. This
 //! command makes the dropped voter the only settled one, and begins an election. As in a `rescue`, no other disk with data belongs to a

@@ -19,13 +19,13 @@ use crate::types::{Epoch, NodeId, Oid, PackId, Seq};
 
 /// Texts in commands are cut to this number of bytes.
 const TEXT_MAX: usize = 512;
-/// A post-quantum public key alone has about 2,000 bytes.
+/// Limit for the archive's recipient keys, in bytes. A post-quantum public key alone has about 2,000 bytes.
 const KEYS_MAX: usize = 8192;
 /// Format of commands. Since format 2 they name the object that they act on (see `legacy`).
 pub const COMMAND_FORMAT: u32 = 2;
 /// Greater epochs are refused: they can only come from a fault, and the numbers would soon run out.
 pub const EPOCH_MAX: u64 = 1 << 62;
-/// The same limit for everything else that is counted.
+/// The limit for all counters other than the epoch, for the same reason as `EPOCH_MAX`.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 /// `asked_by` of decisions that no person asked for.
 pub(super) const AUTOMATIC: &str = "automatic";
@@ -117,8 +117,8 @@ impl State {
             Kind::PackReady(ready) => self.on_pack_ready(at, ready),
             Kind::PackCancel(cancel) => self.on_pack_cancel(at, cancel),
             Kind::OidBlock(block) => self.on_oid_block(block),
-            Kind::ProxyEnrolled(it) => self.on_proxy_enrolled(it),
-            Kind::ProxyForgotten(it) => self.on_proxy_forgotten(it),
+            Kind::ProxyEnrolled(enrolled) => self.on_proxy_enrolled(enrolled),
+            Kind::ProxyForgotten(forgotten) => self.on_proxy_forgotten(forgotten),
             Kind::Pause(pause) => self.on_pause(at, pause),
             Kind::NodePause(pause) => self.on_node_pause(at, pause),
             Kind::HookRan(ran) => self.on_hook_ran(at, ran),
@@ -181,7 +181,7 @@ impl State {
         }
     }
 
-    /// Changes nothing but the history, as `on_barrier`.
+    /// Records that a node without a Raft log rejoins. Like `on_barrier`, it changes nothing but the history.
     fn on_rejoin(&mut self, at: u64, rejoin: &pb::Rejoin) -> CommandResult {
         let node = NodeId(rejoin.node);
         self.known(node)?;
@@ -246,7 +246,7 @@ impl State {
     fn on_elect(&mut self, at: u64, elect: &pb::Elect) -> CommandResult {
         let mut mastership = get_mastership(elect)?;
         mastership.why = clip(&mastership.why);
-        let fenced = self.fencing.as_ref().is_some_and(|it| it.epoch == mastership.epoch);
+        let fenced = self.fencing.as_ref().is_some_and(|fencing| fencing.epoch == mastership.epoch);
         refuse_if(!fenced, || format!("epoch {} is not being fenced", mastership.epoch))?;
         self.check_master(&mastership)?;
         self.check_reported(&mastership, elect.lives)?;
@@ -297,8 +297,8 @@ impl State {
         refuse_if(!voters.contains(master), || format!("node {master} is not among the voters"))?;
         let before = self.voters();
         for voter in voters {
-            // One that becomes a learner counts until an election without it.
-            let votes = self.members.get(voter).is_some_and(|it| it.role == Role::Voter);
+            // A voter that becomes a learner counts until there is an election without it.
+            let votes = self.members.get(voter).is_some_and(|member| member.role == Role::Voter);
             let votes = votes || before.contains(voter);
             refuse_if(!votes, || format!("node {voter} cannot be a data voter"))?;
         }
@@ -408,10 +408,10 @@ impl State {
 
     /// The member's name, or "node" and its number if it is not a member.
     pub(crate) fn name_of(&self, node: NodeId) -> String {
-        self.members.get(&node).map_or_else(|| format!("node {node}"), |it| it.name.clone())
+        self.members.get(&node).map_or_else(|| format!("node {node}"), |member| member.name.clone())
     }
 
-    /// Not recorded in the history, since a busy master takes many blocks.
+    /// Raises the oid limit. This is not recorded in the history, since a busy master takes many blocks.
     fn on_oid_block(&mut self, block: &pb::OidBlock) -> CommandResult {
         let (epoch, limit) = (block.epoch, self.oid_limit);
         let own = epoch == self.epoch.0 && self.master().is_some();
@@ -425,7 +425,7 @@ impl State {
         Ok(())
     }
 
-    /// Hooks get at most a quarter of the history, so that they do not displace the decisions that caused them.
+    /// Records a hook's run. Hooks get at most a quarter of the history, so that they do not displace the decisions.
     fn on_hook_ran(&mut self, at: u64, ran: &pb::HookRan) -> CommandResult {
         let node = NodeId(ran.node);
         self.known(node)?;

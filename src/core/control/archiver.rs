@@ -1,7 +1,7 @@
 //! Which member writes to the archive.
 //!
-//! The name only avoids needless work. A node that was replaced and does not know it yet goes on writing, which is harmless:
-//! it has committed transactions only, and writers of one history need no lock.
+//! Naming an archiver only avoids duplicate work. A node that was replaced and does not know it yet continues to write,
+//! which is harmless: it has committed transactions only, and writers of the same history need no lock.
 
 use packmaster_proto::control as pb;
 
@@ -11,13 +11,13 @@ use super::state::State;
 use crate::types::NodeId;
 
 impl State {
-    /// None if the cluster has no archive, or no member is named for it.
+    /// The member that writes to the archive; None if the cluster has no archive, or no member is named for it.
     pub fn archiver(&self) -> Option<NodeId> {
         let named = self.member(NodeId(self.archiver.node))?;
         self.setting(ARCHIVE_URL).map(|_| named.id)
     }
 
-    /// Raft index of the last command that has named one. The next one must name it.
+    /// Raft index of the last command that named an archiver. The next such command must refer to this index.
     pub fn archiver_changed(&self) -> u64 {
         self.archiver.index
     }

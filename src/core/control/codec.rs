@@ -60,7 +60,7 @@ pub enum FieldError {
 }
 
 impl State {
-    /// As an encoded `ControlState`.
+    /// Encodes the state as a `ControlState` message.
     pub fn encode(&self) -> Vec<u8> {
         self.message().encode_to_vec()
     }
@@ -80,12 +80,16 @@ impl State {
             proxies: self.proxies.clone(),
             packed_oids: self.packed_oids.0,
             paused: self.paused,
-            maintenance: Some(self.maintenance.clone()).filter(|it| *it != Default::default()),
+            maintenance: Some(self.maintenance.clone())
+                .filter(|plans| *plans != Default::default()),
             settings: self.settings.clone(),
             history: self.history.iter().map(put_decision).collect(),
             decisions: self.decisions,
             fenced_wall_us: self.fenced_wall_us,
-            pack_again: self.pack_again.as_ref().map_or_else(String::new, |it| it.asked_by.clone()),
+            pack_again: self
+                .pack_again
+                .as_ref()
+                .map_or_else(String::new, |again| again.asked_by.clone()),
             pack_again_id: self.pack_again.as_ref().map_or(0, |again| again.id.0),
             packs_changed: self.packs_changed,
             pause_changed: self.pause_changed,
@@ -114,7 +118,7 @@ impl State {
         }
     }
 
-    /// Reads what `encode` has returned, and checks every field.
+    /// Decodes the output of `encode`, and checks every field.
     pub fn decode(bytes: &[u8]) -> Result<State, StateError> {
         let state = pb::ControlState::decode(bytes);
         let state = state.map_err(|error| StateError::Decode(error.to_string()))?;
@@ -129,7 +133,7 @@ impl State {
 }
 
 impl Member {
-    /// As nodes describe it to each other.
+    /// The message in which nodes describe this member to each other.
     pub fn message(&self) -> pb::Member {
         put_member(self)
     }
@@ -189,7 +193,7 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         archiver: state.archiver.unwrap_or_default(),
         rescues: rescues.collect::<Result<_, _>>()?,
     };
-    // In states of older versions, all members counted.
+    // In states written by older versions, all members were Raft voters.
     if state.raft_voters.is_empty() {
         state.raft_voters = state.members.keys().copied().collect();
         state.last_node = state.members.keys().next_back().copied().unwrap_or_default();
@@ -251,7 +255,7 @@ fn check(state: &State) -> Result<(), FieldError> {
     must(members, "a node that is not a member has built a base")?;
     let fenced = state.fencing.as_ref().map(|fencing| fencing.epoch);
     must(fenced.is_none_or(|epoch| epoch == state.epoch), "the fence belongs to another epoch")?;
-    let promised = state.promises.iter().all(|(node, it)| known(node) && *it <= state.epoch);
+    let promised = state.promises.iter().all(|(node, epoch)| known(node) && *epoch <= state.epoch);
     must(promised, "a promise is from a node that is not a member, or greater than the epoch")?;
     let Some(elected) = &state.mastership else {
         return must(
@@ -262,7 +266,7 @@ fn check(state: &State) -> Result<(), FieldError> {
     let order = elected.epoch <= state.epoch && (fenced.is_some() || elected.epoch == state.epoch);
     must(order, "the master belongs to another epoch")?;
     must(
-        current.is_some_and(|it| it.same(&elected.generation)),
+        current.is_some_and(|record| record.same(&elected.generation)),
         "the master's generation is not the current one",
     )?;
     let settled = &state.settled_voters;
@@ -274,8 +278,8 @@ fn check(state: &State) -> Result<(), FieldError> {
     must(voters && known(&elected.master), "the master or a voter is not a member")
 }
 
-/// The identity of a pack; a pack from an older version has none and gets one from its start time. Every node that
-/// decodes the state computes the same one, and no Raft index is that large.
+/// The id of a pack. A pack from an older version has no id, so one is derived from its start time. Every node that
+/// decodes the state derives the same id, and no Raft index is that large.
 fn id_or(id: u64, wall_us: u64) -> PackId {
     PackId(if id != 0 { id } else { wall_us.clamp(1, NUMBER_MAX - 1) })
 }
@@ -288,7 +292,7 @@ fn put_chain(chain: &Chain) -> Bytes {
     Bytes::copy_from_slice(&chain.0)
 }
 
-/// Empty in messages of older versions.
+/// Decodes a block root; None if the field is empty, as in messages of older versions.
 pub(super) fn get_root(bytes: &[u8]) -> Result<Option<BlockRoot>, FieldError> {
     match bytes {
         [] => Ok(None),
@@ -300,7 +304,7 @@ fn put_root(root: Option<BlockRoot>) -> Bytes {
     root.map_or(Bytes::new(), |root| Bytes::copy_from_slice(&root.0))
 }
 
-/// 0 means no node.
+/// Decodes a node id, where 0 means no node.
 pub(super) fn some_node(id: u64) -> Option<NodeId> {
     Some(NodeId(id)).filter(|node| node.0 != 0)
 }

@@ -17,46 +17,46 @@ pub fn decided_on(state: &State, kind: Kind) -> Kind {
     let pack = state.pack().map_or(NO_SUCH, |pack| pack.id.0);
     let or = |said: u64, known: u64| if said == 0 { known } else { said };
     match kind {
-        Kind::Fence(mut it) => {
-            let switch = it.reason() == Reason::GenerationSwitch;
-            it.pack = if switch { or(it.pack, pack) } else { 0 };
-            Kind::Fence(it)
+        Kind::Fence(mut fence) => {
+            let switch = fence.reason() == Reason::GenerationSwitch;
+            fence.pack = if switch { or(fence.pack, pack) } else { 0 };
+            Kind::Fence(fence)
         }
-        Kind::PackStart(mut it) => {
-            it.after = or(it.after, state.packs_changed());
-            Kind::PackStart(it)
+        Kind::PackStart(mut start) => {
+            start.after = or(start.after, state.packs_changed());
+            Kind::PackStart(start)
         }
-        Kind::PackSeal(mut it) => {
-            it.pack = or(it.pack, pack);
-            Kind::PackSeal(it)
+        Kind::PackSeal(mut seal) => {
+            seal.pack = or(seal.pack, pack);
+            Kind::PackSeal(seal)
         }
-        Kind::PackBase(mut it) => {
-            it.pack = or(it.pack, pack);
-            Kind::PackBase(it)
+        Kind::PackBase(mut base) => {
+            base.pack = or(base.pack, pack);
+            Kind::PackBase(base)
         }
-        Kind::PackReady(mut it) => {
-            it.pack = or(it.pack, pack);
-            if it.base_hash.is_empty() {
+        Kind::PackReady(mut ready) => {
+            ready.pack = or(ready.pack, pack);
+            if ready.base_hash.is_empty() {
                 let agreed = state.pack().and_then(|pack| pack.base_hash).unwrap_or_default();
-                it.base_hash = put_chain(agreed);
+                ready.base_hash = put_chain(agreed);
             }
-            Kind::PackReady(it)
+            Kind::PackReady(ready)
         }
-        Kind::PackCancel(mut it) => {
-            it.pack = or(it.pack, state.cancellable().map_or(NO_SUCH, |id| id.0));
-            Kind::PackCancel(it)
+        Kind::PackCancel(mut cancel) => {
+            cancel.pack = or(cancel.pack, state.cancellable().map_or(NO_SUCH, |id| id.0));
+            Kind::PackCancel(cancel)
         }
-        Kind::OidBlock(mut it) => {
-            it.from = or(it.from, state.oid_limit().0);
-            Kind::OidBlock(it)
+        Kind::OidBlock(mut block) => {
+            block.from = or(block.from, state.oid_limit().0);
+            Kind::OidBlock(block)
         }
-        Kind::Pause(mut it) => {
-            it.after = or(it.after, state.pause_changed());
-            Kind::Pause(it)
+        Kind::Pause(mut pause) => {
+            pause.after = or(pause.after, state.pause_changed());
+            Kind::Pause(pause)
         }
-        Kind::Setting(mut it) => {
-            it.after = or(it.after, state.setting_changed(&it.name));
-            Kind::Setting(it)
+        Kind::Setting(mut setting) => {
+            setting.after = or(setting.after, state.setting_changed(&setting.name));
+            Kind::Setting(setting)
         }
         other => other,
     }

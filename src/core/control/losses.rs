@@ -5,7 +5,7 @@
 //! since the process that wrote them may be gone. The replicated state knows in which epochs a master could acknowledge
 //! alone. So the node reports what it has cut, and the state decides whether that is a loss. The number is an upper
 //! bound: clients of other nodes wait until a transaction is committed, and the last transactions may not have been
-//! acknowledged before the process ended.
+//! acknowledged before the process exited.
 
 use packmaster_proto::control as pb;
 
@@ -17,7 +17,7 @@ use super::state::{LostTail, State};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
-/// Number of epochs that are remembered.
+/// Number of remembered epochs in which a master could acknowledge alone.
 pub(super) const ALONE_MAX: usize = 1024;
 /// Number of losses that are listed one by one.
 pub(super) const LOSSES_MAX: usize = 256;
@@ -25,7 +25,7 @@ pub(super) const LOSSES_MAX: usize = 256;
 const NAME_MAX: usize = 256;
 
 impl State {
-    /// Oldest first, at most the newest `LOSSES_MAX`.
+    /// The recorded losses, oldest first; at most the newest `LOSSES_MAX`.
     pub fn losses(&self) -> impl Iterator<Item = &LostTail> {
         self.losses.iter()
     }
@@ -45,7 +45,7 @@ impl State {
         }
     }
 
-    /// Returns the loss if it is new. The error says why it is not a loss.
+    /// Returns the reported loss if it is new. Otherwise the error says why the report does not count.
     pub fn may_be_lost(&self, lost: &pb::TailLost) -> Result<LostTail, Refusal> {
         let loss = get_loss(lost)?;
         let (node, epoch) = (loss.node, loss.epoch);

@@ -3,8 +3,8 @@
 //! None of them changes who votes or acknowledges, or which position an election requires. They decide only when an election begins,
 //! and which of the possible masters is preferred (`policy::eligible`).
 //!
-//! The state does not look at the times in it. The Raft leader compares them with its clock, and proposes what is due
-//! (`failover::maintenance`).
+//! The state machine does not act on the times that it stores. The Raft leader compares them with its clock, and
+//! proposes what is due (`failover::maintenance`).
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use super::state::{Role, State};
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
-/// The nodes for which something is arranged.
+/// The nodes that are paused, drained, or the target of a scheduled promote.
 pub(super) fn nodes(plans: &pb::Maintenance) -> impl Iterator<Item = NodeId> {
     let target = plans.promote.as_ref().map(|promote| &promote.target);
     plans.paused.keys().chain(plans.drained.keys()).chain(target).copied().map(NodeId)
 }
 
-/// The node is no member any more.
+/// Removes all plans for a node that is no longer a member.
 pub(super) fn forget(plans: &mut pb::Maintenance, node: NodeId) {
     plans.paused.remove(&node.0);
     plans.drained.remove(&node.0);
@@ -38,7 +38,7 @@ impl State {
     /// Whether the node is to send its clients away. The master never does, so that one node always serves.
     pub fn sends_clients_away(&self, node: NodeId) -> bool {
         self.maintenance.is_drained(node)
-            && self.mastership.as_ref().is_some_and(|it| it.master != node)
+            && self.mastership.as_ref().is_some_and(|elected| elected.master != node)
     }
 
     pub(super) fn on_pause(&mut self, at: u64, pause: &pb::Pause) -> CommandResult {
@@ -60,7 +60,7 @@ impl State {
         Ok(())
     }
 
-    /// Checks and records a pause or resume. `present` and the result are the end of the pause; None: not paused.
+    /// Checks and records a pause or resume. `present` and the result are the pause's end time, or None if not paused.
     fn change_pause(
         &mut self,
         at: u64,
@@ -110,7 +110,7 @@ impl State {
                 )
             })?;
             refuse_if(
-                self.maintenance.promote.as_ref().is_some_and(|it| it.target == node.0),
+                self.maintenance.promote.as_ref().is_some_and(|promote| promote.target == node.0),
                 || {
                     format!(
                         "a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` first"
@@ -180,14 +180,18 @@ impl State {
         Ok(())
     }
 
-    /// A fence uses up the schedule with this id, so that it is carried out once, and not after it was cancelled. 0: it names none.
+    /// Consumes the scheduled promote with this id for a fence, so that it runs once, and not after a cancellation.
+    /// The id 0 means that the fence names no schedule.
     pub(super) fn take_scheduled(&mut self, id: u64) -> CommandResult {
-        let is_gone = id != 0 && self.maintenance.promote.take_if(|it| it.id == id).is_none();
+        let is_gone =
+            id != 0 && self.maintenance.promote.take_if(|promote| promote.id == id).is_none();
         refuse_if(is_gone, || "this promote is no longer scheduled".into())
     }
 
     fn is_promotable(&self, node: NodeId) -> bool {
-        let may = self.member(node).is_some_and(|it| it.role == Role::Voter && it.may_be_master);
+        let may = self
+            .member(node)
+            .is_some_and(|member| member.role == Role::Voter && member.may_be_master);
         may && !self.is_leaving(node) && !self.maintenance.is_drained(node)
     }
 
@@ -203,7 +207,7 @@ impl State {
     }
 }
 
-/// The time between two moments in whole seconds, such as "1h 30m".
+/// The duration between two points in time, in whole seconds, such as "1h 30m".
 fn span(from_us: u64, to_us: u64) -> humantime::FormattedDuration {
     humantime::format_duration(Duration::from_secs(
         to_us.saturating_sub(from_us).div_ceil(1_000_000),

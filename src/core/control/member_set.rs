@@ -1,8 +1,9 @@
 //! What is known of a member: its name, its role, its addresses, and whether it is preferred as master.
 //!
-//! At first, the member's configuration says all this. Then administrators can change it with `ctl member set`. The newest change counts:
-//! a node reports its configuration when it starts, and the state remembers that, so only a value that was edited since then is news. A
-//! restart takes back nothing that an administrator has set. The role in the configuration counts only before the first election.
+//! These values first come from the member's configuration. Administrators can change them with `ctl member set`, and
+//! the newest change wins. A node reports its configuration at every start, and the state remembers the report, so only
+//! values edited since the previous report take effect. Thus a restart never undoes what an administrator has set.
+//! The role in the configuration counts only before the first election.
 //!
 //! A new role takes effect in the small steps of `members`.
 
@@ -27,12 +28,13 @@ impl Configured {
 }
 
 impl Member {
-    /// Whether this is its name, or the former one that its configuration and its certificate still have.
+    /// Whether `name` is the member's name, or the former name that its configuration and certificate still have.
     pub fn answers_to(&self, name: &str) -> bool {
-        self.name == name || self.configured.as_ref().is_some_and(|it| it.name == name)
+        self.name == name
+            || self.configured.as_ref().is_some_and(|configured| configured.name == name)
     }
 
-    /// A new member, as its configuration describes it.
+    /// Records the values of a new member as those of its configuration.
     pub(super) fn with_own_configuration(self) -> Member {
         let configured = Some(Configured::of(&self));
         Member { configured, moved: false, ..self }
@@ -98,18 +100,18 @@ impl Member {
         self.moved || (self.disk_uuid.is_some() && !self.peer.is_empty() && self.peer != peer)
     }
 
-    /// What is different in `after`, for people; empty if nothing is.
+    /// Describes how `after` differs from this member, for people; empty if it does not.
     fn changes(&self, after: &Member) -> String {
-        let yes = |it: bool| if it { "yes" } else { "no" }.to_owned();
-        let values = |it: &Member| {
+        let yes = |flag: bool| if flag { "yes" } else { "no" }.to_owned();
+        let values = |member: &Member| {
             [
-                ("name", it.name.clone()),
-                ("role", it.role.name().to_owned()),
-                ("priority", it.priority.to_string()),
-                ("may_be_master", yes(it.may_be_master)),
-                ("peer", it.peer.clone()),
-                ("durus", it.durus.clone()),
-                ("http", it.http.clone()),
+                ("name", member.name.clone()),
+                ("role", member.role.name().to_owned()),
+                ("priority", member.priority.to_string()),
+                ("may_be_master", yes(member.may_be_master)),
+                ("peer", member.peer.clone()),
+                ("durus", member.durus.clone()),
+                ("http", member.http.clone()),
             ]
         };
         let both = values(self).into_iter().zip(values(after));
@@ -118,10 +120,10 @@ impl Member {
         told.collect::<Vec<_>>().join("; ")
     }
 
-    /// What counts now although this member's configuration says something else; empty if nothing does.
+    /// Describes the values in effect that differ from this member's configuration; empty if none do.
     pub fn differs_from_configuration(&self) -> String {
-        let Some(it) = self.configured.clone() else { return String::new() };
-        let Configured { name, durus, peer, http, priority, may_be_master } = it;
+        let Some(reported) = self.configured.clone() else { return String::new() };
+        let Configured { name, durus, peer, http, priority, may_be_master } = reported;
         let configured =
             Member { name, durus, peer, http, priority, may_be_master, ..self.clone() };
         configured.changes(self)
@@ -129,7 +131,7 @@ impl Member {
 }
 
 impl State {
-    /// A member has reported its configuration. Returns what it is like now.
+    /// Merges the configuration that a member has reported. Returns the updated member.
     pub(super) fn reported(&mut self, at: u64, said: Member) -> Member {
         let present = &self.members[&said.id];
         let role = if self.mastership.is_none() { said.role } else { present.role };
@@ -162,7 +164,7 @@ impl State {
         member
     }
 
-    /// What a command with this change would change of a member, for people; empty: nothing.
+    /// Describes what this change would alter in a member, for people; empty if nothing.
     pub fn changes_of(&self, node: NodeId, change: &pb::MemberChange) -> Result<String, Refusal> {
         self.known(node)?;
         let present = &self.members[&node];
@@ -173,7 +175,7 @@ impl State {
         self.is_last_change(set.after)?;
         let node = NodeId(set.node);
         self.known(node)?;
-        // Until then, each node has the others as its own configuration describes them.
+        // Until the first election, each node has the others as its own configuration describes them.
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: edit the configurations instead".into()
         })?;
@@ -201,7 +203,8 @@ impl State {
         }
         if member.name != present.name {
             check_name(&member.name)?;
-            let is_taken = self.members().any(|it| it.id != node && it.answers_to(&member.name));
+            let is_taken =
+                self.members().any(|other| other.id != node && other.answers_to(&member.name));
             refuse_if(is_taken, || format!("another member has the name {}", member.name))?;
         }
         let why = because(&format!("{name}: {changes}"), &set.reason);
@@ -217,8 +220,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether a data voter may be master if one member becomes `changed`. A member that is still joining does not count: the election in
-    /// which it joins needs a master.
+    /// Whether some data voter may still be master after one member is replaced by `changed`. A member that is still
+    /// joining does not count: the election in which it joins needs a master.
     fn can_lead_with(&self, changed: &Member) -> bool {
         let others = self.members.values().filter(|other| other.id != changed.id);
         let voters = self.voters();
@@ -244,7 +247,7 @@ fn is_address(text: &str) -> bool {
     })
 }
 
-/// A decision, with the reason that an administrator has given.
+/// Appends the administrator's reason, if there is one, to the text of a decision.
 pub(super) fn because(why: &str, reason: &str) -> String {
     if reason.is_empty() { why.to_owned() } else { format!("{why}. Reason: {reason}") }
 }

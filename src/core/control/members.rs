@@ -30,16 +30,16 @@ use super::member_set::because;
 use super::state::{DISK_REPLACED, Role, State};
 use crate::types::NodeId;
 
-/// More voters make every commit slower without making the data safer.
+/// Greatest number of members. More voters make every commit slower without making the data safer.
 pub const MEMBERS_MAX: usize = 7;
-/// No member has an id from here on. A node that asks to join under such an id is given the next free one.
+/// No member has this id or a greater one. A node that asks to join with such an id is given the next free id.
 pub const PROVISIONAL_ID_MIN: u64 = NUMBER_MAX;
 
 impl State {
-    /// The ids of disks are random, so this is, too. Every node computes the same.
+    /// A hash of the members' disk uuids. It is random because they are, and every node computes the same value.
     pub(super) fn hash_of_disks(&self) -> [u8; 16] {
         let disks: Vec<u8> =
-            self.members.values().filter_map(|it| it.disk_uuid).flatten().collect();
+            self.members.values().filter_map(|member| member.disk_uuid).flatten().collect();
         Sha1::digest(disks)[..16].try_into().expect("SHA-1 has 20 bytes")
     }
 
@@ -80,7 +80,7 @@ impl State {
         Ok(())
     }
 
-    /// From now on, only the new disk speaks for the member.
+    /// Binds a new disk to the member. From now on, the old disk no longer counts.
     pub(super) fn on_disk_replaced(
         &mut self,
         at: u64,
@@ -126,7 +126,7 @@ impl State {
 
     pub(super) fn on_member_added(&mut self, at: u64, added: &pb::MemberAdded) -> CommandResult {
         self.is_last_change(added.after)?;
-        // It would be among the voters of that election without having joined (simulator, seed 65).
+        // The new member would be among the voters of the first election without having joined.
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: wait until it has a master".into()
         })?;

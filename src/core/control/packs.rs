@@ -11,7 +11,7 @@ use crate::types::bytes_text;
 use crate::types::{Generation, NodeId, PackId, Seq};
 
 impl State {
-    /// Before `COMMAND_FORMAT` 2, a node that had built the agreed base sent only `PackReady` and no `PackBase`.
+    /// Counts a `PackReady` as a build: before `COMMAND_FORMAT` 2, a node with the agreed base sent no `PackBase`.
     pub(super) fn built_without_a_word(&mut self, ready: &pb::PackReady) {
         if let Some(pack) = &mut self.pack
             && let Some(agreed) = pack.agreed()
@@ -137,8 +137,8 @@ impl State {
         Ok(())
     }
 
-    /// Takes a node's report of the base that it has built. The first reported base is agreed until two nodes have
-    /// built another one. So a node with a broken disk fails alone, and the pack goes on.
+    /// Records a node's report of the base that it has built. The first reported base is agreed until two nodes have
+    /// built a different base. So a node with a broken disk fails alone, and the pack continues.
     pub(super) fn on_pack_base(&mut self, at: u64, base: &pb::PackBase) -> CommandResult {
         let built = get_build(base)?;
         let node = NodeId(base.node);
@@ -253,8 +253,8 @@ impl State {
     }
 }
 
-/// For example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MiB became 150.0 MiB". The times come from the proposers'
-/// clocks.
+/// Summarizes a finished pack, for example ": mark 1.2 s, build 8.0 s, switch 0.1 s; 300.0 MiB became 150.0 MiB".
+/// The times come from the proposers' clocks.
 pub(super) fn how_it_went(pack: &Pack, at: u64) -> String {
     let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
 

@@ -1,8 +1,8 @@
 //! Which proxies may have sessions.
 //!
-//! Their clients hold oids and may know objects that a pack has removed. So a new master must know for whose registrations it has to
-//! wait before it reuses oids. An enrollment also ties a proxy to one history: a rescue and an accepted loss end all of them, and no
-//! node serves a proxy whose enrollment it does not have.
+//! The clients of a proxy hold oids and may know objects that a pack has removed. So a new master must know which
+//! proxies have to register before it reuses oids. An enrollment also ties a proxy to one history: a rescue or an
+//! accepted loss ends all enrollments, and no node serves a proxy whose enrollment it does not have.
 
 use packmaster_proto::control as pb;
 
@@ -11,7 +11,7 @@ use super::state::State;
 use crate::mutants::{self, Mutant};
 use crate::types::BootId;
 
-/// Including those that have died and are not forgotten yet.
+/// Greatest number of enrolled proxies, including those that have died and are not forgotten yet.
 pub const PROXIES_MAX: usize = 4096;
 
 impl State {
@@ -25,23 +25,25 @@ impl State {
         self.proxies.get(&proxy.0).copied()
     }
 
-    pub(super) fn on_proxy_enrolled(&mut self, it: &pb::ProxyEnrolled) -> CommandResult {
-        refuse_if(self.proxies.contains_key(&it.proxy), || "the proxy is enrolled already".into())?;
+    pub(super) fn on_proxy_enrolled(&mut self, enrolled: &pb::ProxyEnrolled) -> CommandResult {
+        refuse_if(self.proxies.contains_key(&enrolled.proxy), || {
+            "the proxy is enrolled already".into()
+        })?;
         refuse_if(self.proxies.len() >= PROXIES_MAX, || {
             format!("there are {PROXIES_MAX} proxies already")
         })?;
-        self.proxies.insert(it.proxy, self.applied);
+        self.proxies.insert(enrolled.proxy, self.applied);
         Ok(())
     }
 
-    pub(super) fn on_proxy_forgotten(&mut self, it: &pb::ProxyForgotten) -> CommandResult {
-        let is_other = self.proxies.get(&it.proxy) != Some(&it.enrolled);
+    pub(super) fn on_proxy_forgotten(&mut self, forgotten: &pb::ProxyForgotten) -> CommandResult {
+        let is_other = self.proxies.get(&forgotten.proxy) != Some(&forgotten.enrolled);
         refuse_if(is_other, || "the proxy does not have this enrollment".into())?;
-        self.proxies.remove(&it.proxy);
+        self.proxies.remove(&forgotten.proxy);
         Ok(())
     }
 
-    /// Commits that their clients have seen may be lost.
+    /// Ends all enrollments, because commits that the proxies' clients have seen may be lost.
     pub(super) fn forget_proxies(&mut self) {
         if !mutants::broken(Mutant::ProxyOutlivesLoss) {
             self.proxies.clear();

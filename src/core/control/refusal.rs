@@ -1,4 +1,4 @@
-//! Why something was not done.
+//! The reason why a command or request was refused.
 
 use super::codec::FieldError;
 use super::settings::SettingError;
@@ -6,7 +6,7 @@ use super::settings::SettingError;
 /// Why a command or a request of an administrator was refused: a sentence for the history, the log and the screen, which
 /// says what to do if there is something to do.
 ///
-/// It is no enum, since the program treats all refusals alike. Only people need the difference.
+/// This is not an enum, since the program treats all refusals alike. Only people need to distinguish them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(pub String);

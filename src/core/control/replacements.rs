@@ -1,11 +1,11 @@
 //! Which disks of members were replaced, and when.
 //!
-//! A member that was away knows disks that are gone since. A rolled-back majority knows disks that are gone, too, and its terms and
-//! indexes soon pass those of the member that remembers better. So no number tells which of two states is right about a disk. This
-//! record does: a state is out of date about a disk if a later committed command has replaced that very disk.
+//! A member that was away still knows disks that have been replaced since. So does a rolled-back majority, whose terms
+//! and indexes soon pass those of a member that remembers more. So no counter shows which of two states is right about
+//! a disk. This record does: a state is out of date about a disk if a later committed command has replaced that disk.
 //!
-//! No command depends on the record, so it needs no level (`levels`). A snapshot of 0.2.0 lacks it. Then it is taken from the history,
-//! which names the members but not their disks, and may not reach back to the beginning.
+//! No command depends on the record, so it needs no level (`levels`). A snapshot of 0.2.0 has no record. It is then
+//! derived from the history, which names the members but not their disks, and may not reach back to the beginning.
 
 use bytes::Bytes;
 use packmaster_proto::control::Replacements;
@@ -19,7 +19,7 @@ impl State {
         &self.replacements
     }
 
-    /// The command that is being applied gives a member another disk.
+    /// Gives a member another disk, and records the former disk under the command that is being applied.
     pub(super) fn replace_disk(&mut self, node: NodeId, disk: [u8; 16]) {
         let member = self.members.get_mut(&node).expect("the caller has checked that");
         if let Some(former) = member.disk_uuid.replace(disk) {
@@ -27,7 +27,7 @@ impl State {
         }
     }
 
-    /// The record for a state that 0.2.0 has written.
+    /// Derives the record from the history, for a state that 0.2.0 has written.
     pub(super) fn replacements_in_history(&self) -> Replacements {
         let oldest = self.history.front().filter(|entry| entry.number > 1);
         let complete_after = oldest.map_or(0, |entry| entry.index);

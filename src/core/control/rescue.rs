@@ -1,11 +1,11 @@
-//! The state with which a new cluster begins on one remaining disk (`ctl rescue`).
+//! The initial state of a new cluster that is created from one surviving disk (`ctl rescue`).
 //!
 //! The old cluster may still exist on other disks, so the two must never mix:
 //!
-//! * No other old disk belongs to a member of the new cluster. So nothing that an old node says counts, until an administrator lets
-//!   it in with `ctl member replace`.
+//! * No other old disk belongs to a member of the new cluster. So the messages of an old node are ignored until an
+//!   administrator admits it with `ctl member replace`.
 //! * Epoch, oids and member ids continue above everything that the old cluster can have given out.
-//! * The new cluster remembers which rescues it began with. An old node that hears from it recognises its successor by that.
+//! * The new cluster remembers the rescues that led to it. By these, an old node recognises it as its successor.
 //!
 //! The rescued node is the only voter. The other members stay in the list, and count again when they have all data.
 
@@ -19,15 +19,15 @@ use super::state::{GenerationRecord, Mastership, Member, RESCUE, Role, State};
 use crate::replication::wire::{Position, put_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
-/// Whether a cluster with the rescues `theirs` has begun from the one with the rescues `ours`.
+/// Whether a cluster with the rescues `theirs` descends from the cluster with the rescues `ours`.
 pub fn is_successor(theirs: &[impl AsRef<[u8]>], ours: &[impl AsRef<[u8]>]) -> bool {
     theirs.len() > ours.len() && theirs.iter().zip(ours).all(|(a, b)| a.as_ref() == b.as_ref())
 }
 
 impl State {
-    /// The state after all these entries of a Raft log. It is not known which of the last ones are committed. They count here, since
-    /// that can only make epochs and oids greater. `founders` are the first members. None if the log does not say who the
-    /// members are.
+    /// The state after all these entries of a Raft log. The last entries may be uncommitted, but are applied too, since
+    /// that can only make epochs and oids greater. `founders` are the first members. None if the log does not say who
+    /// the members are.
     pub fn of_log<'a>(
         snapshot: Option<&[u8]>,
         founders: &[NodeId],
@@ -46,7 +46,8 @@ impl State {
 
     /// The state before the first command, with the members of a configuration.
     pub fn first(members: impl Iterator<Item = pb::Member>) -> Result<State, FieldError> {
-        let members: Result<Vec<Member>, FieldError> = members.map(|it| get_member(&it)).collect();
+        let members: Result<Vec<Member>, FieldError> =
+            members.map(|member| get_member(&member)).collect();
         Ok(State::new(members?))
     }
 
@@ -70,7 +71,7 @@ impl State {
         for member in self.members.values_mut() {
             member.disk_uuid = Some(disk_of(id, member.id, node));
         }
-        let same = |it: &GenerationRecord| file.same_file(it.number, it.base_hash);
+        let same = |record: &GenerationRecord| file.same_file(record.number, record.base_hash);
         match self.generations.iter().rposition(same) {
             Some(at) => self.generations.truncate(at + 1),
             None => self.generations = [generation].into(),
@@ -113,14 +114,14 @@ impl State {
         Ok(self)
     }
 
-    /// The rescues that this cluster began with, oldest first.
+    /// The ids of the rescues that led to this cluster, oldest first.
     pub fn rescues(&self) -> &[[u8; 16]] {
         &self.rescues
     }
 }
 
 impl Member {
-    /// Its name and addresses follow when it reports them.
+    /// A placeholder member. Its name and addresses are filled in when it reports them.
     fn unknown(id: NodeId) -> Member {
         Member {
             id,
@@ -138,7 +139,7 @@ impl Member {
     }
 }
 
-/// The rescued node's disk has the id of the rescue. The others get ids that no disk has.
+/// A member's disk uuid after a rescue: the rescue's id for the rescued node, and an id that no disk has for others.
 pub fn disk_of(mut rescue: [u8; 16], member: NodeId, rescued: NodeId) -> [u8; 16] {
     let other = (member.0 ^ rescued.0).to_be_bytes();
     rescue[8..].iter_mut().zip(other).for_each(|(byte, other)| *byte ^= other);

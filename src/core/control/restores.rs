@@ -1,9 +1,9 @@
 //! Restores. A restore is a pack whose base is an earlier state, so it uses a pack's commands from the seal on.
 //!
-//! Commits go on while the base is built, and are given up with the others: the new file has them without their objects
-//! (`local_file::rechain`). So every transaction keeps its epoch and seq, and the election of the new generation compares
-//! positions like any other. That election is the one moment at which the state changes. An election for any other reason
-//! cancels the restore for good, since whoever has confirmed it may not want it later.
+//! Commits continue while the base is built, and are discarded too: the new file has them without their objects
+//! (`local_file::rechain`). So every transaction keeps its epoch and seq, and the election of the new generation
+//! compares positions like any other. The restore takes effect exactly at that election. An election for any other
+//! reason cancels the restore permanently, since whoever has confirmed it may not want it later.
 
 use packmaster_proto::control as pb;
 
@@ -14,12 +14,12 @@ use crate::mutants::{self, Mutant};
 use crate::types::{Generation, Seq};
 
 impl State {
-    /// The restore that the pack in progress is, if it is one.
+    /// The restore in progress; None if there is no pack in progress, or only an ordinary pack.
     pub fn restoring(&self) -> Option<&pb::Restore> {
         self.restores.running.as_ref()
     }
 
-    /// The restore that has made this generation, if one has.
+    /// The restore that created this generation, if any.
     pub fn restore_of(&self, generation: Generation) -> Option<&pb::Restore> {
         self.restores.done.iter().find(|restore| restore.generation == generation.0)
     }
@@ -34,7 +34,7 @@ impl State {
         self.restores.done.last()
     }
 
-    /// Whether an oid may have named another object in this generation than a later restore has made it name.
+    /// Whether a restore after this generation may have made an oid refer to a different object.
     pub fn has_reused_oids_since(&self, generation: Generation) -> bool {
         self.restores.reused_in > generation.0
     }
@@ -73,7 +73,7 @@ impl State {
         Ok(())
     }
 
-    /// The generation of the pack in progress was elected. `floor` is the last transaction before that.
+    /// Completes the running restore, if any, once its generation is elected. `floor` is the last transaction before.
     pub(super) fn finish_restore(&mut self, at: u64, floor: Seq, asked_by: &str) {
         let Some(restore) = self.restores.running.take() else { return };
         let what = restore.source.as_ref().map_or("", |source| &source.what);
@@ -94,7 +94,7 @@ impl State {
         }
     }
 
-    /// An epoch start is committed at `seq`.
+    /// Records `seq` in the newest restore if it is the first epoch start committed after that restore.
     pub(super) fn note_restore_opened(&mut self, seq: Seq) {
         if let Some(restore) = self.restores.done.last_mut().filter(|last| last.opened_seq == 0) {
             restore.opened_seq = seq.0;

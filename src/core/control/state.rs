@@ -1,4 +1,4 @@
-//! The replicated state, and the questions it answers.
+//! The replicated state and its accessors.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,10 +13,10 @@ pub const HISTORY_MAX: usize = 256;
 /// Number of remembered generations. The last one is current.
 pub const GENERATIONS_MAX: usize = 64;
 
-/// `HistoryEntry::what` of the decisions that give up commits.
+/// `HistoryEntry::what` of the decisions that discard commits.
 pub(super) const RESCUE: &str = "rescue";
 pub(super) const LOSS_ACCEPTED: &str = "loss accepted";
-/// `HistoryEntry::what` of the decision that lets another disk in.
+/// `HistoryEntry::what` of the decision that admits a replacement disk.
 pub(super) const DISK_REPLACED: &str = "disk replaced";
 
 /// What a member does. Only voters can become master.
@@ -61,7 +61,7 @@ pub struct Member {
     pub name: String,
     /// None until the member has started once. Then only a replacement changes it.
     pub disk_uuid: Option<[u8; 16]>,
-    /// The three addresses are HOST:PORT.
+    /// The address for Durus clients. All three addresses are HOST:PORT.
     pub durus: String,
     /// The address for other nodes and `ctl`.
     pub peer: String,
@@ -71,11 +71,11 @@ pub struct Member {
     pub role: Role,
     /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
-    /// If false, elections pass it over.
+    /// If false, the member is never elected master.
     pub may_be_master: bool,
-    /// Its peer address has changed since it joined. The one in other nodes' configurations may be out of date.
+    /// Whether the peer address has changed since the member joined. Other nodes' configurations may have the old one.
     pub moved: bool,
-    /// What its configuration said when it last reported it (see `member_set`).
+    /// The configuration that the member reported last (see `member_set`).
     pub configured: Option<Configured>,
 }
 
@@ -92,7 +92,7 @@ pub struct Configured {
     pub http: String,
     /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
-    /// If false, elections pass it over.
+    /// If false, the member is never elected master.
     pub may_be_master: bool,
 }
 
@@ -121,7 +121,7 @@ pub struct Mastership {
     pub boot: BootId,
     /// The data voters of the epoch, ascending.
     pub voters: Vec<NodeId>,
-    /// As it was elected. Its number is that of the current generation.
+    /// The generation as the election recorded it. Its number is that of the current generation.
     pub generation: GenerationRecord,
     /// The greatest reported position. The master must have it before it opens. Its chains have 20 bytes, and its tip
     /// is present.
@@ -137,7 +137,7 @@ pub struct Mastership {
 /// What the cluster has agreed about one generation: its base, and where the pack took the objects.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GenerationRecord {
-    /// Each pack makes the next number.
+    /// The generation's number, which each pack increases by one.
     pub number: Generation,
     /// The chain of the seal, which covers the whole base.
     pub base_hash: Chain,
@@ -168,7 +168,7 @@ impl GenerationRecord {
 pub struct Pack {
     /// The identity that all commands and messages about this pack must name.
     pub id: PackId,
-    /// The generation that the pack makes.
+    /// The generation that the pack creates.
     pub generation: Generation,
     pub started_epoch: Epoch,
     pub started_wall_us: u64,
@@ -202,10 +202,10 @@ pub struct BuiltBase {
     pub base_len: u64,
 }
 
-/// This many equal bases replace the agreed one, if fewer nodes have that. A single broken disk or memory cannot do so:
-/// it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters. `ready` must
-/// contain a majority with the agreed base before the generation can be elected, so waiting for three would let one
-/// wrong node hold back two right ones.
+/// This many equal bases replace the agreed base, if fewer nodes have that. A single broken disk or memory cannot do
+/// so: it has one vote, and no other node builds the same wrong bytes. Two are enough even with five voters. `ready`
+/// must contain a majority with the agreed base before the generation can be elected, so waiting for three would let
+/// one faulty node block two correct nodes.
 pub const VOTES_MIN: usize = 2;
 
 impl Pack {
@@ -220,13 +220,13 @@ impl Pack {
         self.builds.values().filter(|built| *built == base).count()
     }
 
-    /// The node has built another base than the agreed one, and it is not yet known which is right.
+    /// Whether the node's base differs from the agreed base, and it is not yet known which is right.
     pub fn is_held_back(&self, node: NodeId) -> bool {
         let differs = self.builds.get(&node).is_some_and(|built| self.agreed() != Some(*built));
         differs && !self.is_outvoted(node)
     }
 
-    /// The node has built another base than the agreed one, which at least `VOTES_MIN` nodes have.
+    /// Whether the node's base differs from an agreed base that at least `VOTES_MIN` nodes have built.
     pub fn is_outvoted(&self, node: NodeId) -> bool {
         let (Some(built), Some(agreed)) = (self.builds.get(&node), self.agreed()) else {
             return false;
@@ -234,8 +234,8 @@ impl Pack {
         *built != agreed && self.votes(&agreed) >= VOTES_MIN
     }
 
-    /// The base that must replace the agreed one: at least `VOTES_MIN` nodes have built it, and more than the agreed
-    /// one.
+    /// The base that must replace the agreed base: at least `VOTES_MIN` nodes have built it, and it has more votes
+    /// than the agreed base.
     pub(super) fn outvoting(&self) -> Option<BuiltBase> {
         let agreed = self.agreed()?;
         let others = self.builds.values().filter(|built| **built != agreed);
@@ -256,7 +256,7 @@ pub struct PackAgain {
 /// A node whose base was outvoted. Its disk or memory returned other bytes than those of two other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OddBuild {
-    /// The generation that was being made.
+    /// The generation that was being built.
     pub generation: Generation,
     pub base_hash: Chain,
     pub wall_us: u64,
@@ -265,9 +265,9 @@ pub struct OddBuild {
 /// The result of a pack's mark, as the master has proposed it. From then on, every node can build the same base.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Seal {
-    /// P.
+    /// P, the transaction at which the pack began to mark.
     pub pack_seq: Seq,
-    /// F.
+    /// F, the transaction up to which the base has the objects.
     pub cut_seq: Seq,
     /// Chain of the present generation at F.
     pub cut_chain: Chain,
@@ -282,7 +282,7 @@ pub struct Seal {
 /// How and when the last pack ended, by its proposer's clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LastPackEnd {
-    /// 0: no pack has ended yet.
+    /// When the pack ended; 0 if no pack has ended yet.
     pub since_wall_us: u64,
     pub failed: bool,
 }
@@ -290,7 +290,7 @@ pub struct LastPackEnd {
 /// An entry of the history, which `ctl history` shows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HistoryEntry {
-    /// Counts from 1.
+    /// The sequence number of the entry, counted from 1.
     pub number: u64,
     pub wall_us: u64,
     pub epoch: Epoch,
@@ -311,7 +311,7 @@ pub struct LostTail {
     pub node: NodeId,
     /// The epoch in which they were written.
     pub epoch: Epoch,
-    /// Upper bound.
+    /// An upper bound on the number of lost transactions.
     pub transactions: u64,
     /// The last transaction before the cut, and the last one that was cut off.
     pub after: Seq,
@@ -333,7 +333,7 @@ pub enum Phase {
     },
     /// The newest epoch has a master.
     Elected {
-        /// Its epoch start is committed.
+        /// Whether the master's epoch start is committed.
         opened: bool,
     },
 }
@@ -345,8 +345,8 @@ pub struct State {
     pub(super) epoch: Epoch,
     pub(super) fencing: Option<Fencing>,
     pub(super) mastership: Option<Mastership>,
-    /// For each member, the greatest epoch whose election counted its promise. The newest election alone does not tell:
-    /// it need not have counted all members, and those that remember the other promises may have restarted since.
+    /// For each member, the greatest epoch whose election counted its promise. The newest election is not enough: it
+    /// need not have counted all members, and the nodes that remember the other promises may have restarted since.
     pub(super) promises: BTreeMap<NodeId, Epoch>,
     /// Seq of the epoch start of the present mastership, once it is committed.
     pub(super) opened: Option<Seq>,
@@ -388,9 +388,9 @@ pub struct State {
     pub(super) last_node: NodeId,
     /// Raft index of the last change of the members; 0: none. A new change must name it.
     pub(super) members_changed: u64,
-    /// Tells this cluster from others with the same name and the same data. A rescue keeps it.
+    /// Distinguishes this cluster from others with the same name and the same data. A rescue keeps it.
     pub(super) origin: Option<[u8; 16]>,
-    /// The rescues that this cluster began with, oldest first (see `rescue`).
+    /// The ids of the rescues that led to this cluster, oldest first (see `rescue`).
     pub(super) rescues: Vec<[u8; 16]>,
     /// The former disks of the members (see `replacements`).
     pub(super) replacements: packmaster_proto::control::Replacements,
@@ -497,7 +497,7 @@ impl State {
         self.generations.iter().find(|record| record.number == number)
     }
 
-    /// Oldest first.
+    /// The remembered generations, oldest first.
     pub fn generations(&self) -> impl DoubleEndedIterator<Item = &GenerationRecord> {
         self.generations.iter()
     }
@@ -548,7 +548,7 @@ impl State {
         self.garbage_permille
     }
 
-    /// None if the node never was a member, or was removed.
+    /// The member with this id; None if the node never was a member, or was removed.
     pub fn member(&self, id: NodeId) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -557,7 +557,7 @@ impl State {
         self.members.values().find(|member| member.name == name)
     }
 
-    /// By ascending id.
+    /// All members, by ascending id.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
@@ -572,12 +572,12 @@ impl State {
         self.members.keys().filter(|id| !self.raft_voters.contains(id)).copied().collect()
     }
 
-    /// The member is to leave the cluster.
+    /// Whether the member is marked to leave the cluster.
     pub fn is_leaving(&self, id: NodeId) -> bool {
         self.leaving.contains(&id)
     }
 
-    /// Whether a node with this id can be a member that this state does not have yet. Before the first command, that is any node.
+    /// Whether this id may belong to a member that was added after this state. Before the first command, any may.
     pub fn may_be_newer(&self, id: NodeId) -> bool {
         !self.members.contains_key(&id) && (id > self.last_node || self.applied == 0)
     }
@@ -610,7 +610,7 @@ impl State {
         self.paused
     }
 
-    /// The value as canonical text; None for the default.
+    /// A setting's value as canonical text; None if it has its default.
     pub fn setting(&self, name: &str) -> Option<&str> {
         self.settings.get(name).map(String::as_str)
     }
@@ -620,7 +620,7 @@ impl State {
         self.settings.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Oldest first, at most `HISTORY_MAX`.
+    /// The recorded decisions, oldest first; at most `HISTORY_MAX`.
     pub fn history(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {
         self.history.iter()
     }
@@ -631,7 +631,7 @@ impl State {
         self.history.iter().rfind(gives_up).map(|entry| entry.epoch)
     }
 
-    /// Tells this cluster from others; None before its first election.
+    /// The random id that distinguishes this cluster from others; None before its first election.
     pub fn origin(&self) -> Option<[u8; 16]> {
         self.origin
     }

@@ -7,7 +7,7 @@ use crate::types::NodeId;
 
 /// This file holds the ids of the first members as numbers separated by spaces, and their CRC32C as 8 hex digits.
 pub const MEMBERS: &str = "members";
-/// The file is never longer.
+/// Greatest length of the members file.
 const MEMBERS_BYTES_MAX: u64 = 4096;
 
 /// Stores the ids of the first members durably.
@@ -27,7 +27,7 @@ pub fn has_votes(disk: &dyn Disk) -> Result<bool, DiskError> {
     Ok(!(disk.exists(REJOINING)? && (log.is_empty() || disk.exists(AMNESIAC)?)))
 }
 
-/// The first members as the file `name` has them; None if it is missing or damaged.
+/// Reads the ids of the first members from the file `name`; None if it is missing or damaged.
 pub fn known_founders(disk: &dyn Disk, name: &str) -> Result<Option<Vec<NodeId>>, DiskError> {
     if !disk.exists(name)? {
         return Ok(None);

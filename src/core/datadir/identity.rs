@@ -2,18 +2,19 @@
 //!
 //! It is written durably before anything else is in the directory. The disk's uuid distinguishes this disk from an
 //! empty one that replaces it: a node that has lost its data must not vote as if it had it. So a directory that holds
-//! votes or promises but no identity, or another node's, is refused. One that holds only data becomes a new disk, whose file is used once
-//! an administrator has let it in.
+//! votes or promises but no identity, or another node's, is refused. A directory that holds only data counts as a new
+//! disk, whose data file is used once an administrator has admitted it.
 //!
-//! The identity is in two files, and either one restores the other. If they differ, the directory is a mixture of two, and is refused.
+//! The identity is in two files, and either can repair the other. If they differ, the directory mixes files of two
+//! disks, and is refused.
 //!
 //! When everything else that a node keeps exists durably (the Raft log, the data file and its link, the promise), the
 //! identity is written again with `born = true`. From then on, missing files were lost and are never taken for new.
 //! Without `born`, a first start was interrupted and continues. Directories of older versions have no `born`. There,
 //! the files that a first start creates later show which earlier ones must have existed (`node::start`).
 //!
-//! A single wrong bit in the uuid would make this another disk, which the cluster refuses. So the lines for people are
-//! followed by a comment line that repeats them with a checksum. If that line is valid, it is the one that counts.
+//! A single flipped bit in the uuid would make this another disk, which the cluster refuses. So the readable lines are
+//! followed by a comment line that repeats them with a checksum. If that line is valid, it takes precedence.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,10 +30,10 @@ pub const NAME: &str = "identity.toml";
 pub(super) const SECOND: &str = "identity-copy.toml";
 /// Marks the copy at the end of the file. After it follow the checksum and the text, with tabs instead of newlines.
 const COPY: &str = "# not to be edited: ";
-/// An identity is never longer.
+/// Greatest length of an identity file.
 const BYTES_MAX: u64 = 4096;
 
-/// Nothing else proves that the votes and promises in the directory are this node's.
+/// Advice for a lost identity, which is the only proof that the votes and promises in the directory are this node's.
 const REMEDY: &str = "restore that file from any copy of this directory. Without one, move the directory away, start the node, and let it \
     in with `packmaster ctl member replace`. If no other node has the data: packmaster ctl rescue show DIRECTORY";
 
@@ -69,13 +70,13 @@ pub enum IdentityError {
 
 #[derive(Debug, PartialEq, Deserialize, Serialize)]
 struct Identity {
-    /// Of the whole directory (see `versions`).
+    /// The format version of the whole directory (see `versions`).
     format: u32,
     cluster: String,
     node: u64,
     /// 32 hex digits.
     disk_uuid: String,
-    /// Everything else existed once.
+    /// Whether the first start was completed, so that all other files have existed.
     #[serde(default)]
     born: bool,
 }
@@ -91,9 +92,9 @@ struct FormatOnly {
 pub struct DiskIdentity {
     /// Random, and chosen at the first start.
     pub disk_uuid: [u8; 16],
-    /// Everything that a node keeps existed durably once.
+    /// Whether the first start was completed, so that everything that a node keeps has existed durably.
     pub born: bool,
-    /// `identity.toml` was damaged or missing, and has been restored.
+    /// Whether `identity.toml` was damaged or missing, and has been repaired.
     pub mended: bool,
 }
 
@@ -170,8 +171,8 @@ fn copied(bytes: &[u8]) -> Option<String> {
     (u32::from_str_radix(sum, 16).ok()? == crc32c::crc32c(text.as_bytes())).then_some(text)
 }
 
-/// The cluster and the node that a directory belongs to, without changing anything. None if it has no readable identity. The only
-/// error is that a newer version has written the directory: then its other files must not be judged either.
+/// Reads which cluster and node a directory belongs to, without changing anything; None without a readable identity.
+/// The only error is that a newer version has written the directory: then its other files must not be checked either.
 pub fn look(disk: &dyn Disk) -> Result<Option<(String, NodeId)>, IdentityError> {
     match parsed(disk) {
         Ok((identity, _)) => Ok(Some((identity.cluster, NodeId(identity.node)))),
@@ -185,7 +186,7 @@ pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
     Ok(exists(disk)? && parsed(disk)?.0.born)
 }
 
-/// Also returns whether the first file needs a repair.
+/// Reads the identity from the two files. Also returns whether the first file needs a repair.
 fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
     match (parsed_file(disk, NAME), parsed_file(disk, SECOND)) {
         (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
@@ -199,7 +200,7 @@ fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
     }
 }
 
-/// Also returns whether the lines for people are damaged.
+/// Reads the identity from one file. Also returns whether its human-readable lines are damaged.
 fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), IdentityError> {
     if !disk.exists(name)? {
         return Err(IdentityError::Damaged("it is missing".into()));
@@ -210,7 +211,7 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
     let damaged = |why: &str| IdentityError::Damaged(why.to_string());
     let copy = copied(&bytes);
     let mended = copy.as_ref().is_some_and(|copy| !bytes.starts_with(copy.as_bytes()));
-    // Only with a checksum: a changed digit is damage, which the other file repairs.
+    // Trust a newer format only with a valid checksum: a changed digit is damage, which the other file repairs.
     if let Some(Ok(FormatOnly { format })) = copy.as_deref().map(toml::from_str)
         && format > DIRECTORY_FORMAT
     {

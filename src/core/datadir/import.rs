@@ -1,11 +1,11 @@
 //! Copies a Durus file into a new data directory.
 //!
-//! An imported file gets its seal before it gets its name. So under that name there is a complete file or none. After a
-//! crash in between, nothing can be mistaken for a damaged file of the administrator; the copy starts again.
+//! An imported file is sealed before it gets its final name, so a file with that name is always complete. After a crash
+//! in between, nothing can be mistaken for a damaged file of the administrator; the copy starts again.
 //!
 //! The copy is written once, and read and hashed once. This process has written and synced all of it without an error,
-//! so it is noted as synced, and the start does not write it again (`storage::again`). A large file also gets its index,
-//! so the start does not read it again. Both come after the name: a crash before them only costs time.
+//! so it is recorded as synced, and startup does not rewrite it (`storage::again`). A large file also gets its index,
+//! so startup does not read it again. Both steps follow the rename: a crash before them only costs time.
 
 use std::io::{self, Read};
 
@@ -26,7 +26,7 @@ pub enum ImportError {
     /// The copy cannot be written.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The copy is no sound Durus file.
+    /// The copy is not a valid Durus file.
     #[error(transparent)]
     Shelf(#[from] ShelfError),
 }
@@ -46,7 +46,7 @@ pub fn import(
     import_with(disk, source, len, INDEX_BYTES_MIN)
 }
 
-/// The same, and a file of at least `index_bytes_min` bytes gets an index.
+/// Like `import`, but a file gets an index if it has at least `index_bytes_min` bytes.
 pub fn import_with(
     disk: &dyn Disk,
     source: &mut dyn Read,
@@ -69,7 +69,7 @@ pub fn import_with(
     disk.sync_dir()?;
     match spare_the_start(disk, &taken, index_bytes_min) {
         Err(ShelfError::Io(error)) if error.is_failed_sync() => Err(error.into()),
-        // The import is complete without that, for example on a disk that is nearly full.
+        // The import is complete even if this step fails, for example on a disk that is nearly full.
         _ => Ok(Some(taken.bytes)),
     }
 }

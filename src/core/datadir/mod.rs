@@ -1,8 +1,8 @@
-//! A data directory while no node runs on it: whose it is (`identity`), the first members (`founders`), the `import` of
-//! a file, and what was cut off (`orphans`).
+//! Works on a data directory while no node runs on it: its owner (`identity`), the first members (`founders`), the
+//! `import` of a file, and transactions that were cut off (`orphans`).
 //!
 //! After most disks are lost, `survivor` reads what is left of one node, `survivors` chooses among them, and `rescue`
-//! begins a new cluster with the chosen one.
+//! creates a new cluster from the chosen node.
 
 pub mod founders;
 pub mod identity;

@@ -1,6 +1,6 @@
 //! The files in which a node keeps what it has cut off or replaced.
 
-/// All names begin with this.
+/// The prefix of the names of all orphan files.
 pub const FOLDER: &str = "orphans/";
 /// Greatest length of a header in bytes.
 pub const HEAD_BYTES: u32 = 64 << 10;
@@ -9,20 +9,20 @@ pub const HEAD_BYTES: u32 = 64 << 10;
 pub struct Cut {
     /// Length of the header in bytes.
     pub header: u64,
-    /// Of the file that they were cut off.
+    /// The generation of the file from which the transactions were cut off.
     pub generation: u64,
-    /// Seq and offset of the last transaction before them.
+    /// Seq and offset of the last transaction before the cut.
     pub after: (u64, u64),
-    /// Their last seq.
+    /// Seq of the last transaction that was cut off.
     pub to: u64,
-    /// For which master they were cut off.
+    /// The master for which the transactions were cut off.
     pub whose: String,
-    /// When, in microseconds since 1970.
+    /// The time of the cut, in microseconds since 1970.
     pub at_wall_us: u64,
 }
 
 impl Cut {
-    /// None if the file holds something else.
+    /// Parses the header at the start of a file; None if the file holds something else.
     pub fn parse(head: &[u8]) -> Option<Cut> {
         let end = head.windows(2).position(|two| two == b"\n\n")?;
         let text = str::from_utf8(&head[..end]).ok()?;

@@ -1,4 +1,4 @@
-//! Makes a data directory the beginning of a new cluster, after a majority of the old one's disks is lost for good.
+//! Creates a new cluster from one data directory, after a majority of the old cluster's disks is permanently lost.
 //!
 //! `ctl rescue apply` decides, and writes its decision into the file `rescue` of the stopped node's directory. The next start of the
 //! node carries it out, since it knows the configuration. Nothing of the old cluster is changed or removed: its Raft log, promise and
@@ -77,7 +77,7 @@ pub fn decided(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
     file.read_at(0, &mut bytes)?;
     let rescue = bytes.split_last_chunk().and_then(|(text, sum)| {
         let is_intact = u32::from_be_bytes(*sum) == crc32c::crc32c(text);
-        Rescue::decode(text).ok().filter(|it| is_intact && it.id.len() == 16)
+        Rescue::decode(text).ok().filter(|rescue| is_intact && rescue.id.len() == 16)
     });
     let damaged = || {
         RescueError::Refused(format!(
@@ -87,8 +87,8 @@ pub fn decided(disk: &dyn Disk) -> Result<Option<Rescue>, RescueError> {
     rescue.map(Some).ok_or_else(damaged)
 }
 
-/// The last state of the cluster that a directory knows, and the greatest term and index of its Raft log. Before the names of the
-/// log's files stands `prefix`. None if the log is lost.
+/// The last cluster state that a directory knows, and the greatest term and index of its Raft log. The names of the
+/// log's files begin with `prefix`. None if the log is lost.
 pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u64)>, RescueError> {
     let log = match RaftLog::look(disk, prefix) {
         Err(RaftLogError::Corrupt { .. }) | Ok(None) => return Ok(None),
@@ -98,20 +98,24 @@ pub fn last_state(disk: &dyn Disk, prefix: &str) -> Result<Option<(State, u64, u
     let snapshot = log.snapshot.as_ref();
     refuse_newer(snapshot, &log.entries)?;
     let last = log.entries.last().map(|entry| (entry.term, entry.index));
-    let (term, index) = last.or(snapshot.map(|it| (it.term, it.index))).unwrap_or_default();
+    let (term, index) =
+        last.or(snapshot.map(|snapshot| (snapshot.term, snapshot.index))).unwrap_or_default();
     let entries = log.entries.iter().map(|entry| (entry.index, &entry.data[..]));
-    let state =
-        State::of_log(snapshot.map(|it| &it.data[..]), &founders.unwrap_or_default(), entries);
+    let state = State::of_log(
+        snapshot.map(|snapshot| &snapshot.data[..]),
+        &founders.unwrap_or_default(),
+        entries,
+    );
     Ok(state.map(|state| (state, term.max(log.hard_state.term), index)))
 }
 
-/// A log of a newer version must count neither as lost, nor with the parts that this version understands.
+/// Refuses a log written by a newer version: it must neither count as lost, nor be applied only in part.
 fn refuse_newer(
     snapshot: Option<&pb::RaftSnapshot>,
     entries: &[pb::RaftEntry],
 ) -> Result<(), StateError> {
     if let Some(Err(newer @ (StateError::Format(_) | StateError::Level(_)))) =
-        snapshot.map(|it| State::decode(&it.data))
+        snapshot.map(|snapshot| State::decode(&snapshot.data))
     {
         return Err(newer);
     }
@@ -128,19 +132,19 @@ pub fn known_state(disk: &dyn Disk) -> Result<Option<State>, RescueError> {
     Ok(aside.flatten().or(last_state(disk, "")?).map(|(state, ..)| state))
 }
 
-/// The beginning of the names under which the old cluster's files are kept.
+/// The prefix of the names under which the old cluster's files are kept.
 pub fn prefix(rescue: &Rescue) -> String {
     let first: [u8; 4] = rescue.id[..4].try_into().expect("checked by `decided`");
     format!("orphans/rescue-{:08x}-", u32::from_be_bytes(first))
 }
 
-/// The node that begins the new cluster, as its configuration describes it.
+/// The node that creates the new cluster, as its configuration describes it.
 pub struct Rescued {
     /// The name of the cluster.
     pub cluster: String,
-    /// Its id, which it keeps.
+    /// The node's id, which stays the same.
     pub node: NodeId,
-    /// They count only if the Raft log is lost.
+    /// The configured members, which are used only if the Raft log is lost.
     pub members: Vec<pb::Member>,
     /// The present time, in microseconds since 1970.
     pub wall_us: u64,
@@ -172,7 +176,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
     let generation = GenerationRecord {
         number: file.generation(),
         base_hash: file.base_hash(),
-        // It is not in the file. Without it, other nodes fetch this base, and do not build it.
+        // P is not stored in the file. Without P, other nodes fetch this base instead of building it.
         pack_seq: Seq(0),
         cut_seq: seal.cut,
         cut_chain: seal.previous_chain,
@@ -195,7 +199,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
     Ok(())
 }
 
-/// After this, all files with these names belong to the new cluster. The decision notes that.
+/// Sets the old cluster's files aside, and notes in the decision that their names now belong to the new cluster.
 fn put_aside(
     disk: &dyn Disk,
     prefix: &str,
@@ -206,12 +210,13 @@ fn put_aside(
     // A node removes files of later generations than its own, as leftovers of a pack.
     let own = generation_of(&rescue.file);
     let is_later = |name: &String| *name != rescue.file && generation_of(name) >= own;
-    let files = disk.list()?.into_iter().filter(|it| generation_of(it).is_some() && is_later(it));
+    let files =
+        disk.list()?.into_iter().filter(|name| generation_of(name).is_some() && is_later(name));
     for name in files {
         disk.rename(&name, &format!("{prefix}{name}"))?;
     }
     if disk.read_link(CURRENT)?.as_ref() == Some(&rescue.file) {
-        // The note of what is synced stays true for this file. Without it, the start would write all of it again.
+        // The record of the synced length stays true for this file. Without it, startup would rewrite the whole file.
         put_files_aside(disk, &OF_THE_OLD, rescue)?;
     } else {
         put_memory_aside(disk, rescue)?;
@@ -243,25 +248,25 @@ fn put_files_aside(disk: &dyn Disk, names: &[&str], rescue: &Rescue) -> Result<(
     disk.sync_dir()
 }
 
-/// Makes the file current, and cuts off what does not verify, which is kept.
+/// Makes the file current. A tail that does not verify is cut off and kept in a separate file.
 fn open_file(
     disk: &dyn Disk,
     name: &str,
     prefix: &str,
     log: &Logger,
 ) -> Result<Shelf, RescueError> {
-    // Here, the link is a copy of the file, as after a copy that followed links.
+    // The link has been replaced by a copy of the file, as happens when a copying tool follows links.
     if disk.read_link(CURRENT)?.is_none() && disk.exists(CURRENT)? {
         let aside = format!("{prefix}{CURRENT}");
         disk.rename(CURRENT, if disk.exists(name)? { &aside } else { name })?;
     }
     let (Opened { mut shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
-    // The rescue gives up what the file lacks, so the start must not miss it.
+    // The rescue discards what is missing from the file, so startup must not report it as lost.
     synced::lower(disk, shelf.tip().offset)?;
     if let Some(torn) = torn {
         let keep_as = format!("{prefix}{name}-from-{}", torn.offset);
         warn!(log, "rescue: the end of the file does not verify, and is cut off"; "offset" => torn.offset, "bytes" => torn.len,
-            "kept_as" => &keep_as, "damage" => damage.map(|it| it.to_string()));
+            "kept_as" => &keep_as, "damage" => damage.map(|error| error.to_string()));
         drop(shelf);
         Shelf::cut_torn(disk, name, &torn, &keep_as)?;
         shelf = Shelf::open(disk, name)?.shelf;
@@ -272,7 +277,7 @@ fn open_file(
     Ok(shelf)
 }
 
-/// The old log is never continued: entries that were not applied could change the members again.
+/// Writes a new Raft log. The old log is never continued: its unapplied entries could change the members again.
 fn write_raft_log(
     disk: &Arc<dyn Disk>,
     state: &State,

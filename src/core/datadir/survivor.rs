@@ -1,4 +1,4 @@
-//! What is left of a node: its data directory if it is stopped, or what it says if it runs.
+//! Inspects a surviving node: its data directory if it is stopped, or its status if it is running.
 
 use super::identity;
 use super::orphans::{Cut, FOLDER, HEAD_BYTES};
@@ -14,7 +14,7 @@ use crate::storage::task::{AMNESIAC, CURRENT, RECOVERING, REJOINING, generation_
 use crate::storage::{Disk, DiskError, loss, promise};
 use crate::types::{Chain, Epoch, Generation, NodeId, Seq, Tip};
 
-/// Why a rescue cannot go on. The text ends with the remedy.
+/// Why a rescue cannot continue. The text ends with the remedy.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(pub String);
@@ -23,15 +23,15 @@ pub(super) fn refused(error: impl std::fmt::Display) -> Refusal {
     Refusal(error.to_string())
 }
 
-/// A node that is left.
+/// A surviving node of the old cluster.
 pub struct Survivor {
     /// Its directory or its address, as given.
     pub place: String,
-    /// The place if it is not known.
+    /// The node's name, or `place` if the name is not known.
     pub name: String,
-    /// Up to where its file verifies. None if there is no usable file.
+    /// The last transaction up to which its data file verifies. None if there is no usable file.
     pub tip: Option<Tip>,
-    /// Of its file.
+    /// The generation of its data file.
     pub generation: Generation,
     /// Time of the tip, RFC 3339.
     pub time: Option<String>,
@@ -39,36 +39,36 @@ pub struct Survivor {
     pub epoch: Epoch,
     /// What is damaged or missing.
     pub troubles: Vec<String>,
-    /// Kept transactions that were cut off its file, and the last seq in each of these files.
+    /// The orphan files with transactions that were cut off its data file, each with its last seq.
     pub orphans: Vec<(String, Seq)>,
-    /// A transaction that it must have had, or of which it has heard.
+    /// The greatest seq that the node is known to have had, or to have heard of.
     pub had: Seq,
-    /// None if its Raft log is lost.
+    /// What the node knows of its cluster; None if its Raft log is lost.
     pub cluster: Option<ClusterKnowledge>,
-    /// None if its identity is lost.
+    /// The name of its cluster; None if its identity is lost.
     pub cluster_name: Option<String>,
-    /// Whether it runs.
+    /// Whether the node is running or stopped.
     pub is: RunState,
 }
 
-/// Whether a survivor runs.
+/// Whether a survivor is running or stopped.
 pub enum RunState {
-    /// Its directory was read.
+    /// The node is stopped, and its directory was read.
     Stopped(Box<Directory>),
-    /// It was asked for its status.
+    /// The node is running, and was asked for its status.
     Running {
-        /// On its host.
+        /// The path of the data directory on the node's host.
         data_dir: Option<String>,
         /// There is a master, so nothing has to be rescued.
         works: bool,
     },
 }
 
-/// Of a stopped node.
+/// The content of a stopped node's data directory.
 pub struct Directory {
-    /// The name of the data file that has most.
+    /// The name of the data file with the newest data.
     pub file: String,
-    /// That file, if it is usable.
+    /// The opened data file, if it is usable.
     pub shelf: Option<Shelf>,
     /// The last state in its Raft log.
     pub state: Option<State>,
@@ -79,13 +79,13 @@ pub struct Directory {
 /// What a survivor knows of its cluster.
 #[derive(Clone, Default)]
 pub struct ClusterKnowledge {
-    /// Names and peer addresses.
+    /// The names and peer addresses of the members.
     pub members: Vec<(String, String)>,
-    /// Names of those whose acknowledgements count.
+    /// Names of the members whose acknowledgements count for commits.
     pub voters: Vec<String>,
-    /// Names of those that count in Raft.
+    /// Names of the members that vote in Raft.
     pub raft_voters: Vec<String>,
-    /// Names of those among them that keep no data.
+    /// Names of the Raft voters that keep no data.
     pub witnesses: Vec<String>,
     /// Commits were acknowledged by the master alone.
     pub is_local: bool,
@@ -97,17 +97,17 @@ impl Survivor {
         read(place, disk)
     }
 
-    /// Whether its file and its memory are undamaged, so that it has everything that it has ever acknowledged.
+    /// Whether the node's data and election records are undamaged, so that it has all that it has ever acknowledged.
     pub fn is_whole(&self) -> bool {
         (self.tip.is_some() || self.is_witness()) && self.troubles.is_empty()
     }
 
-    /// Whether it keeps no data.
+    /// Whether the node is a witness, which keeps no data.
     pub fn is_witness(&self) -> bool {
         self.cluster.as_ref().is_some_and(|known| known.witnesses.contains(&self.name))
     }
 
-    /// None if it runs.
+    /// The node's data directory; None if the node is running.
     pub fn directory(&self) -> Option<&Directory> {
         match &self.is {
             RunState::Stopped(directory) => Some(directory),
@@ -116,7 +116,7 @@ impl Survivor {
     }
 }
 
-/// The node that has answered with this status.
+/// Describes a running node from the status that it has sent.
 pub fn running(place: &str, status: &Status) -> Survivor {
     let names = |is: fn(&NodeStatus) -> bool| -> Vec<String> {
         status.nodes.iter().filter(|node| is(node)).map(|node| node.name.clone()).collect()
@@ -145,7 +145,7 @@ pub fn running(place: &str, status: &Status) -> Survivor {
     let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
     // A master whose voters are gone still calls itself open.
     let in_step =
-        cluster.voters.iter().filter(|name| status.node(name).is_some_and(|it| it.in_step));
+        cluster.voters.iter().filter(|name| status.node(name).is_some_and(|node| node.in_step));
     let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
     let works = status.phase == Phase::Open && status.master.is_some() && has_majority;
     Survivor {
@@ -191,7 +191,7 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
     }
     let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refused)?;
     let bound = lost.and_then(|lost| lost.bound).map_or(Seq(0), |tip| tip.seq);
-    // Its last master had to have this.
+    // The last master that this node knows of had to have this floor.
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
     let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
     let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));
@@ -234,19 +234,19 @@ fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
 fn known_of(state: &State) -> ClusterKnowledge {
     let name = |id: NodeId| state.member(id).map(|member| member.name.clone());
     ClusterKnowledge {
-        members: state.members().map(|it| (it.name.clone(), it.peer.clone())).collect(),
+        members: state.members().map(|member| (member.name.clone(), member.peer.clone())).collect(),
         voters: state.voters().into_iter().filter_map(name).collect(),
         raft_voters: state.raft_voters().into_iter().filter_map(name).collect(),
         witnesses: state
             .members()
-            .filter(|it| state.is_witness(it.id))
-            .map(|it| it.name.clone())
+            .filter(|member| state.is_witness(member.id))
+            .map(|member| member.name.clone())
             .collect(),
         is_local: state.setting("durability") == Some("local"),
     }
 }
 
-/// The current file; if it is lost or has nothing, the one that has most.
+/// Opens the current data file or, if that is lost or has no objects, the other file with the newest tip.
 fn data_file(
     disk: &dyn Disk,
     troubles: &mut Vec<String>,
@@ -277,7 +277,7 @@ fn open(
     had: &mut Seq,
 ) -> Result<Shelf, ShelfError> {
     let (Opened { shelf, torn }, damage) = Shelf::open_proved(disk, name)?;
-    // What a crash has cut short was never acknowledged.
+    // A transaction torn by a crash was never acknowledged.
     if let (Some(torn), Some(damage)) = (torn, damage) {
         troubles.push(format!("{name} is damaged from byte {} on: {damage}", torn.offset));
         let end = shelf::end_tip(&*disk.open(name)?)?;

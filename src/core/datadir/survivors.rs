@@ -1,4 +1,4 @@
-//! The decisions of a rescue: which survivor has most, what is lost with it, and how the new cluster begins.
+//! The decisions of a rescue: which survivor has the newest data, what is lost, and the new cluster's initial values.
 //!
 //! Nothing here opens a directory or a connection.
 
@@ -15,27 +15,27 @@ use crate::shelf::{Kind, Shelf, ShelfError, TxMeta, parse, split_transactions};
 use crate::storage::task::CURRENT;
 use crate::types::{Epoch, Seq, Tip};
 
-/// The old cluster may have gone on without the survivors. So epochs begin at the next multiple of this.
+/// A new cluster's epochs begin at the next multiple of this, since the old one may have run on without the survivors.
 const EPOCHS: u64 = 1000;
-/// For the same reason, this many member ids stay unused.
+/// This many member ids are skipped, since the old cluster may have given them out.
 pub const IDS_AHEAD: u64 = 100;
-/// So do this many oids.
+/// This many oids are skipped, since the old cluster may have given them out.
 pub const OIDS_AHEAD: u64 = 1 << 20;
 /// Only this many lost transactions are listed for people.
 const SHOWN: usize = 10;
 
-/// All that is left of a cluster.
+/// All surviving nodes of a cluster.
 pub struct Survivors {
-    /// In the order in which they were given or found.
+    /// The nodes, in the order in which they were given or found.
     pub survivors: Vec<Survivor>,
 }
 
-/// What a cluster lacks that begins with a certain survivor.
+/// The data that is lost if the new cluster is created from a certain survivor.
 pub struct MissingData {
     transactions: Vec<MissingTransaction>,
-    /// Further ones must have existed, and no survivor has them.
+    /// Number of further transactions that must have existed, but that no survivor has.
     more: u64,
-    /// There may be others, for this reason.
+    /// The reason why even more may be lost, if there is one.
     open: Option<String>,
 }
 
@@ -43,52 +43,52 @@ pub struct MissingData {
 struct MissingTransaction {
     meta: TxMeta,
     objects: usize,
-    /// Who has it.
+    /// The name of the survivor that has the transaction.
     at: String,
 }
 
 /// What an administrator adds to a decision.
 pub struct Consent {
-    /// Random. It becomes the id of the new cluster.
+    /// A random value that becomes the id of the new cluster.
     pub id: [u8; 16],
-    /// The loss that was typed.
+    /// The loss that the administrator has accepted, as entered.
     pub figure: String,
-    /// For the history.
+    /// Who asked for the rescue, for the history.
     pub asked_by: String,
 }
 
 impl Survivors {
-    /// For survivors that were read already.
+    /// Collects survivors that have already been read.
     pub fn of(survivors: Vec<Survivor>) -> Survivors {
         Survivors { survivors }
     }
 
     /// What the survivor with the newest epoch knows of the cluster.
     pub fn known(&self) -> ClusterKnowledge {
-        let all = self.survivors.iter().filter(|it| it.cluster.is_some());
-        let newest = all.max_by_key(|it| it.epoch);
-        newest.and_then(|it| it.cluster.clone()).unwrap_or_default()
+        let all = self.survivors.iter().filter(|node| node.cluster.is_some());
+        let newest = all.max_by_key(|node| node.epoch);
+        newest.and_then(|node| node.cluster.clone()).unwrap_or_default()
     }
 
-    /// The survivor that has most.
+    /// The survivor with the newest data.
     pub fn best(&self) -> Option<&Survivor> {
-        let usable = self.survivors.iter().filter(|it| it.tip.is_some());
+        let usable = self.survivors.iter().filter(|node| node.tip.is_some());
         // Among equals, the first one that was given.
-        usable.rev().max_by_key(|it| it.tip.map(|tip| tip.order()))
+        usable.rev().max_by_key(|node| node.tip.map(|tip| tip.order()))
     }
 
     /// What is lost if the cluster continues with `chosen`.
     pub fn loss(&self, chosen: &Survivor, tip: Tip) -> Result<MissingData, Refusal> {
-        let others = || self.survivors.iter().filter(|it| it.place != chosen.place);
-        let own = chosen.directory().and_then(|it| it.shelf.as_ref());
+        let others = || self.survivors.iter().filter(|node| node.place != chosen.place);
+        let own = chosen.directory().and_then(|directory| directory.shelf.as_ref());
         let mut transactions: Vec<MissingTransaction> = Vec::new();
         let mut greatest = tip.seq;
         for other in others() {
-            let shelf = other.directory().and_then(|it| it.shelf.as_ref());
+            let shelf = other.directory().and_then(|directory| directory.shelf.as_ref());
             if let (Some(shelf), Some(own)) = (shelf, own) {
                 for lost in lacking(own, shelf, &other.name).map_err(refused)? {
                     greatest = greatest.max(lost.meta.seq);
-                    let is_known = transactions.iter().any(|it| it.meta == lost.meta);
+                    let is_known = transactions.iter().any(|known| known.meta == lost.meta);
                     if !is_known && lost.meta.kind == Kind::Commit {
                         transactions.push(lost);
                     }
@@ -96,15 +96,15 @@ impl Survivors {
             }
         }
         transactions.sort_by_key(|lost| lost.meta.seq);
-        // A master that was elected later had to have more, and so has another node if its history is the newer one.
+        // More transactions existed if a later master had to have them, or if another node has a newer history.
         let newer = others().filter_map(|it| it.tip).filter(|it| it.order() > tip.order());
-        let had = self.survivors.iter().map(|it| it.had);
+        let had = self.survivors.iter().map(|node| node.had);
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
         let more = seqs.0.saturating_sub(greatest.0);
         Ok(MissingData { transactions, more, open: self.open_question() })
     }
 
-    /// What makes the directory of `chosen` the beginning of a new cluster. Its oids begin `oids_ahead` after the known ones.
+    /// Builds the decision to create a new cluster from `chosen`. New oids begin `oids_ahead` after the known oids.
     pub fn decision(
         &self,
         chosen: &Survivor,
@@ -127,7 +127,7 @@ impl Survivors {
             oid_limit: oids.unwrap_or_default().0 + oids_ahead,
             last_node: last_node.0 + IDS_AHEAD,
             file: if file == CURRENT {
-                // A copy that followed links. It gets a name of its own.
+                // The link was copied as a regular file, so give that file a proper name.
                 format!("g{:08}-copy.durus", shelf.generation().0)
             } else {
                 file.clone()
@@ -147,7 +147,7 @@ impl Survivors {
         self.survivors.iter().find(|node| matches!(node.is, RunState::Running { works: true, .. }))
     }
 
-    /// Refuses if the old cluster would go on beside a new one.
+    /// Refuses if the old cluster would continue beside a new one.
     pub fn check_given_up(&self) -> Result<(), Refusal> {
         if let Some(node) = self.works() {
             return Err(Refusal(format!(
@@ -155,7 +155,7 @@ impl Survivors {
                 node.name, node.place
             )));
         }
-        // They have just started, or are in an election.
+        // Running nodes without a master have just started, or are in an election.
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
@@ -167,7 +167,7 @@ impl Survivors {
         }
     }
 
-    /// How many of these members are left undamaged, among the survivors that `count`.
+    /// How many of these members are left undamaged, among the survivors that `counts` accepts.
     fn whole(&self, names: &[String], counts: fn(&Survivor) -> bool) -> usize {
         let whole = || self.survivors.iter().filter(|node| counts(node) && node.is_whole());
         names.iter().filter(|name| whole().any(|node| node.name == **name)).count()
@@ -219,7 +219,7 @@ impl Survivors {
 }
 
 impl MissingData {
-    /// What an administrator has to type.
+    /// The loss figure that an administrator has to enter to accept the loss.
     pub fn figure(&self) -> String {
         let known = self.transactions.len() as u64 + self.more;
         match (&self.open, known) {
@@ -229,7 +229,7 @@ impl MissingData {
         }
     }
 
-    /// For people.
+    /// Describes the loss for people.
     pub fn text(&self) -> String {
         let mut text = match self.figure().as_str() {
             "0" => "nothing is lost".to_owned(),
@@ -261,18 +261,18 @@ impl MissingData {
         text
     }
 
-    /// For scripts.
+    /// Describes the loss as JSON, for scripts.
     pub fn json(&self) -> serde_json::Value {
-        let lost = |it: &MissingTransaction| {
-            json!({"seq": it.meta.seq.0, "epoch": it.meta.epoch.0, "time": rfc3339(it.meta.time_us),
-                "commit_id": it.meta.commit_id.to_string(), "objects": it.objects, "only_on": it.at})
+        let lost = |missing: &MissingTransaction| {
+            json!({"seq": missing.meta.seq.0, "epoch": missing.meta.epoch.0, "time": rfc3339(missing.meta.time_us),
+                "commit_id": missing.meta.commit_id.to_string(), "objects": missing.objects, "only_on": missing.at})
         };
         let transactions: Vec<_> = self.transactions.iter().map(lost).collect();
         json!({"accept_loss": self.figure(), "transactions": transactions, "more": self.more, "may_be_more": self.open})
     }
 }
 
-/// The transactions at the end of `theirs` that `ours` lacks. A transaction keeps its epoch, seq and commit id through packs.
+/// The last transactions of `theirs` that are missing from `ours`. Packs preserve their epoch, seq and commit id.
 fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<MissingTransaction>, ShelfError> {
     let mut from = theirs.tip().seq;
     while from > theirs.cut().max(ours.cut())
@@ -299,7 +299,7 @@ fn lacking(ours: &Shelf, theirs: &Shelf, at: &str) -> Result<Vec<MissingTransact
     Ok(lost)
 }
 
-/// The first epoch of a new cluster, if this is the greatest known one of the old.
+/// The first epoch of a new cluster, given the greatest known epoch of the old cluster.
 pub fn next_epoch(greatest: Epoch) -> Epoch {
     Epoch((greatest.0 / EPOCHS + 1) * EPOCHS)
 }

@@ -1,4 +1,4 @@
-//! What clients do, for `ctl top` and the status. No decision depends on it.
+//! Statistics of client activity, for `ctl top` and the status. No decision depends on them.
 //!
 //! Clients and objects are counted only while an administrator asks. A stock client finds most conflicts itself, and does not say
 //! which object caused them. So a conflict is blamed on all objects that were in the client's cache and had changed.
@@ -19,7 +19,7 @@ use crate::types::{ConnId, Now, Oid};
 const OBJECTS_MAX: usize = 4096;
 /// Greatest number of clients in one count. Clients come and go, so `clients_max` does not limit them.
 const CLIENTS_MAX: usize = 8192;
-/// Of one command, only so many objects go into a tally.
+/// Greatest number of objects that one command adds to a tally.
 const OIDS_MAX: usize = 256;
 /// The latency is the mean over this time.
 const LATENCY_WINDOW_MS: u64 = 1000;
@@ -51,7 +51,7 @@ impl Tally {
         self.0.get(&oid).copied().unwrap_or(0)
     }
 
-    /// The most frequent first.
+    /// The `count` most frequent objects, the most frequent first.
     pub fn most(&self, count: usize) -> Vec<Oid> {
         let mut oids: Vec<Oid> = self.0.keys().copied().collect();
         oids.sort_by_cached_key(|oid| Reverse(self.0[oid]));
@@ -66,13 +66,13 @@ pub struct ClientCounts {
     pub conflicts: u64,
     pub loads: u64,
     pub written_bytes: u64,
-    /// The objects of its cache that it was last told to be invalid.
+    /// The objects in the client's cache that were last reported to it as invalid.
     changed: Vec<Oid>,
-    /// The master has refused its commit. What it is told next shows why.
+    /// The master has refused the client's commit. The next invalidations show which objects caused that.
     is_refused: bool,
 }
 
-/// One count.
+/// The statistics of one counting run.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Activity {
     pub clients: BTreeMap<ConnId, ClientCounts>,
@@ -82,13 +82,13 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Clients beyond the limit are counted together as connection 0.
+    /// The counts of a client. Clients beyond the limit are counted together as connection 0.
     fn client(&mut self, conn: ConnId) -> &mut ClientCounts {
         let fits = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&conn);
         self.clients.entry(if fits { conn } else { ConnId(0) }).or_default()
     }
 
-    /// `is_invalid`: the object has changed since the client's transaction began, which is a conflict.
+    /// Counts a load. `is_invalid` says whether an object has changed since the client's transaction began: a conflict.
     pub(super) fn on_load(
         &mut self,
         conn: ConnId,
@@ -113,7 +113,7 @@ impl Activity {
         }
     }
 
-    /// The client has begun a commit, and sends no data after what it was told.
+    /// Counts an abort: the client has begun a commit, but sent no data after it received the invalidations.
     pub(super) fn on_aborted(&mut self, conn: ConnId) {
         let client = self.client(conn);
         let changed = take(&mut client.changed);
@@ -165,7 +165,7 @@ impl Latency {
         self.present.commits = self.present.commits.saturating_add(commits.into());
     }
 
-    /// A complete window counts while it is recent.
+    /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present one.
     fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
         let is_recent =
             self.before.commits > 0 && now.since_ms(self.before.last) < LATENCY_WINDOW_MS;
@@ -182,7 +182,7 @@ pub(super) struct Period {
     pub conflicts: u64,
 }
 
-/// The present period and the one before it. These are always counted.
+/// The outcomes of the present period and the one before it. They are counted even if no administrator asks.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Outcomes([Period; 2]);
 
@@ -201,8 +201,8 @@ impl Sessions {
     /// The numbers of commits and of conflicts in the last one to two periods.
     pub fn recent_outcomes(&self, now: Now) -> (u64, u64) {
         let present = now.mono_us / OUTCOMES_PERIOD_US;
-        let recent = self.outcomes.0.iter().filter(|it| it.number + 1 >= present);
-        recent.fold((0, 0), |sum, it| (sum.0 + it.commits, sum.1 + it.conflicts))
+        let recent = self.outcomes.0.iter().filter(|period| period.number + 1 >= present);
+        recent.fold((0, 0), |sum, period| (sum.0 + period.commits, sum.1 + period.conflicts))
     }
 
     /// Begins to count.
@@ -216,19 +216,20 @@ impl Sessions {
         let Activity { clients, conflicts, loads, writes } = self.activity.as_deref_mut()?;
         let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         let tallies = [writes, conflicts, loads].map(take);
-        let hot =
-            BTreeSet::from_iter(tallies.iter().flat_map(|it| it.most(OIDS_MAX / tallies.len())));
+        let hot = BTreeSet::from_iter(
+            tallies.iter().flat_map(|tally| tally.most(OIDS_MAX / tallies.len())),
+        );
         let objects = hot.into_iter().map(|oid| {
-            let [commits, conflicts, loads] = tallies.each_ref().map(|it| short(it.of(oid)));
+            let [commits, conflicts, loads] = tallies.each_ref().map(|tally| short(tally.of(oid)));
             HotObject { oid: oid.0, commits, conflicts, loads }
         });
         let mut sum =
             |of: fn(&mut ClientCounts) -> &mut u64| clients.values_mut().map(of).map(take).sum();
         Some(Counted {
-            commits: short(sum(|it| &mut it.commits)),
-            conflicts: short(sum(|it| &mut it.conflicts)),
-            loads: short(sum(|it| &mut it.loads)),
-            written_bytes: sum(|it| &mut it.written_bytes),
+            commits: short(sum(|client| &mut client.commits)),
+            conflicts: short(sum(|client| &mut client.conflicts)),
+            loads: short(sum(|client| &mut client.loads)),
+            written_bytes: sum(|client| &mut client.written_bytes),
             objects: objects.collect(),
         })
     }
@@ -236,21 +237,22 @@ impl Sessions {
     /// On a node: adds the objects that a proxy has counted.
     pub fn add_to_count(&mut self, objects: &[HotObject]) {
         let Some(activity) = &mut self.activity else { return };
-        let by =
-            |count: fn(&HotObject) -> u32| objects.iter().map(move |it| (Oid(it.oid), count(it)));
-        activity.writes.add_counts(by(|it| it.commits));
-        activity.conflicts.add_counts(by(|it| it.conflicts));
-        activity.loads.add_counts(by(|it| it.loads));
+        let by = |count: fn(&HotObject) -> u32| {
+            objects.iter().map(move |object| (Oid(object.oid), count(object)))
+        };
+        activity.writes.add_counts(by(|object| object.commits));
+        activity.conflicts.add_counts(by(|object| object.conflicts));
+        activity.loads.add_counts(by(|object| object.loads));
     }
 
-    /// On a node: lets the commits of a proxy's clients count for the latency.
+    /// On a node: includes the commits of a proxy's clients in the latency.
     pub fn add_latencies(&mut self, commits: &[Durations], now: Now) {
         for group in commits.iter().filter(|group| group.count > 0) {
             self.latency.add_many(group.count, group.sum_us, now);
         }
     }
 
-    /// Ends the count. Idle clients are in it, too.
+    /// Stops counting and returns the result, which also lists idle clients.
     pub fn end_count(&mut self) -> Activity {
         let mut activity = *self.activity.take().unwrap_or_default();
         self.sessions.keys().for_each(|conn| _ = activity.client(*conn));

@@ -16,7 +16,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 impl Sessions {
-    /// The master's answer to an [`Ask`](super::Ask).
+    /// Handles the master's answer to an [`Ask`](super::Ask).
     pub fn on_answer(
         &mut self,
         id: u64,
@@ -43,7 +43,7 @@ impl Sessions {
         }
     }
 
-    /// Answer to a Sync: all that was committed when it was sent is in the file up to `seq`.
+    /// Handles the answer to a Sync: everything committed when the Sync was sent is in the file up to `seq`.
     pub fn synced(
         &mut self,
         id: u64,
@@ -72,7 +72,7 @@ impl Sessions {
         self.wake(now, view, out);
     }
 
-    /// The session's command may read as soon as this node shows `seq`.
+    /// Lets the session's command read as soon as `seq` is visible on this node.
     fn read_at(&mut self, conn: ConnId, seq: Seq) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.waiting = match session.waiting.take() {
@@ -94,14 +94,14 @@ impl Sessions {
         }
     }
 
-    /// There is a new master. Transactions that sessions wait for may never become visible.
+    /// Handles a change of master, after which the transactions that sessions wait for may never become visible.
     pub fn on_new_master(&mut self) {
         let held = self.sessions.iter().filter(|(_, session)| session.held_at.is_some());
         let held: Vec<ConnId> = held.map(|(conn, _)| *conn).collect();
         held.into_iter().for_each(|conn| self.hold_no_longer(conn));
     }
 
-    /// The session does not wait for `retry_after` any more: its sync is answered like any other, at the next wake.
+    /// Stops the session's wait for `retry_after`: its sync is answered like any other, at the next wake.
     pub(super) fn hold_no_longer(&mut self, conn: ConnId) {
         let session = self.sessions.get_mut(&conn).expect("the session exists");
         let Some(synced) = session.held_at.take() else { return };
@@ -114,7 +114,7 @@ impl Sessions {
         self.retime(conn);
     }
 
-    /// Continues sessions that waited for what this node shows now.
+    /// Continues sessions that waited for transactions that are now visible on this node.
     pub fn wake(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         self.resume_delayed_syncs(now, out);
         let shown = view.applied();
@@ -137,7 +137,7 @@ impl Sessions {
         self.advance_commit_queue(now, view, out);
     }
 
-    /// The transaction that the session waited for is visible.
+    /// Continues a session once the transaction that it waited for is visible.
     fn shown(&mut self, conn: ConnId, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         let done = match session.waiting.take() {
@@ -221,8 +221,8 @@ impl Sessions {
         }
     }
 
-    /// Answer to a Commit: it is transaction `seq`, and its client may be told. The session does that when this node
-    /// shows it.
+    /// Handles the answer that a commit is stored as transaction `seq` and may be acknowledged. The session acknowledges
+    /// it to the client once it is visible on this node.
     pub fn committed(
         &mut self,
         id: u64,
@@ -251,9 +251,9 @@ impl Sessions {
         self.wake(now, view, out);
     }
 
-    /// Answer to a Commit: it is not stored and never will be. `dead`: removed objects that it uses; the client is told
-    /// of them at its next sync. That sync waits until this node shows `changed_by`; before, the client would only load
-    /// the replaced state again.
+    /// Handles the answer that a commit is not stored and never will be. `dead` are removed objects that the commit uses;
+    /// the client is told of them at its next sync. That sync waits until `changed_by` is visible on this node, since the
+    /// client would otherwise only load the replaced state again.
     pub fn conflict(
         &mut self,
         id: u64,
@@ -285,15 +285,15 @@ impl Sessions {
         self.continue_session(conn, Ok(()), now, view, out);
     }
 
-    /// Answer to a Commit: others have committed since its base, and the master needs to know what the client may have
-    /// read.
+    /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects that
+    /// the client may have read.
     pub fn send_touched(&mut self, id: u64, out: &mut Vec<SessionAction>) {
         if let Some((conn, _)) = self.committer(id) {
             self.ask_commit(conn, usize::MAX, out);
         }
     }
 
-    /// Answer to NewOids.
+    /// Handles the answer to NewOids.
     pub fn oids(
         &mut self,
         id: u64,
@@ -322,7 +322,7 @@ impl Sessions {
         self.continue_session(conn, done, now, view, out);
     }
 
-    /// Answer to any request of a session: a rule was broken, or the outcome cannot be known. The connection is closed.
+    /// Closes the session whose request the master has refused: a rule was broken, or the outcome cannot be known.
     pub fn refused(&mut self, id: u64, why: &str, out: &mut Vec<SessionAction>) {
         let reason = CloseReason::Refused(why.to_string());
         if let Some((conn, commit)) = self.take_commit(id) {

@@ -18,7 +18,7 @@
 //!   The next reservation is then the shortest one. The only exception is a failure of the session that has starved
 //!   longest. So slow clients of one node get through one after the other, and only one has a growing reservation.
 //! * If a reservation was twice as long as the attempt before and is too short again, the client *waits for itself*. It
-//!   begins anew, without a reservation.
+//!   starts over, without a reservation.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub(super) const SYNCS_MAX: u32 = 4;
 /// A reservation is at most this many times as long as the one before. An attempt may be slow only because it has
 /// waited for an election, or for the reservation of another session.
 const GROWTH_MAX: u64 = 8;
-/// The same after a large commit, which should not be sent in vain several times.
+/// Replaces `GROWTH_MAX` after a large commit, which should not be sent in vain several times.
 const LARGE_GROWTH_MAX: u64 = 64;
 
 /// The attempts of one session.
@@ -64,7 +64,7 @@ struct Attempt {
     has_sent_data: bool,
     /// Another session of this node has got a reservation meanwhile.
     is_overtaken: bool,
-    /// At that moment, no session of this node had starved longer than this one.
+    /// When the attempt was overtaken, no session of this node had starved longer than this session.
     is_oldest: bool,
 }
 
@@ -133,7 +133,7 @@ impl Attempts {
         (self.present.is_outdated, self.present.has_failed) = (false, false);
     }
 
-    /// The session asks for a reservation, gets it, or continues without it. Waiting is no part of the attempt.
+    /// Records that the session asks for, gets, or continues without a reservation. Waiting is not part of the attempt.
     pub fn set_reserved(&mut self, is_reserved: bool, now: Now) {
         (self.present.is_reserved, self.present.began) = (is_reserved, now);
         self.present.is_overtaken = false;
@@ -149,7 +149,7 @@ impl Attempts {
         (self.present.is_overtaken, self.present.is_oldest) = (true, is_oldest);
     }
 
-    /// The client is told of changes, at a sync or as the answer to `C`.
+    /// Records that the client was told of changes, at a sync or in the answer to `C`.
     pub fn on_told(&mut self, told: &RoaringTreemap, touched: &RoaringTreemap, commits: bool) {
         if (commits || self.streak.failures > 0) && !told.is_disjoint(touched) {
             self.present.is_outdated = commits;
@@ -188,7 +188,7 @@ impl Attempts {
         self.present.has_sent_data = true;
     }
 
-    /// Others have changed something that the attempt has read, or wants to read.
+    /// Records a failure: others have changed something that the attempt has read, or wants to read.
     pub fn on_failed(&mut self, limits: &Limits, now: Now) {
         if self.present.has_failed {
             return;
@@ -238,8 +238,8 @@ impl Attempts {
         (2 * took_ms).min(growth * self.hold_ms()).min(self.hold_ms_max(limits))
     }
 
-    /// `command_max_ms` is also the time for which a client of stock Durus can stop all others. A large commit needs
-    /// time on its way to the master in addition.
+    /// The longest reservation. It is bounded by `command_max_ms`, for which a client of stock Durus can also stop all
+    /// others. A large commit needs additional time on its way to the master.
     fn hold_ms_max(&self, limits: &Limits) -> u64 {
         let most_ms = limits.reservation_ms_max();
         if self.is_large { most_ms } else { most_ms.min(limits.command_max_ms) }

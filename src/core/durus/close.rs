@@ -36,7 +36,7 @@ pub enum CloseReason {
     /// The client has sent `Q`, and `limits.allow_quit` is off.
     #[error("client asked the server to quit, which is not allowed here (limits.allow_quit)")]
     QuitNotAllowed,
-    /// The protocol has no answer for this. A conflict would make the client try again for ever.
+    /// A write on a read-only listener. The protocol has no answer for it, and a conflict would cause endless retries.
     #[error("client tried to write, but this listener is read-only (listener.read_only)")]
     ReadOnly,
     /// The client has exceeded one of the [`Limits`](super::Limits).
@@ -44,7 +44,7 @@ pub enum CloseReason {
     Limit {
         /// The key in the section `limits` of the configuration.
         name: &'static str,
-        /// Its value.
+        /// The value of the limit.
         limit: u64,
         /// What the client did.
         what: String,
@@ -86,7 +86,7 @@ pub enum CloseReason {
         /// The last transaction before the lost ones.
         after: Seq,
     },
-    /// The client may hold an object whose oid has another one now.
+    /// After a restore, the client may hold an object whose oid now belongs to a different object.
     #[error(
         "a restore has given oids back to their former objects, and this client may hold the later ones"
     )]

@@ -26,7 +26,7 @@ pub(super) const TOUCHED_ALONG_BYTES_MAX: usize = 4 << 10;
 const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
 impl Sessions {
-    /// Input from a client, in order. It may be split anywhere.
+    /// Processes input from a client. The bytes must arrive in order, but may be split anywhere.
     pub fn data(
         &mut self,
         conn: ConnId,
@@ -106,7 +106,7 @@ impl Sessions {
         }
     }
 
-    /// The client has taken all that had been sent when [`SessionAction::Drain`] asked.
+    /// Called once the client has received all output that was pending at [`SessionAction::Drain`].
     pub fn drained(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let Some(taken) = session.draining.take() else { return };
@@ -210,7 +210,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Answers from the state that this node shows. A session's first such command is preceded by a sync.
+    /// Answers a read from this node's visible state. A session's first read is preceded by a sync.
     pub(super) fn read(
         &mut self,
         conn: ConnId,
@@ -245,7 +245,7 @@ impl Sessions {
         session.waiting_since = now;
     }
 
-    /// Answers from the state that this node shows, in one step, so that no commit can change it in between.
+    /// Answers from this node's visible state, in one step, so that no commit can change the state in between.
     pub(super) fn answer_reading(
         &mut self,
         conn: ConnId,
@@ -293,7 +293,7 @@ impl Sessions {
         self.share(conn, now, view, out);
     }
 
-    /// The objects that the session wanted from the disk are in memory during this step: it continues.
+    /// Continues a session whose objects have been read from the disk. They stay in memory during this step.
     pub fn prefetched(
         &mut self,
         conn: ConnId,
@@ -306,7 +306,7 @@ impl Sessions {
         }
     }
 
-    /// The same when no session may continue now. The session asks for the objects again in its next share.
+    /// Like `prefetched`, when no session may continue now. The session asks for the objects again in its next share.
     pub fn prefetched_for_later(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         if self.has_prefetched(conn) {
             self.end_share(conn, out);
@@ -326,7 +326,7 @@ impl Sessions {
         true
     }
 
-    /// Gives the session its share of work, unless its client must first take what it was sent.
+    /// Gives the session its share of work, unless its client must first receive the pending output.
     fn share(&mut self, conn: ConnId, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         if session.draining.is_some() {
@@ -345,13 +345,13 @@ impl Sessions {
         self.continue_session(conn, done, now, view, out);
     }
 
-    /// The command needs data that is damaged on this node's disk.
+    /// Suspends a command that needs data which is damaged on this node's disk.
     pub(super) fn wait_for_repair(&mut self, conn: ConnId, rest: CommandToRepeat, now: Now) {
         self.wait(conn, WaitState::Mended(rest), now);
         self.damaged.insert(conn);
     }
 
-    /// Something was repaired, or turned out to be beyond repair: all sessions that wait for a repair try again.
+    /// Retries all sessions that wait for a repair, after a block was repaired or turned out to be beyond repair.
     pub fn resume_after_repair(&mut self, now: Now, view: &dyn View, out: &mut Vec<SessionAction>) {
         for conn in std::mem::take(&mut self.damaged) {
             let session = self.sessions.get_mut(&conn).expect("a waiting session exists");

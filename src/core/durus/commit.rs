@@ -1,12 +1,12 @@
 //! Decides on the master whether a commit may be stored.
 //!
-//! In stock Durus, nothing is committed between the moment when a client is told of changes and the arrival of its
-//! data. Here, something may be. So a commit names the seq up to which its client was told (its base). It is stored
+//! In stock Durus, nothing is committed between telling a client of changes and the arrival of its data. Here, other
+//! commits may come in between. So a commit names the seq up to which its client was told (its base). It is stored
 //! only if no later transaction changed an object that it writes or that its client may have read. Transactions count
 //! as soon as they are appended, committed or not, because they precede this commit in the file.
 //!
-//! No node knows which stateless objects a client has used (`stateless`), so a change of any of them is a conflict. The
-//! creation of one is not, because no client can have used it before.
+//! No node knows which stateless objects a client has used (`stateless`), so a change of any of them is a conflict.
+//! Creating a stateless object is no conflict, because no client can have used it before.
 //!
 //! A commit may be requested more than once, and from different masters. Its id is in the file, so a node knows whether
 //! its chain contains a commit, if the commit's base is recent enough. Otherwise the answer is that the outcome is
@@ -47,7 +47,7 @@ pub struct CommitRequest<'a> {
     pub session: SessionKey,
     /// The client was told of all changes up to this seq.
     pub base: Seq,
-    /// And also of all changes up to this one. The caller has checked that this chain contains it.
+    /// The client was also told of uncommitted changes up to this seq. The caller has checked that this chain has it.
     pub ahead: Option<Seq>,
     pub records: &'a [(Oid, Bytes)],
     /// What the client may have read, if it was sent.
@@ -59,7 +59,7 @@ pub type RecordReader<'a> = &'a dyn Fn(Oid) -> Result<Option<Bytes>, ShelfError>
 
 /// What the decision depends on, apart from recent transactions.
 pub struct CommitContext<'a> {
-    /// The newest transaction of which the requesting node's clients may be told that it is stored.
+    /// The newest transaction that may be acknowledged to the requesting node's clients.
     pub acknowledged: Seq,
     pub exists: ExistsFn<'a>,
     pub pool: &'a OidPool,
@@ -78,14 +78,14 @@ pub struct CommitContext<'a> {
 pub enum CommitCheck {
     /// Append it now, then call [`CommitChecker::appended`] and [`OidPool::used`].
     Accept,
-    /// It is stored as this transaction, and its client may be told.
+    /// The commit is stored as this transaction, and may be acknowledged to its client.
     AlreadyCommitted(Seq),
-    /// It is appended as this transaction. Answer when its client may be told.
+    /// The commit is appended as this transaction. Answer once it may be acknowledged to its client.
     InFlight(Seq),
-    /// Others have committed since its base: ask for all that its client may have read.
+    /// Others have committed since the commit's base: ask for all that its client may have read.
     SendTouched,
-    /// It is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a transaction
-    /// that it conflicts with, visible or not; 0 if there is none.
+    /// The commit is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a
+    /// transaction that it conflicts with, visible or not; 0 if there is none.
     Conflict { why: String, dead: Vec<Oid>, changed_by: Seq },
     /// Close the session.
     Refused(String),
@@ -114,7 +114,7 @@ pub struct CommitChecker {
     /// The transactions in `changes` that change a stateless object, each with one such object.
     #[serde(skip)]
     stateless_changes: VecDeque<(Seq, Oid)>,
-    /// Stateless objects that the chain has created. The file's index lacks them until they are visible.
+    /// Stateless objects that the chain has created. They are missing from the file's index until they are visible.
     #[serde(skip)]
     stateless_created: RoaringTreemap,
     #[serde(skip)]
@@ -131,7 +131,7 @@ pub struct CommitChecker {
 }
 
 impl CommitChecker {
-    /// Knows nothing up to `last`, and expects the following transactions in [`CommitChecker::appended`].
+    /// A checker that knows no transaction up to `last`, and expects the following ones in [`CommitChecker::appended`].
     pub fn new(last: Seq) -> CommitChecker {
         CommitChecker {
             changes: VecDeque::new(),
@@ -148,8 +148,8 @@ impl CommitChecker {
         }
     }
 
-    /// The next transaction of the chain was appended, committed or not. `exists` need not count earlier transactions
-    /// that this checker was given.
+    /// Records the next transaction of the chain, committed or not. `exists` need not count earlier transactions that
+    /// this checker was given.
     pub fn appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: ExistsFn<'_>) {
         let oids = Vec::from_iter(tx.records.iter().map(|record| record.oid));
         self.noted(tx.meta.seq, tx.meta.commit_id, &oids);
@@ -158,7 +158,7 @@ impl CommitChecker {
         }
     }
 
-    /// The newest transaction stores this stateless object.
+    /// Records that the newest transaction stores this stateless object.
     pub(super) fn note_stateless(&mut self, oid: Oid, exists: bool) {
         let is_new = !exists && self.stateless_created.insert(oid.0);
         if !is_new && self.stateless_changes.back().is_none_or(|(seq, _)| *seq < self.last) {
@@ -200,7 +200,7 @@ impl CommitChecker {
         }
     }
 
-    /// The chain was cut back to `seq`.
+    /// Forgets the transactions after `seq`, because the chain was cut back to it.
     pub fn truncated(&mut self, seq: Seq) {
         while let Some((_, oids)) = self.changes.pop_back_if(|(above, _)| *above > seq) {
             self.oids -= oids.len();
@@ -216,12 +216,12 @@ impl CommitChecker {
         self.ids_after = self.ids_after.min(seq);
     }
 
-    /// The node took another file, which ends at `last`.
+    /// Starts over, because the node has switched to another file, which ends at `last`.
     pub fn jumped(&mut self, last: Seq) {
         *self = CommitChecker::new(last);
     }
 
-    /// The objects that the chain stores after `seq`. None if nothing follows, or if it is too old or too much.
+    /// The objects that the chain stores after `seq`. None if nothing follows, `seq` is too old, or there are too many.
     pub fn changed_after(&self, seq: Seq) -> Option<RoaringTreemap> {
         let is_too_much = self.last.0.saturating_sub(seq.0) > AHEAD_OIDS_MAX as u64;
         if seq >= self.last || seq < self.changes_after || is_too_much {
@@ -360,7 +360,7 @@ impl CommitChecker {
         Ok(CommitCheck::Accept)
     }
 
-    /// A conflict with changes since the base, or with changes that are not remembered any more.
+    /// Checks for a conflict with changes since the base, or with changes that are not remembered any more.
     fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<CommitCheck> {
         let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
         if base < self.changes_after {

@@ -26,7 +26,7 @@ pub(super) struct CommitQueue {
     last_refusal: Option<Now>,
     /// The session whose data the others wait for, and since when.
     current: Option<(ConnId, Now)>,
-    /// Some of these sessions may have ended.
+    /// The sessions that wait for their turn. Some of them may have ended.
     waiting: VecDeque<ConnId>,
 }
 
@@ -35,7 +35,7 @@ impl CommitQueue {
         self.last_refusal = self.is_enabled.then_some(now);
     }
 
-    /// The session's data has arrived, or the session has ended.
+    /// Ends the session's turn, because its data has arrived or the session has ended.
     pub fn release(&mut self, conn: ConnId) {
         self.current.take_if(|(current, _)| *current == conn);
     }
@@ -57,7 +57,7 @@ impl Sessions {
         self
     }
 
-    /// The client has sent `C`. Returns whether its session must wait for another one.
+    /// Queues a session whose client has sent `C`, if needed. Returns whether it must wait for another session.
     pub(super) fn queue_commit(&mut self, conn: ConnId, now: Now) -> bool {
         let (queue, session) = (&mut self.commit_queue, &self.sessions[&conn]);
         let is_contended = queue.last_refusal.is_some_and(|at| now.since_ms(at) < CONTENTION_MS);

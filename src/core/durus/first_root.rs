@@ -43,12 +43,12 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
         }
     }
 
-    /// `holder` has the root's oid now.
+    /// Records which session holds the root's oid now.
     pub fn set_holder(&mut self, holder: Option<SessionKey>) {
         self.holder = holder.filter(|session| matches!(session.holder, Holder::Proxy(_)));
     }
 
-    /// The proxy that holds the root's oid, if the next session waits for that.
+    /// The proxy that holds the root's oid, if the next waiting session is blocked by it.
     pub fn blocker(&self) -> Option<BootId> {
         let (_, next, _) = self.waiting.front()?;
         match self.holder.filter(|holder| holder != next)?.holder {
@@ -57,14 +57,14 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
         }
     }
 
-    /// The session has ended.
+    /// Forgets a session that has ended.
     pub fn end(&mut self, session: SessionKey) {
         self.maker.take_if(|(maker, _)| *maker == session);
         self.waiting.retain(|(_, other, _)| *other != session);
     }
 
-    /// Returns the next session that may create the root: no other one is creating it, or this one has waited long
-    /// enough.
+    /// Returns the next session that may create the root, either because no other session is creating it, or because
+    /// it has waited long enough.
     pub fn next(&mut self, now: Now) -> Option<A> {
         let is_over = |since: Now| now.since_ms(since) >= FIRST_ROOT_WAIT_MS;
         let (asker, session, since) = *self.waiting.front()?;
@@ -77,7 +77,7 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
         Some(asker)
     }
 
-    /// A root exists: returns all that wait for it.
+    /// Takes all waiting requests. To be called once a root exists.
     pub fn all(&mut self) -> impl Iterator<Item = A> + use<A> {
         std::mem::take(&mut self.waiting).into_iter().map(|(asker, ..)| asker)
     }
@@ -92,7 +92,7 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
 }
 
 impl Sessions {
-    /// The client has read nothing yet, and asks for the root, which does not exist.
+    /// Asks the master about the missing root, which a client requests before it has read anything else.
     pub(super) fn ask_first_root(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let id = self.new_id();
         self.requests.insert(id, conn);
@@ -102,8 +102,8 @@ impl Sessions {
         out.push(SessionAction::Ask { id, ask: RequestKind::FirstRoot { session: conn.0 } });
     }
 
-    /// Answer to a FirstRoot. The root exists at `seq`, and the session reads it when this node shows `seq`. 0: there
-    /// is no root, and the client may create it.
+    /// Handles the answer to a FirstRoot. The root exists at `seq`, and the session reads it once `seq` is visible on this
+    /// node. 0 means that there is no root, and the client may create it.
     pub fn first_root(
         &mut self,
         id: u64,
@@ -114,7 +114,11 @@ impl Sessions {
     ) {
         let Some(conn) = self.requests.get(&id).copied() else { return };
         let session = self.sessions.get_mut(&conn).expect("each request has a session");
-        if session.waiting.take_if(|it| matches!(it, WaitState::FirstRoot { .. })).is_none() {
+        if session
+            .waiting
+            .take_if(|waiting| matches!(waiting, WaitState::FirstRoot { .. }))
+            .is_none()
+        {
             return;
         }
         self.requests.remove(&id);

@@ -1,4 +1,4 @@
-//! Tells a client that begins a commit what the undecided commits of other sessions here will change.
+//! Tells a client that begins a commit what the undecided commits of other local sessions will change.
 //!
 //! The master knows only what a client may have in its cache, and refuses its commit if any of that has just changed.
 //! The client knows which objects its transaction has really used. So the answer to `C` also names the objects of
@@ -6,8 +6,8 @@
 //! cache, and they no longer count as read. The master checks the commit as always, so a wrong hint costs at most one
 //! conflict.
 //!
-//! A snapshot lacks the undecided commits, so a transaction that uses one of their objects must fail. Therefore the sync
-//! of a client that has just written, and has had a conflict recently, waits until those commits are decided.
+//! A snapshot does not include undecided commits, so a transaction that uses one of their objects must fail. Therefore
+//! the sync of a client that has just written, and has had a conflict recently, waits until those commits are decided.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ impl Hints {
         self.last_conflict = Some(now);
     }
 
-    /// The client syncs. Returns whether it is likely to write, and to meet other writers.
+    /// Records a sync. Returns whether the client is likely to write, and to conflict with other writers.
     pub fn on_sync(&mut self, now: Now) -> bool {
         std::mem::take(&mut self.has_written)
             && self.last_conflict.is_some_and(|at| now.since_ms(at) < CONTENTION_MS)
@@ -114,7 +114,7 @@ impl Sessions {
         (hints.oids, hints.has_written) = (oids, true);
     }
 
-    /// Begins a sync when the commits are decided that change something in the client's cache.
+    /// Begins a sync once the commits that change something in the client's cache are decided.
     pub(super) fn sync_after_commits(
         &mut self,
         conn: ConnId,

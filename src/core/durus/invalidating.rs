@@ -23,8 +23,8 @@ use crate::types::{CommitId, ConnId, Generation, Now, Oid, Seq};
 pub const INVALIDATIONS_AT_ONCE: usize = 64 << 10;
 
 impl Sessions {
-    /// A transaction became visible on this node. Must be called for each one, in order, before [`Sessions::wake`] and
-    /// before any other call.
+    /// Records that a transaction became visible on this node. Must be called for each transaction, in order, before
+    /// [`Sessions::wake`] and before any other call.
     pub fn applied(&mut self, seq: Seq, oids: &[Oid], commit_id: CommitId) {
         let owner = self.owner_of(commit_id);
         self.log.push(seq, owner, oids, self.live > 0);
@@ -81,7 +81,7 @@ impl Sessions {
         self.requests.get(&count).copied()
     }
 
-    /// This node's file was cut back to `seq`.
+    /// Records that this node's file was cut back to `seq`.
     pub fn truncated(&mut self, seq: Seq) {
         for session in self.sessions.values_mut() {
             session.invalid.truncated(seq);
@@ -89,7 +89,7 @@ impl Sessions {
         }
     }
 
-    /// This node now shows `to`, but did not see each transaction up to there, because it took another file.
+    /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another file.
     pub fn jumped(&mut self, to: Seq) {
         self.log.jump(to);
         for session in self.sessions.values_mut() {
@@ -97,7 +97,7 @@ impl Sessions {
         }
     }
 
-    /// The node changed to `generation`, whose pack removed these objects.
+    /// Records that the node has switched to `generation`, whose pack removed these objects.
     pub fn removed(
         &mut self,
         generation: Generation,
@@ -110,7 +110,7 @@ impl Sessions {
         self.continue_survey(out);
     }
 
-    /// All sessions of this node have been told what the packs up to this generation removed.
+    /// The newest generation up to which all sessions of this node have been told what packs removed.
     pub fn told_generation(&self) -> Generation {
         let oldest = self.generations.first_key_value();
         oldest.map_or(self.log.generation(), |(generation, _)| *generation)

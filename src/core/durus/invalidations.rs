@@ -99,7 +99,11 @@ impl ChangeLog {
     }
 
     pub fn save(&self) -> SavedLog {
-        let removals = self.removals.iter().map(|it| (it.generation, it.oids.clone())).collect();
+        let removals = self
+            .removals
+            .iter()
+            .map(|removal| (removal.generation, removal.oids.clone()))
+            .collect();
         SavedLog {
             last: self.last,
             generation: self.generation,
@@ -198,7 +202,7 @@ impl ChangeLog {
         }
     }
 
-    /// All sessions have been brought forward.
+    /// Ends the round once all sessions have been brought forward, and drops the part of the log that it covered.
     pub fn end_round(&mut self) {
         let Some(round) = self.round.take() else { return };
         if !round.dropped {
@@ -209,7 +213,7 @@ impl ChangeLog {
         self.oids -= read.map(|change| change.oids.len()).sum::<usize>();
     }
 
-    /// There is no session any more.
+    /// Clears the log when no session is left.
     pub fn forget(&mut self) {
         self.changes.clear();
         self.oids = 0;
@@ -217,13 +221,13 @@ impl ChangeLog {
         self.dropped.clear();
     }
 
-    /// The node's state is now `to`, but the changes up to there are not known.
+    /// Moves the log to `to` without knowing the changes up to there.
     pub fn jump(&mut self, to: Seq) {
         self.forget();
         self.last = to;
     }
 
-    /// This node's file is of `generation` now, and the pack has removed these objects.
+    /// Records that this node's file is now of `generation`, whose pack has removed these objects.
     pub fn remove(&mut self, generation: Generation, oids: &RoaringTreemap) {
         let current = self.generation;
         assert!(generation > current, "generation {generation} after {current}");
@@ -233,7 +237,7 @@ impl ChangeLog {
         }
     }
 
-    /// All clients have been told of the removals up to this generation.
+    /// Drops the removals up to this generation, once all clients have been told of them.
     pub fn told(&mut self, generation: Generation) {
         while self.removals.front().is_some_and(|oldest| oldest.generation <= generation) {
             self.removals.pop_front();
@@ -254,7 +258,7 @@ pub(super) struct Invalidations {
     generation: Generation,
     /// Memory of `oids` when the session was last brought forward.
     bytes: u64,
-    /// The client has loaded something since then.
+    /// The client has loaded something since the session was last brought forward.
     asked: bool,
     /// Objects in `ChangeLog::dropped` that the client has not touched count as changed.
     dropped: bool,
@@ -265,7 +269,7 @@ pub(super) struct Invalidations {
 }
 
 impl Invalidations {
-    /// For a new session, which has read nothing so far.
+    /// The state of a new session, which has read nothing so far.
     pub fn new(log: &ChangeLog) -> Invalidations {
         Invalidations {
             cursor: log.last,
@@ -301,7 +305,7 @@ impl Invalidations {
         Invalidations { oids, generation, dropped, all, ..Invalidations::new(log) }
     }
 
-    /// The client has read nothing yet, and will not read anything older than `seq`.
+    /// Starts over at `seq`, for a client that has read nothing yet and will not read anything older.
     pub fn start_at(&mut self, seq: Seq) {
         self.cursor = self.cursor.max(seq);
         self.oids.clear();
@@ -314,23 +318,23 @@ impl Invalidations {
         self.bytes
     }
 
-    /// The session's own commit became visible.
+    /// Records that the session's own commit became visible.
     pub fn own_commit(&mut self, seq: Seq) {
         self.own = self.own.max(seq);
     }
 
-    /// These objects are invalid for this client, whatever the log says.
+    /// Marks these objects as invalid for this client, whatever the log says.
     pub fn add(&mut self, oids: &[Oid]) {
         self.oids.extend(oids.iter().map(|oid| oid.0));
     }
 
-    /// The client need not be told of the changes that these objects have had so far.
+    /// Drops the changes that these objects have had so far: the client need not be told of them.
     pub fn remove(&mut self, conn: ConnId, oids: &RoaringTreemap, log: &ChangeLog) {
         self.read(conn, log);
         self.oids -= oids;
     }
 
-    /// The client is given these oids for new objects. Changes of the removed objects that had them do not concern it.
+    /// Records that the client got these oids for new objects. Changes of their removed former objects are dropped.
     pub fn given(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
         if self.generation < log.generation {
             self.read(conn, log);
@@ -347,7 +351,7 @@ impl Invalidations {
         self.removals(log).fold(RoaringTreemap::new(), add)
     }
 
-    /// Changes are missing in the log: everything that the client knows may be out of date.
+    /// Records a gap in the log, after which everything that the client knows may be out of date.
     pub fn jumped(&mut self, to: Seq) {
         self.all = true;
         self.cursor = to;
@@ -359,12 +363,12 @@ impl Invalidations {
         self.all
     }
 
-    /// The client was told of changes up to `seq`, some of which are not visible yet.
+    /// Records that the client was told of changes up to `seq`, some of which are not visible yet.
     pub fn told_ahead(&mut self, seq: Seq) {
         self.ahead = seq;
     }
 
-    /// This node's file was cut back to `seq`. Other transactions will follow it.
+    /// Records that this node's file was cut back to `seq`, so that different transactions will follow it.
     pub fn truncated(&mut self, seq: Seq) {
         self.ahead = self.ahead.min(seq);
     }

@@ -1,5 +1,5 @@
-//! The limits for clients. Each is one row of a table, from which come its field in [`Limits`], its default and its
-//! metric, and in the server its key in `[limits]`, its check and its lines in the example configuration.
+//! The limits for clients. Each limit is one row of a table. The row generates its field in [`Limits`], its default
+//! and its metric, and in the server its key in `[limits]`, its check and its lines in the example configuration.
 
 use serde::{Deserialize, Serialize};
 
@@ -122,14 +122,14 @@ impl Unit {
 pub struct Access {
     /// A command that could change anything closes the connection.
     pub read_only: bool,
-    /// In place of the node's limit.
+    /// If set, overrides the node's `transaction_bytes_max`.
     pub transaction_bytes_max: Option<u64>,
-    /// In place of the node's limit.
+    /// If set, overrides the node's `bulk_oids_max`.
     pub bulk_oids_max: Option<u32>,
 }
 
 impl Access {
-    /// The limits for the input of such a client.
+    /// The input limits for a client of this listener.
     pub(super) fn limits(&self, node: &Limits) -> Limits {
         Limits {
             transaction_bytes_max: self.transaction_bytes_max.unwrap_or(node.transaction_bytes_max),

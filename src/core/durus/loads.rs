@@ -17,7 +17,7 @@ use crate::work;
 
 /// Longer records are sent in a buffer of their own, not copied.
 const COPY_BYTES_MAX: usize = 32 << 10;
-/// Greatest length of an answer's buffer before it is known to be needed.
+/// Greatest number of bytes that are preallocated for the buffer of an answer.
 const RESERVED_BYTES_MAX: usize = 256 << 10;
 
 impl Sessions {
@@ -81,7 +81,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// The next object is not in memory: asks for all objects that the next share may answer.
+    /// Suspends a load whose next object is not in memory, and prefetches all objects that the next share may answer.
     fn wait_prefetch(&mut self, conn: ConnId, bulk: Bulk, now: Now, out: &mut Vec<SessionAction>) {
         let has_marker = bulk.optional_bytes.is_some();
         let end = bulk.oids.len() - usize::from(has_marker);
@@ -163,7 +163,7 @@ impl Answers {
         }
     }
 
-    /// Refuses an optional record that is too long. The client gets any other one, with its references.
+    /// Refuses an optional record that is too long. For any other record, notes the references that the client gets.
     fn admit(&self, session: &mut Session, oid: Oid, record: &[u8]) -> Result<(), u8> {
         if self.record_bytes_max.is_some_and(|max| record.len() > max) {
             return Err(wire::SKIPPED);

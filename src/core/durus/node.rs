@@ -22,14 +22,14 @@ pub enum ReadError {
 pub trait View {
     /// The record of an object, as sent to clients; None if there is no such object.
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError>;
-    /// Calls `take` with that record if it is at hand without any work. Otherwise the caller uses `load`.
+    /// Calls `take` with the object's record if that is available without any work. Otherwise the caller uses `load`.
     fn with_kept(&self, _oid: Oid, _take: &mut dyn FnMut(&[u8])) {}
-    /// The record as of transaction `seq`, which was once the newest visible one. The outer None: that state is not known
-    /// any more.
+    /// The record as of transaction `seq`, which was once the newest visible transaction. The outer `Option` is None if
+    /// that state is no longer known.
     fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError>;
     /// Seq of the newest visible transaction.
     fn applied(&self) -> Seq;
-    /// Clients may be told that visible transactions are stored, up to this one.
+    /// The seq up to which visible transactions may be acknowledged to clients.
     fn acknowledged(&self) -> Seq;
     /// Seq of the newest transaction in this node's file.
     fn tip(&self) -> Seq;
@@ -47,10 +47,10 @@ pub trait View {
 /// Transactions that are in the file, but not known to be committed. Most will be, and they precede any commit that
 /// begins now. A client that is told of them can find conflicts with them itself.
 pub struct UncommittedTail {
-    /// Epoch and seq of the newest one. All files that contain it are equal up to there.
+    /// Epoch and seq of the newest uncommitted transaction. All files that contain it are equal up to that point.
     pub epoch: Epoch,
     pub seq: Seq,
-    /// The objects that they store.
+    /// The objects that these transactions store.
     pub oids: RoaringTreemap,
 }
 
@@ -72,7 +72,7 @@ pub enum SessionAction {
         conn: ConnId,
         on: bool,
     },
-    /// Call [`Sessions::drained`](super::Sessions::drained) when the client has taken all that was sent so far.
+    /// Call [`Sessions::drained`](super::Sessions::drained) when the client has received all that was sent so far.
     Drain {
         conn: ConnId,
     },
@@ -81,7 +81,7 @@ pub enum SessionAction {
         conn: ConnId,
         oids: Vec<Oid>,
         as_of: Seq,
-        /// The client only reads them ahead, so the load can do without them.
+        /// The client only reads these objects ahead, so the load can do without them.
         are_optional: bool,
     },
     /// A client asked the server to stop, and the configuration allows it.

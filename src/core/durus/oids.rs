@@ -1,4 +1,4 @@
-//! Knows which session holds which oid, on the master, for one mastership.
+//! Tracks which session holds which oid, on the master, for one mastership.
 //!
 //! An oid is given out only once. It comes from one of these sources:
 //!
@@ -7,12 +7,12 @@
 //! * a session that ended and had not used it;
 //! * blocks of earlier masterships that were not used up. Without this source, each election would waste a block.
 //!
-//! The caller says when holes may be used. They may not while a session that is not known yet, on a node that has not
+//! The caller says when holes may be used. They may not be used while an unknown session, on a node that has not
 //! registered, could hold the oid or still know the old object. The rest of earlier blocks may be used when all nodes
 //! have registered. If it was reserved before the last pack, it may include oids of dropped objects, and has to wait
-//! like holes. Oids of objects that an idle client still has in its cache are left out until it has synced.
+//! like holes. Oids of objects that an idle client still has in its cache are left out until that client has synced.
 //! Nodes and proxies of 0.3.0 do not report objects that a client has only a reference to. So while any client has not
-//! synced since the last pack, holes are used only if they are many.
+//! synced since the last pack, holes are used only if there are many.
 //!
 //! The oids that sessions hold survive a change of the master, because their nodes register them with the new one
 //! before any other request. A proxy counts like a node in all of this.
@@ -35,7 +35,7 @@ const HOLES_AT_ONCE: usize = 1000;
 /// This many holes stay unused while a client has not synced since the last pack.
 const HOLES_KEPT: u64 = 4096;
 
-/// Where sessions live.
+/// The node or proxy that a session belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Holder {
     Node(NodeId),
@@ -58,7 +58,7 @@ pub struct SessionKey {
 /// Whether an object with this oid exists.
 pub type ExistsFn<'a> = &'a dyn Fn(Oid) -> bool;
 
-/// What an oid in a commit is to the committing session.
+/// How an oid in a commit relates to the committing session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OidUse {
     /// An object exists; every session may change it.
@@ -136,13 +136,13 @@ pub struct OidPool {
     /// Oids that earlier masterships reserved and may not have given out. These may have belonged to objects that a
     /// pack has dropped.
     earlier: Ranges,
-    /// The same for oids that were reserved after the last pack.
+    /// Like `earlier`, but reserved after the last pack, so no dropped object had them.
     recent: Ranges,
     is_everybody_known: bool,
     holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
     cached: Option<RoaringTreemap>,
-    /// Those of them whose turn has passed.
+    /// The oids in `cached` that were skipped when they would have been given out.
     skipped: RoaringTreemap,
     origin: Origin,
     /// Taken for a request that could not be granted completely. They are given out next.
@@ -185,13 +185,13 @@ impl OidPool {
         left(self.is_everybody_known, &self.recent) + left(self.holes_usable, &self.earlier)
     }
 
-    /// `is_everybody_known`: the oids of all sessions in the cluster are registered. `holes`: it is also known which
-    /// removed objects their clients may still have.
+    /// Sets which sources may be used. `is_everybody_known`: the oids of all sessions in the cluster are registered.
+    /// `holes`: it is also known which removed objects their clients may still have.
     pub fn set_usable(&mut self, is_everybody_known: bool, holes: bool) {
         (self.is_everybody_known, self.holes_usable) = (is_everybody_known, holes);
     }
 
-    /// Clients may still have these removed objects, and no others. None: all were told of the last pack.
+    /// Sets the only removed objects that clients may still have. None means that all were told of the last pack.
     pub fn set_cached(&mut self, cached: Option<RoaringTreemap>) {
         let still = cached.as_ref().map(|cached| &self.skipped & cached).unwrap_or_default();
         self.holes.give_back(&self.skipped - &still);
@@ -256,14 +256,15 @@ impl OidPool {
         revoked
     }
 
-    /// All its sessions have ended.
+    /// Forgets a node or proxy whose sessions have all ended, and frees their oids.
     pub fn unregister(&mut self, holder: Holder) {
-        for held in self.nodes.remove(&holder).into_iter().flat_map(|it| it.held.into_values()) {
+        for held in self.nodes.remove(&holder).into_iter().flat_map(|node| node.held.into_values())
+        {
             self.give_back(held.oids);
         }
     }
 
-    /// Those of these oids that are in the block of the session's proxy belong to the session from now on.
+    /// Transfers to the session those of these oids that are in its proxy's block.
     pub fn claim(&mut self, key: SessionKey, oids: &[Oid]) {
         if matches!(key.holder, Holder::Node(_))
             || key.session == BLOCK_SESSION
@@ -273,7 +274,7 @@ impl OidPool {
         }
         for oid in oids {
             let block =
-                self.nodes.get_mut(&key.holder).and_then(|it| it.held.get_mut(&BLOCK_SESSION));
+                self.nodes.get_mut(&key.holder).and_then(|node| node.held.get_mut(&BLOCK_SESSION));
             if block.is_some_and(|block| block.oids.remove(oid.0)) {
                 self.own(key, *oid);
             }
@@ -381,7 +382,7 @@ impl OidPool {
         None
     }
 
-    /// The next oid of a source that has those of removed objects.
+    /// The next usable oid from a source that may contain oids of removed objects.
     fn take_removed(&mut self, source: fn(&mut OidPool) -> Option<Oid>) -> Option<Oid> {
         if !self.holes_usable {
             return None;
@@ -414,7 +415,7 @@ impl OidPool {
         !taken && (!exists(oid) || mutants::broken(Mutant::StoredOidGiven))
     }
 
-    /// What `oid` is to the session, if it commits it.
+    /// Classifies `oid` for a commit of this session.
     pub fn check(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidUse {
         match self.owners.get(&oid) {
             Some(owner) if *owner == key => OidUse::Own,
@@ -432,8 +433,8 @@ impl OidPool {
         oid < self.origin.issued_below && !left()
     }
 
-    /// Whether a reference to this oid leads to a missing object although the oid was given out once. This is a commit
-    /// of the session that does not store the oid itself. Either a pack has dropped the object, under this or an
+    /// Whether a reference to this oid leads to a missing object although the oid was given out once. The reference is in
+    /// a commit of this session that does not store the oid itself. Either a pack has dropped the object, under this or an
     /// earlier master, or another session holds the oid and has not stored anything yet.
     pub fn leads_nowhere(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> bool {
         // Most references are to objects in the base, which the offset map shows without a read.
@@ -446,7 +447,7 @@ impl OidPool {
         self.owners.get(&oid) != Some(&key) && !exists(oid)
     }
 
-    /// These oids are in an appended transaction. This pool never gives them out again.
+    /// Records that these oids are in an appended transaction. This pool never gives them out again.
     pub fn used(&mut self, oids: impl IntoIterator<Item = Oid>) {
         for oid in oids {
             let owner = self.owners.remove(&oid);
@@ -462,7 +463,7 @@ impl OidPool {
         }
     }
 
-    /// The session has ended: its unused oids are free.
+    /// Frees the unused oids of a session that has ended.
     pub fn free(&mut self, key: SessionKey) {
         let Some(node) = self.nodes.get_mut(&key.holder) else { return };
         node.gone.insert(key.session);

@@ -8,7 +8,7 @@
 
 use crate::types::Oid;
 
-/// The upper 32 bits of a marker. The lower ones are the limit in bytes.
+/// The upper 32 bits of a marker. The lower 32 bits are the limit in bytes.
 const MARKER_PREFIX: u64 = 0x7fff_fffe;
 
 /// An oid that no object has.

@@ -12,17 +12,17 @@ use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 /// A request to the master. `session` is the connection's number on the asking node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RequestKind {
-    /// Up to which seq is everything committed? Answer: `Synced`.
+    /// Asks up to which seq everything is committed. Answer: `Synced`.
     Sync,
-    /// The same from a node that confirms the master's epoch with this request, so the master need not ask it.
+    /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
-    /// Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the same commit is sent again
-    /// with `touched`.
+    /// Asks to store a commit. Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the same
+    /// commit is sent again with `touched`.
     Commit(Arc<CommitData>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
     CommitAgain { commit_id: CommitId, copy: u32 },
-    /// Answer: `Oids` or `Refused`.
+    /// Asks for `count` unused oids. Answer: `Oids` or `Refused`.
     NewOids { session: u64, count: u32 },
     /// Asks for a commit reservation. `touched` is the same as in a commit; None if it is too large. `hold_ms`:
     /// how long it must last; 0 for the shortest time. Answer: `Reserved`.
@@ -37,7 +37,7 @@ pub enum RequestKind {
     Pack,
     /// Every session of this node has been told which objects the packs up to this generation removed.
     PackSeen(Generation),
-    /// Some have not, but their clients have only these of the removed objects.
+    /// Some sessions have not been told of the last pack, but their clients have only these of the removed objects.
     StillCached(StillCached),
 }
 
@@ -64,12 +64,12 @@ impl CommitData {
     }
 }
 
-/// The master's answer to an `RequestKind`.
+/// The master's answer to a `RequestKind`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Everything that was committed at the time of the request is in the file up to this seq.
     Synced(Seq),
-    /// The commit is this transaction, and the client may be told so.
+    /// The commit is stored as this transaction, and may be acknowledged to the client.
     Committed(Seq),
     /// The commit is not stored and never will be. `dead`: the objects it uses that a pack drops. `changed_by`: a
     /// transaction that it conflicts with, committed or not; 0 if there is none.
@@ -80,7 +80,7 @@ pub enum Answer {
     },
     /// Other commits follow the base: send the commit again with all that its client may have read.
     SendTouched,
-    /// The master does not have the commit: send it with its records. `copy` is that of the question.
+    /// The master does not have the commit: send it with its records. `copy` is repeated from the request.
     SendRecords {
         copy: u32,
     },

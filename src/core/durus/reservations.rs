@@ -12,7 +12,7 @@
 //! A session whose client starves reserves from its sync on, and says for how long (`attempts`).
 //!
 //! Safety does not depend on reservations. Each one ends after its time, and the commit is then checked like any other.
-//! Requests are repeated and may be late, so none of them affects a reservation that was requested after it.
+//! Requests are repeated and may be late, so no request affects a reservation that was requested after it.
 
 use std::collections::VecDeque;
 
@@ -31,10 +31,10 @@ const WAITING_MAX: usize = 16_384;
 #[derive(Serialize, Deserialize)]
 pub struct Reservation<A> {
     pub asker: A,
-    /// The number of the request. Those of one session increase.
+    /// The number of the request. The numbers of one session's requests increase.
     pub request: u64,
     pub session: SessionKey,
-    /// How long it lasts once it is granted.
+    /// How long the reservation lasts once it is granted.
     pub hold_ms: u64,
     /// All objects that the client may have read; None if not known.
     pub touched: Option<RoaringTreemap>,
@@ -44,9 +44,9 @@ pub struct Reservation<A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReservationStatus {
     New,
-    /// It is a copy of one that waits, or of an older one.
+    /// The request repeats a waiting request, or an older request of the same session.
     Waiting,
-    /// It is a copy of the one that has the reservation. The answer may have been lost.
+    /// The request repeats the request that holds the reservation. The answer may have been lost.
     Granted,
 }
 
@@ -64,7 +64,7 @@ impl<A> Default for Reservations<A> {
 }
 
 impl<A: Copy> Reservations<A> {
-    /// Adds a request. It replaces an earlier one of the same session. A repeated one keeps its place.
+    /// Adds a request, replacing an earlier request of the same session. A repeated request keeps its place.
     pub fn ask(&mut self, new: Reservation<A>, now: Now) -> ReservationStatus {
         let covers =
             |known: &Reservation<A>| known.session == new.session && known.request >= new.request;
@@ -86,7 +86,7 @@ impl<A: Copy> Reservations<A> {
         self.retain(|known| known.session != session || known.request > request);
     }
 
-    /// Ends the reservation, and drops the requests for one, that `keep` rejects.
+    /// Drops the current reservation and the waiting requests for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&Reservation<A>) -> bool) {
         self.current.take_if(|(reservation, _)| !keep(reservation));
         self.waiting.retain(keep);
@@ -102,7 +102,7 @@ impl<A: Copy> Reservations<A> {
         (now.since_ms(*since) < reservation.hold_ms).then_some(reservation)
     }
 
-    /// The session that has the reservation, or whose time is over and that has no successor yet.
+    /// The session that has the reservation, or whose reservation has expired without a successor so far.
     pub fn last_session(&self) -> Option<SessionKey> {
         self.current.as_ref().map(|(reservation, _)| reservation.session)
     }

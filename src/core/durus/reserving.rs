@@ -12,7 +12,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Seq};
 
 impl Sessions {
-    /// The client has sent `S`, which ends one attempt and begins the next.
+    /// Handles `S` from the client, which ends one attempt and begins the next.
     pub(super) fn on_sync(
         &mut self,
         conn: ConnId,
@@ -39,7 +39,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// The next sync of every session asks the master, even if local reads are allowed.
+    /// Makes the next sync of every session ask the master, even if local reads are allowed.
     pub fn require_strict_syncs(&mut self) {
         self.sessions.values_mut().for_each(|session| session.needs_strict_sync = true);
     }
@@ -49,7 +49,7 @@ impl Sessions {
         self.local_syncs
     }
 
-    /// The client has sent `C`.
+    /// Handles `C` from the client.
     pub(super) fn on_commit(
         &mut self,
         conn: ConnId,
@@ -100,8 +100,8 @@ impl Sessions {
         });
     }
 
-    /// Answer to a Reserve: the session has the reservation. Its client must be told of all changes up to `seq`,
-    /// committed or not.
+    /// Handles the answer to a Reserve: the session has the reservation. Its client must be told of all changes up to
+    /// `seq`, committed or not.
     pub fn reserved(
         &mut self,
         id: u64,
@@ -135,7 +135,7 @@ impl Sessions {
         self.wake_file(now, view, out);
     }
 
-    /// Another session has got the reservation that `conn` had last.
+    /// Marks the attempt of `conn` as overtaken, because another session has got the reservation that `conn` had last.
     fn overtake(&mut self, conn: ConnId, now: Now) {
         if !self.sessions.get(&conn).is_some_and(|session| session.attempts.can_be_overtaken()) {
             return;

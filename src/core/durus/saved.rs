@@ -1,7 +1,7 @@
-//! Sessions in the form in which another process continues them. `saved_waits` has their unanswered commands.
+//! Serializes sessions, so that another process can continue them. `saved_waits` has their unanswered commands.
 //!
-//! That process may be of another version. So these types are separate from those that sessions work with, and a change of them needs
-//! another `proxy::core::SAVED_FORMAT`. Clocks and reservations begin again.
+//! That process may be of another version. So these types are separate from those that sessions work with, and a change
+//! to them needs a new `proxy::core::SAVED_FORMAT`. Clocks and reservations start over.
 
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ struct SavedSession {
 impl Sessions {
     /// Whether no session waits for anything but its client.
     pub fn are_at_rest(&self) -> bool {
-        self.rounds.is_empty() && self.sessions.values().all(|it| it.waiting.is_none())
+        self.rounds.is_empty() && self.sessions.values().all(|session| session.waiting.is_none())
     }
 
     /// The numbers of the open sessions.
@@ -71,26 +71,26 @@ impl Sessions {
         self.sessions.iter().filter(|(_, session)| !session.closed).map(|(conn, _)| *conn)
     }
 
-    /// [`Sessions::can_be_saved`] must hold, and the view must never have shown uncommitted transactions.
+    /// Saves all sessions. [`Sessions::can_be_saved`] must hold; the view must never have shown uncommitted transactions.
     pub fn save(&mut self) -> SavedSessions {
         assert!(self.can_be_saved(), "a session is inside a command");
-        let saved = |(conn, it): (&ConnId, &mut Session)| SavedSession {
+        let saved = |(conn, session): (&ConnId, &mut Session)| SavedSession {
             conn: *conn,
-            buffer: [&unexecuted(it.waiting.as_ref())[..], &it.buffer[..]].concat(),
-            commit_base: it.commit_base,
-            invalid: it.invalid.save(*conn, &self.log),
-            touched: it.touched.clone(),
-            pool: it.pool.save(),
-            fresh: it.fresh,
-            greeted: it.greeted,
-            pipelines: it.pipelines,
-            held_oids: it.held_oids,
+            buffer: [&unexecuted(session.waiting.as_ref())[..], &session.buffer[..]].concat(),
+            commit_base: session.commit_base,
+            invalid: session.invalid.save(*conn, &self.log),
+            touched: session.touched.clone(),
+            pool: session.pool.save(),
+            fresh: session.fresh,
+            greeted: session.greeted,
+            pipelines: session.pipelines,
+            held_oids: session.held_oids,
         };
         let sessions = self.sessions.iter_mut().map(saved).collect();
         SavedSessions { last_id: self.last_id, log: self.log.save(), sessions }
     }
 
-    /// What [`Sessions::save`] leaves out of the clients' caches.
+    /// Saves the sets of referenced objects, which [`Sessions::save`] leaves out.
     pub fn save_references(&self) -> SavedReferences {
         let sessions = self.sessions.iter();
         SavedReferences(
@@ -98,34 +98,34 @@ impl Sessions {
         )
     }
 
-    /// Follows [`Sessions::restore`].
+    /// Loads the saved sets of referenced objects. To be called after [`Sessions::restore`].
     pub fn restore_references(&mut self, saved: SavedReferences) {
         for (conn, referenced) in saved.0 {
             self.sessions.entry(conn).and_modify(|session| session.referenced = referenced);
         }
     }
 
-    /// For sessions that were just created, with the same boot id. Each one continues with [`Sessions::reopened`].
+    /// Loads saved sessions into a new `Sessions` with the same boot id. Each continues with [`Sessions::reopened`].
     pub fn restore(&mut self, saved: SavedSessions) {
         self.log = ChangeLog::restore(saved.log);
         self.last_id = if mutants::broken(Mutant::CommitIdsBeginAgain) { 0 } else { saved.last_id };
-        for it in saved.sessions {
+        for stored in saved.sessions {
             let mut session = Session::new(Access::default(), Now::default(), &self.log);
-            session.buffer.extend_from_slice(&it.buffer);
-            session.invalid = Invalidations::restore(it.invalid, &self.log);
-            session.pool = UnusedOids::restore(it.pool);
+            session.buffer.extend_from_slice(&stored.buffer);
+            session.invalid = Invalidations::restore(stored.invalid, &self.log);
+            session.pool = UnusedOids::restore(stored.pool);
             (session.commit_base, session.touched, session.fresh) =
-                (it.commit_base, it.touched, it.fresh);
+                (stored.commit_base, stored.touched, stored.fresh);
             (session.greeted, session.pipelines, session.held_oids) =
-                (it.greeted, it.pipelines, it.held_oids);
+                (stored.greeted, stored.pipelines, stored.held_oids);
             *self.generations.entry(session.invalid.generation()).or_default() += 1;
-            self.sessions.insert(it.conn, session);
+            self.sessions.insert(stored.conn, session);
         }
         (self.live, self.announced) = (self.sessions.len(), self.told_generation());
         self.survey = Some(Default::default());
     }
 
-    /// The connection of a restored session can be used. `sent` is what its client has sent since it came to rest.
+    /// Continues a saved session once its connection is usable. `sent` is what its client has sent since it was paused.
     pub fn reopened(
         &mut self,
         conn: ConnId,

@@ -1,4 +1,4 @@
-//! Commands that wait for the cluster, in the form in which another process continues them. See `saved`.
+//! Serializes commands that wait for the cluster, so that another process can continue them. See `saved`.
 //!
 //! A command that has had no effect goes back into its session's input, and is executed again. The others keep the id of their request,
 //! so that the master recognises it.
@@ -79,7 +79,7 @@ impl Sessions {
         })
     }
 
-    /// What [`Sessions::save`] leaves out.
+    /// Saves the waiting commands that [`Sessions::save`] leaves out.
     pub fn save_waits(&self) -> SavedWaits {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
             let wait = match session.waiting.as_ref()? {
@@ -104,7 +104,7 @@ impl Sessions {
         SavedWaits(waits.collect())
     }
 
-    /// Follows [`Sessions::restore`]. The answers must not arrive before [`Sessions::reopened`].
+    /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before [`Sessions::reopened`].
     pub fn restore_waits(&mut self, saved: SavedWaits, out: &mut Vec<SessionAction>) {
         let now = Now::default();
         for (conn, wait) in saved.0 {

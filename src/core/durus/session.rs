@@ -40,9 +40,9 @@ pub(super) struct Commit {
     pub bytes: u64,
     /// The session had a reservation when the data arrived.
     pub reserved: bool,
-    /// The transaction that stores it, if known.
+    /// The transaction that stores the commit, if known.
     pub seq: Option<Seq>,
-    /// The master has answered: the client may be told.
+    /// The master has answered, so the commit may be acknowledged to the client.
     pub said: bool,
 }
 
@@ -51,9 +51,9 @@ pub(super) struct Commit {
 pub(super) enum WaitState {
     /// The answer to a sync request: the committed position.
     Sync(ReadCommand),
-    /// This node must show that seq.
+    /// This seq must become visible on this node.
     Visible(Seq, ReadCommand),
-    /// The data of another session's commit; then this one's `C` is handled.
+    /// The data of another session's commit; then this session's `C` is handled.
     CommitQueue,
     /// The reservation; then the session syncs, or answers `C`.
     Reservation {
@@ -62,7 +62,7 @@ pub(super) enum WaitState {
     },
     /// This node's file must contain that seq; then `C` is answered.
     InFile(Seq),
-    /// The master says whether another client creates the first root.
+    /// The master's answer to whether another client creates the first root.
     FirstRoot {
         id: u64,
     },
@@ -111,7 +111,7 @@ pub(super) struct Bulk {
     pub oids: Vec<Oid>,
     /// How many of `oids` are answered.
     pub done: usize,
-    /// Seq and generation that this node showed when the load began.
+    /// Seq and generation that were visible on this node when the load began.
     pub as_of: Seq,
     pub generation: Generation,
     /// Those of `oids` that were invalid for the client at that time.
@@ -132,11 +132,11 @@ pub(super) struct WorkDone {
 pub const OIDS_AT_ONCE: usize = 256;
 const COMMANDS_AT_ONCE: usize = OIDS_AT_ONCE;
 const BYTES_AT_ONCE: usize = 4 << 20;
-/// A session pauses while its client has not taken more than this of its answers.
+/// A session pauses while more than this many bytes of answers have not reached its client.
 const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
 impl WorkDone {
-    /// The share is used up.
+    /// Whether the share of work is used up.
     pub fn is_all(&self) -> bool {
         self.commands >= COMMANDS_AT_ONCE
             || self.oids >= OIDS_AT_ONCE
@@ -160,13 +160,13 @@ pub(super) struct Session {
     pub timed: Option<(milestones::Command, Now)>,
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
     pub commit_base: Option<Seq>,
-    /// Epoch and seq of the newest uncommitted transaction that the client was told of with this answer.
+    /// Epoch and seq of the newest uncommitted transaction that the client was told of in the answer to `C`.
     pub commit_ahead: Option<(Epoch, Seq)>,
-    /// These uncommitted transactions changed something that the client may have read.
+    /// The uncommitted transactions up to `commit_ahead` changed something that the client may have read.
     pub ahead_touches: bool,
     /// A transaction that made the last commit fail and may not be visible yet: the next sync waits for it.
     pub retry_after: Seq,
-    /// While that sync waits: the seq for which it would otherwise have waited.
+    /// While a sync waits for `retry_after`: the seq for which it would otherwise have waited.
     pub held_at: Option<Seq>,
     /// When `C` was answered.
     pub commit_told: Now,
@@ -193,9 +193,9 @@ pub(super) struct Session {
     /// Memory of `touched` and `referenced` when it was last measured, and how many oids were added since.
     sets_bytes: u64,
     oids_added: u64,
-    /// Bytes that were sent to the client, and that it may not have taken yet.
+    /// Bytes that were sent to the client, and that it may not have received yet.
     pub unsent: u64,
-    /// The value of `unsent` when the shell was asked to report that the client has taken everything.
+    /// The value of `unsent` when the shell was asked to report that the client has received everything.
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
     pub spent: WorkDone,
@@ -274,7 +274,7 @@ impl Session {
         }
     }
 
-    /// The client may have this object in its cache from now on.
+    /// Records that the client may have this object in its cache from now on.
     pub fn touch(&mut self, oid: Oid) {
         self.oids_added += u64::from(self.touched.insert(oid.0));
         if self.oids_added >= OIDS_ADDED_MAX {
@@ -282,7 +282,7 @@ impl Session {
         }
     }
 
-    /// The client loads or stores this record. `touch` must follow.
+    /// Records the references in a record that the client loads or stores. `touch` must follow.
     pub fn note_references(&mut self, oid: Oid, record: &[u8]) {
         if mutants::broken(Mutant::ReferencedNotTold) {
             return;
@@ -310,13 +310,13 @@ impl Session {
             (self.touched.serialized_size() + self.referenced.serialized_size()) as u64;
     }
 
-    /// A load was invalid, or a commit was aborted or refused.
+    /// Records a conflict: a load was invalid, or a commit was aborted or refused.
     pub fn on_conflict(&mut self, now: Now) {
         self.needs_strict_sync = true;
         self.hints.on_conflict(now);
     }
 
-    /// A commit was refused because others had changed something.
+    /// Reserves a prompt client's next commits, after a commit was refused because others had changed something.
     pub fn overtaken(&mut self) {
         if self.prompt {
             self.reservations = self.reservations_next;
@@ -324,7 +324,7 @@ impl Session {
         }
     }
 
-    /// An unreserved commit was stored.
+    /// Lowers the number of future reservations, after an unreserved commit was stored.
     pub fn got_through(&mut self) {
         self.reservations_next =
             (self.reservations_next - self.reservations_next.div_ceil(8)).max(RESERVATIONS_MIN);
@@ -370,7 +370,7 @@ impl Session {
         self.buffer.len() as u64 + commit
     }
 
-    /// The session has answered or continued: the time limit for the client's next input begins now.
+    /// Restarts the time limit for the client's next input, after the session has answered or continued.
     pub fn restart_clock(&mut self, now: Now) {
         self.last_input = now;
         self.arriving = (now, 0);
@@ -381,8 +381,8 @@ impl Session {
         self.sets_bytes + self.invalid.bytes()
     }
 
-    /// Whether the session must pause until the client has taken its answers. `session_bytes_max` must leave space for
-    /// one more record.
+    /// Whether the session must pause until the client has received its answers. `session_bytes_max` must leave space
+    /// for one more record.
     pub fn must_drain(&self, limits: &Limits) -> bool {
         if mutants::broken(Mutant::AnswersPileUp) {
             return false;
@@ -392,7 +392,7 @@ impl Session {
             || self.unsent > 0 && held + limits.record_bytes_max > limits.session_bytes_max
     }
 
-    /// Since when the rest of the present command is missing.
+    /// Since when the session has been waiting for the rest of the present command.
     pub fn expects_since(&self) -> Now {
         let (since, _) = self.arriving;
         if !self.buffer.is_empty() && since.mono_us < self.last_input.mono_us {
@@ -409,7 +409,7 @@ impl Session {
         *all += self.counted;
     }
 
-    /// Checks `session_bytes_max`. `unsent`: answers to count, in bytes; the client may have taken some of them
+    /// Checks `session_bytes_max`. `unsent`: the bytes of answers to count; the client may have received some of them
     /// already.
     pub fn check_held(&self, unsent: u64, limits: &Limits) -> Result<(), CloseReason> {
         let (sent, known) = (self.input(), self.known());

@@ -14,11 +14,11 @@
 //! to a request that was sent after the command arrived. So commands that arrive during a round wait for the next one.
 //! A node has one round at a time. A proxy that is far from the nodes has several, so that no command waits for two.
 //!
-//! **Shares of work.** A session gets a bounded amount of work at a time (`Spent`). Long bulk loads, many commands
+//! **Shares of work.** A session gets a bounded amount of work at a time (`WorkDone`). Long bulk loads, many commands
 //! sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of the node.
-//! Meanwhile only little more is read from the client. A session also pauses while its client has not taken the
-//! answers, beyond `UNSENT_BYTES_MAX`. It counts what it sends, and asks the shell to report when all of that is taken
-//! ([`SessionAction::Drain`]).
+//! Meanwhile only little more is read from the client. A session also pauses while more than `UNSENT_BYTES_MAX` of
+//! answers have not reached its client. It counts what it sends, and asks the shell to report when the client has
+//! received all of it ([`SessionAction::Drain`]).
 //!
 //! **Bulk loads** are answered as of one state, however many shares they take: records that are replaced in the
 //! meantime are still in the file. A stock client stops reading at the first answer that is not a record, and would
@@ -30,9 +30,9 @@
 //! **Reads from the disk.** Data that is not in memory is read by another thread, and only this session waits for it.
 //! Like a long bulk load, the command is answered as of the state in which it arrived.
 //!
-//! **Commits** are answered when this node shows the transaction and the setting `durability` permits the answer. The
+//! **Commits** are answered when the transaction is visible on this node and the setting `durability` permits it. The
 //! session knows that from the master's answer, or from the acknowledged position that the master announces. If the
-//! client leaves before, its session remains until the outcome is known, because its oids are not free before.
+//! client leaves earlier, its session remains until the outcome is known, because its oids are not free until then.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -84,7 +84,7 @@ pub struct Sessions {
     pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
     pub(super) requests: BTreeMap<u64, ConnId>,
-    /// The sessions that wait for each sync request that is out, by its id.
+    /// The sessions that wait for each outstanding sync request, by its id.
     pub(super) rounds: BTreeMap<u64, Vec<Waiter>>,
     rounds_max: usize,
     pub(super) next_round: Vec<Waiter>,
@@ -92,7 +92,7 @@ pub struct Sessions {
     pub(super) delayed_syncs: Vec<DelayedSync>,
     pub(super) commit_queue: CommitQueue,
     pub(super) local_syncs: u64,
-    /// Sessions that continue when this node shows a seq.
+    /// Sessions that continue when a seq becomes visible on this node.
     pub(super) visible: BTreeSet<(Seq, ConnId)>,
     /// Sessions whose commit is visible on this node, but whose clients may not be told yet.
     pub(super) settling: BTreeSet<(Seq, ConnId)>,
@@ -108,7 +108,7 @@ pub struct Sessions {
     pub(super) commit_bytes: u64,
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
     held_bytes: u64,
-    /// Only while an administrator asks.
+    /// Statistics of client activity, collected only while an administrator asks for them.
     pub(super) activity: Option<Box<Activity>>,
     pub(super) latency: Latency,
     pub(super) outcomes: Outcomes,
@@ -125,7 +125,7 @@ impl Sessions {
         Sessions { large_commit_bytes, ..self }
     }
 
-    /// For a node that shows its file of `generation` as of `applied`.
+    /// Creates an empty set of sessions for a node whose file of `generation` is visible up to `applied`.
     pub fn new(limits: Limits, boot: BootId, applied: Seq, generation: Generation) -> Sessions {
         Sessions {
             limits,
@@ -163,7 +163,7 @@ impl Sessions {
         }
     }
 
-    /// A client has connected. `conn` must not be reused.
+    /// Opens a session for a client that has connected. `conn` must not be reused.
     pub fn opened(&mut self, conn: ConnId, access: Access, now: Now, out: &mut Vec<SessionAction>) {
         if self.live >= self.limits.clients_max {
             let limit = self.limits.clients_max as u64;
@@ -207,13 +207,13 @@ impl Sessions {
         self.sessions.get(&conn).is_some_and(|session| !session.closed)
     }
 
-    /// The connection is closed, by the client or by this node.
+    /// Ends the session of a connection that the client or this node has closed.
     pub fn closed(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         self.leave(conn, out);
     }
 
-    /// The master's newest list of oids that sessions of this node hold, but that belong to others now. A session that
-    /// holds one is closed.
+    /// Applies the master's newest list of oids that sessions of this node hold, but that belong to others now. A session
+    /// that holds such an oid is closed.
     pub fn revoke(&mut self, revoked: &[(u64, Vec<Oid>)], out: &mut Vec<SessionAction>) {
         self.sessions.values_mut().for_each(|session| session.revoked.clear());
         for (conn, oids) in revoked {
@@ -339,7 +339,7 @@ impl Sessions {
         }
     }
 
-    /// A command has been incomplete for `command_max_ms`: checks `command_bytes_per_s_min`.
+    /// Checks `command_bytes_per_s_min` for a command that has been incomplete for `command_max_ms`.
     fn check_arrival_rate(&mut self, conn: ConnId, now: Now, out: &mut Vec<SessionAction>) {
         let session = self.sessions.get_mut(&conn).expect("a timer has a session");
         let (since, arrived) = std::mem::replace(&mut session.arriving, (now, 0));
@@ -374,7 +374,7 @@ impl Sessions {
             // No timeout: this delay is caused by this node.
             _ if session.waits_for_share() => None,
             (Some(_), _) => Some((session.waiting_since, self.limits.wait_max_ms)),
-            // No timeout before the client has taken all that it was sent. The shell watches that.
+            // No timeout before the client has received all that it was sent. The shell watches that.
             (None, true) if session.draining.is_some() => None,
             (None, true) => Some((session.expects_since(), self.limits.command_max_ms)),
             (None, false) => None,
@@ -389,7 +389,7 @@ impl Sessions {
         }
     }
 
-    /// A number for a request that no other one has.
+    /// A new, unique request id.
     pub fn new_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -404,7 +404,7 @@ impl Sessions {
         }
     }
 
-    /// Sets how many sync requests may be out at the same time.
+    /// Sets how many sync requests may be outstanding at the same time.
     pub fn set_rounds_max(&mut self, rounds_max: usize) {
         self.rounds_max = rounds_max;
     }
@@ -413,7 +413,7 @@ impl Sessions {
         !self.next_round.is_empty() && self.rounds.len() < self.rounds_max
     }
 
-    /// Sends a sync request for all that wait, if there are any and not too many requests are out.
+    /// Sends one sync request for all waiting sessions, if there are any and not too many requests are outstanding.
     pub(super) fn ask_round(&mut self, out: &mut Vec<SessionAction>) {
         if self.can_begin_round() {
             let id = self.new_id();
@@ -527,8 +527,10 @@ impl Sessions {
 
     /// Closes the sessions that are between two commands. So no client is left in doubt about a commit.
     pub fn send_away(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
-        let idle =
-            self.sessions.iter().filter(|(_, it)| it.waiting.is_none() && it.commit_base.is_none());
+        let idle = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.waiting.is_none() && session.commit_base.is_none());
         let idle: Vec<ConnId> = idle.map(|(conn, _)| *conn).collect();
         idle.into_iter().for_each(|conn| self.close(conn, reason.clone(), out));
     }
@@ -539,7 +541,7 @@ impl Sessions {
         open.iter().for_each(|conn| self.close(*conn, reason.clone(), out));
     }
 
-    /// The history that the sessions were shown is lost: closes all of them, and drops all their requests.
+    /// Closes all sessions and drops all their requests, because the history that they were shown is lost.
     pub fn end_all(&mut self, reason: &CloseReason, out: &mut Vec<SessionAction>) {
         self.close_all(reason, out);
         // Commits with unknown outcome are dropped, too: they were based on the lost history.

@@ -30,7 +30,7 @@ const ENDINGS: [&[u8]; 10] = [
 /// Whether the state in this record is `None`.
 pub(crate) fn is_stateless(record: &[u8]) -> bool {
     let Some(data) = shelf::data(record) else { return false };
-    // Every load comes here, and the last two bytes settle it for nearly all records without a call.
+    // Every load runs this, and for nearly all records the last two bytes decide without a function call.
     let last = data.last_chunk::<2>();
     ENDINGS.iter().any(|ending| ending.last_chunk() == last && data.ends_with(ending))
 }

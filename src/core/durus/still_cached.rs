@@ -1,9 +1,9 @@
 //! Finds out which removed objects may still be in the caches of clients that have not synced since a pack.
 //!
 //! The master reuses no oid that a client may take for the old object. If it waited until every client has synced, one
-//! idle client would keep all free oids out of use, and each pack would add a block of new ones. So after a pack a node
-//! looks at its sessions, a few in each step, and tells the master which oids to leave out. A client has to be told of
-//! no others (`invalidations`).
+//! idle client would keep all free oids out of use, and each pack would add a block of new oids. So after a pack a node
+//! surveys its sessions, a few in each step, and tells the master which oids to leave out. A client need not be told of
+//! any other removed oids (`invalidations`).
 //!
 //! The set cannot grow afterwards: until a client has synced, its loads of removed objects are answered as invalid.
 
@@ -17,9 +17,9 @@ use super::requests::RequestKind;
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation};
 
-/// Sessions that are looked at in one step.
+/// Number of sessions that are surveyed in one step.
 pub(super) const SESSIONS_AT_ONCE: usize = 32;
-/// A larger set is not sent, and the master waits until all clients have synced. It holds a million oids or more.
+/// Size limit of the set; enough for a million oids. A larger set is not sent: the master waits until all clients sync.
 const BYTES_MAX: usize = 2 << 20;
 
 /// Of all objects that the packs up to `generation` have removed, the clients of one node or proxy can have only these
@@ -38,12 +38,12 @@ pub(super) struct CacheSurvey {
 }
 
 impl Sessions {
-    /// For a registration. None if all clients were told of the last pack, or if the result is not known yet.
+    /// The survey's result, for a registration. None if all clients were told of the last pack, or it is not known yet.
     pub fn still_cached(&self) -> Option<&StillCached> {
         self.still_cached.as_ref().filter(|cached| cached.generation > self.told_generation())
     }
 
-    /// Looks at the next sessions. After the last one, the master is informed.
+    /// Surveys the next sessions. After the last session, the result is sent to the master.
     pub(super) fn continue_survey(&mut self, out: &mut Vec<SessionAction>) {
         let Some(mut survey) = self.survey.take() else { return };
         let generation = self.log.generation();

@@ -56,12 +56,12 @@ impl UnusedOids {
         &self.held
     }
 
-    /// The master has given these oids to the session.
+    /// Records that the master has given these oids to the session.
     pub fn given(&mut self, oids: &[Oid]) {
         self.held.extend(oids.iter().map(|oid| oid.0));
     }
 
-    /// The client sends a commit with these records.
+    /// Records that the client sends a commit with these records.
     pub fn tried(&mut self, records: &[(Oid, Bytes)]) {
         self.forgotten |= std::mem::take(&mut self.refused);
         for (oid, _) in records {
@@ -69,14 +69,14 @@ impl UnusedOids {
         }
     }
 
-    /// The commit with these records is stored.
+    /// Records that the commit with these records is stored.
     pub fn stored(&mut self, records: &[(Oid, Bytes)]) {
         for (oid, _) in records {
             self.held.remove(oid.0);
         }
     }
 
-    /// The commit with these records was refused.
+    /// Records that the commit with these records was refused.
     pub fn refused(&mut self, records: &[(Oid, Bytes)]) {
         let oids = records.iter().map(|(oid, _)| *oid);
         // The root's oid is not forgotten: a client that asks for any oid must not get it.

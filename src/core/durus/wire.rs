@@ -14,7 +14,7 @@ use super::limits::Limits;
 use crate::types::Oid;
 use crate::{shelf, work};
 
-/// The only version that exists.
+/// The only protocol version that exists.
 pub const PROTOCOL_VERSION: u32 = 1;
 
 /// Length of the status byte and the length field before a record.
@@ -191,7 +191,7 @@ pub fn invalid_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     answer.freeze()
 }
 
-/// The next part of that answer.
+/// The next part of an answer that `invalid_oids` has begun.
 pub fn more_oids(oids: &mut RoaringTreemap, max: usize) -> Bytes {
     let mut answer = BytesMut::with_capacity(8 * max);
     take_oids(oids, max, &mut answer);

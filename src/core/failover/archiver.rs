@@ -1,4 +1,4 @@
-//! The Raft leader's choice of the node that writes to the archive: one that is in step, and not the master if there is another.
+//! The Raft leader's choice of the archiver: a node that is in sync, and not the master if there is another such node.
 
 use packmaster_proto::control::ArchiverNamed;
 use packmaster_proto::control::command::Kind;
@@ -9,7 +9,7 @@ use crate::delays::ARCHIVER_PATIENCE_MS;
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
 
-/// How fit a node is, from the worst to the best.
+/// How suitable a node is as archiver, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fitness {
     Silent,
@@ -50,7 +50,8 @@ impl Fitness {
 }
 
 impl Controller {
-    /// A silent archiver is replaced at once. Other reasons must last, since most pass within an election.
+    /// Proposes a better archiver. A silent archiver is replaced at once. Any other reason must persist, since most
+    /// reasons go away within an election.
     pub(super) fn name_archiver(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
         if view.state.setting(ARCHIVE_URL).is_none() {
             return;

@@ -1,6 +1,6 @@
 //! Decides what the Raft leader proposes next, and why.
 //!
-//! The controller keeps nothing that matters: a new leader asks the voters again and comes to the same result. `decide`
+//! The controller keeps no essential state: a new leader asks the voters again and comes to the same result. `decide`
 //! is called after every event and returns commands to propose and requests to send. A command that is proposed twice,
 //! or on an old state, is refused by the state itself.
 
@@ -38,8 +38,8 @@ pub enum ControllerAction {
         voter: NodeId,
         epoch: Epoch,
     },
-    /// Tells the node to build. With an `transfer_target`, tells the master to hold commits until that node has all of them and can
-    /// take over.
+    /// Tells the node to build. With a `transfer_target`, tells the master to hold commits until that node has all of
+    /// them and can take over.
     PackTurn {
         node: NodeId,
         pack: PackId,
@@ -55,7 +55,7 @@ pub enum ControllerAction {
     Alarm(String),
     /// This leader is about to leave the cluster: another node must lead Raft.
     LeadRaft(NodeId),
-    /// A promote waits, since its target lacks this many bytes.
+    /// A promote waits, since its target is missing this many bytes.
     PromoteWaits {
         target: NodeId,
         lacks_bytes: u64,
@@ -68,7 +68,7 @@ pub enum ControllerAction {
     },
 }
 
-/// What the Raft leader remembers between two decisions. Other nodes have an empty one.
+/// What the Raft leader remembers between two decisions. On other nodes, the controller is empty.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Controller {
     reports: BTreeMap<NodeId, Report>,
@@ -100,7 +100,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Called when this node is not the Raft leader. The next leader asks the voters again.
+    /// Resets the controller when this node is not the Raft leader. The next leader asks the voters again.
     pub fn forget(&mut self) {
         *self = Controller::default();
     }
@@ -120,7 +120,7 @@ impl Controller {
         self.blocked.as_deref()
     }
 
-    /// A voter has answered `ControllerAction::AskFence`. Its newest report counts.
+    /// Records a voter's answer to `ControllerAction::AskFence`. Its newest report counts.
     pub fn on_report(&mut self, from: NodeId, report: Report) {
         self.reports.insert(from, report);
     }
@@ -214,8 +214,9 @@ impl Controller {
             return;
         }
         // The administrator has chosen this node, so it gets as much time as an elected master gets to open.
-        let promoted =
-            fence.target.filter(|it| fence.reason == Reason::Promote && voters.contains(it));
+        let promoted = fence
+            .target
+            .filter(|target| fence.reason == Reason::Promote && voters.contains(target));
         if waited_ms < view.timing.open_timeout_ms && promoted.as_ref().is_some_and(is_expected) {
             return;
         }
@@ -316,7 +317,7 @@ impl Controller {
         self.hand_over_as_planned(view, master, out);
     }
 
-    /// Fences for a promote when its target lacks little. Until then the present master continues.
+    /// Fences for a promote once its target has nearly caught up. Until then the present master continues.
     fn continue_promote(
         &mut self,
         view: &View<'_>,
@@ -408,7 +409,7 @@ impl Controller {
         out: &mut Vec<ControllerAction>,
     ) -> bool {
         let voters = view.state.voters();
-        // Without so many voters, the master cannot commit.
+        // With this many voters unable to reach it, the master cannot commit.
         let enough = reports_needed(voters.len(), view.state.may_shrink());
         let patient_ms = view.timing.patient_silence_ms(view.state);
         let silence_ms = patient_ms.unwrap_or(view.timing.silence_ms);
@@ -445,7 +446,7 @@ impl Controller {
         true
     }
 
-    /// Lets a master that reports a failure hand over, if another node is in step and can take over. If no node can,
+    /// Lets a master that reports a failure hand over, if another node is in sync and can take over. If no node can,
     /// for example because all disks are full, the master continues. Returns true if it made a decision.
     fn relieve(
         &mut self,
@@ -489,7 +490,7 @@ impl Controller {
         self.fence(view, fence, out);
     }
 
-    /// Fills in the epoch and the pack.
+    /// Proposes the fence, after filling in its epoch and pack.
     pub(super) fn fence(
         &mut self,
         view: &View<'_>,
@@ -499,7 +500,7 @@ impl Controller {
         let present = view.state.epoch().0;
         let known = |beat: &Beat| beat.promised.max(epoch_of_file(beat));
         let beats = || view.state.members().filter_map(|member| view.beat(member.id));
-        // Ignores numbers far ahead: one forged number near the end of the range would use it up.
+        // Ignores epochs far ahead: one forged number near the end of the range would exhaust the range.
         let believed = |epoch: &u64| epoch.saturating_sub(present) <= EPOCH_AHEAD_MAX;
         let own = view.beat(view.me).map_or(0, epoch_of_file);
         let highest = beats().map(known).filter(believed).max().unwrap_or(0).max(own);
@@ -520,7 +521,7 @@ impl Controller {
         }
     }
 
-    /// The replicated state has changed, so the last proposal is decided.
+    /// Forgets the last proposal: the replicated state has changed, so that proposal is decided.
     pub fn on_state_changed(&mut self) {
         self.proposed = None;
     }
@@ -537,7 +538,7 @@ fn failure_votes(view: &View<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes
     view.health.count(view.me, whom, &view.state.voters(), silence_ms, view.now)
 }
 
-/// The heartbeat of the process that has replaced the elected one. One of an earlier process may arrive late.
+/// The heartbeat of a process that has replaced the elected master's. Earlier processes' late heartbeats are ignored.
 fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
     let (master, boot) = view.state.master()?;
     let is_later = |beat: &&Beat| {
@@ -551,7 +552,7 @@ pub(super) fn name(view: &View<'_>, id: NodeId) -> String {
     view.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
 }
 
-/// The epoch in which the newest transaction of the node's file was written. A file from another cluster has a history.
+/// The epoch of the newest transaction in the node's file. A file from another cluster brings its own epochs.
 fn epoch_of_file(beat: &Beat) -> u64 {
     if mutants::broken(Mutant::FirstEpochBelowFile) {
         return 0;

@@ -18,7 +18,7 @@
 //! * *Half of the voters are clean*: every majority contains one of them (`policy::quorums`, model `data_voters`).
 //!
 //! All require that a majority is clean or recovering, since no other node will acknowledge anything to the new
-//! master. If neither holds, the election waits, and `blocked` says what is missing.
+//! master. If none of the facts holds, the election waits, and `blocked` says what is missing.
 
 use std::collections::BTreeMap;
 
@@ -45,19 +45,19 @@ pub struct Report {
     pub position: Position,
     /// Set if the voter cannot trust its own file or disk.
     pub quarantined: Option<Quarantine>,
-    /// Its file was damaged or lost. `quarantined` is set as well.
+    /// The voter's file was damaged or lost. `quarantined` is set as well.
     pub recovering: bool,
     /// For a recovering voter: the greatest position that it can have acknowledged. Generation and base may be unknown.
     pub bound: Option<Position>,
-    /// The complete next generation, if it has one that reaches the same seq, and the pack that made it.
+    /// The voter's complete next generation, if that reaches the same seq, and the pack that built it.
     pub next: Option<(PackId, Generation, Chain)>,
-    /// No object was ever stored in its file.
+    /// No object was ever stored in the voter's file.
     pub blank: bool,
-    /// False if it is shutting down. Whether it is meant to be master is in the replicated state.
+    /// False if the voter is shutting down. Whether it is meant to be master is in the replicated state.
     pub may_be_master: bool,
-    /// It reports a failure, such as a full disk: any other candidate is better.
+    /// The voter reports a failure, such as a full disk: any other candidate is better.
     pub failing: bool,
-    /// Its file has unrepaired damage from this byte on. Its position is still an upper bound for what it has
+    /// The voter's file has unrepaired damage from this byte on. Its position is still an upper bound for what it has
     /// acknowledged.
     pub bad_from: Option<u64>,
 }
@@ -75,7 +75,7 @@ impl Report {
     }
 }
 
-/// What `decide` concludes from the reports that are there.
+/// What `decide` concludes from the reports received so far.
 #[derive(Debug, PartialEq)]
 pub enum ElectionOutcome {
     /// There are not enough reports.
@@ -162,7 +162,7 @@ pub fn decide(
     };
     let candidates: Vec<Candidate> = candidates.map(|(id, report)| compared(*id, report)).collect();
     let Some((winner, report)) =
-        best(&candidates, fence.reason).map(|it| (&it.node, counted[&it.node]))
+        best(&candidates, fence.reason).map(|chosen| (&chosen.node, counted[&chosen.node]))
     else {
         // A node that is shutting down may become master after its restart.
         let stopping = |id: &NodeId| is_meant_to_lead(state, *id);
@@ -197,7 +197,8 @@ pub fn decide(
     ElectionOutcome::Elect(elect)
 }
 
-/// Half of an even number of voters have every commit. The voters stay the same, so the master opens when a recovering one has all data.
+/// Accepts clean reports from half of an even number of voters, since they have every commit. The voters stay the same,
+/// so the master opens once a recovering voter has all data.
 fn half_is_enough(
     state: &State,
     reports: &BTreeMap<NodeId, Report>,
@@ -243,17 +244,17 @@ fn may_lead(state: &State, id: NodeId, report: &Report) -> bool {
     report.may_be_master && is_meant_to_lead(state, id)
 }
 
-/// A single node has no other to repair it and continues with what it has.
+/// Whether the voter's file counts as undamaged. A single voter has no peer to repair it, so its file always does.
 fn is_sound(report: &Report, voters: usize) -> bool {
     report.bad_from.is_none() || voters == 1
 }
 
 type CountedReports<'a> = BTreeMap<NodeId, &'a Report>;
 
-/// Takes care of voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what
-/// comes after the damage from them. If the others are a majority, they are left out. If not, their positions count as
-/// bounds of what they may have acknowledged, and an undamaged reporter, the second result, must have all of it.
-/// Returns None while there is no such reporter.
+/// Handles voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what comes
+/// after the damage from them. If the undamaged voters are a majority, the damaged ones are left out. If not, their
+/// positions count as bounds of what they may have acknowledged, and an undamaged reporter, the second result, must
+/// have all of it. Returns None while there is no such reporter.
 fn without_rot(
     counted: CountedReports<'_>,
     voters: usize,
@@ -272,7 +273,7 @@ fn without_rot(
     Some((counted, Some(holder)))
 }
 
-/// The reporter with the greatest value has every committed transaction.
+/// The key by which positions are compared. The reporter with the greatest key has every committed transaction.
 fn order(tip: &Tip) -> (Epoch, Seq) {
     if mutants::broken(Mutant::GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
 }
@@ -343,7 +344,7 @@ fn decide_first(
     ))
 }
 
-/// Equal positions in one generation must have equal chains.
+/// Describes two reporters that have equal positions in one generation but different chains, which must not happen.
 fn two_histories(state: &State, counted: &BTreeMap<NodeId, &Report>) -> Option<String> {
     let all: Vec<_> = counted.iter().collect();
     for (i, (a, left)) in all.iter().enumerate() {

@@ -13,7 +13,7 @@
 //! suspects a link or has waiting clients, all nodes ask each other for probes. So the cluster knows which other links work
 //! before it must choose (`policy::links`), and a link stays stalled until large messages pass again.
 //!
-//! A slow line is not stalled: the shell reports the parts of a long message as they arrive. Safety depends on nothing here.
+//! A slow link is not stalled: the shell reports parts of a long message as they arrive. Safety depends on none of this.
 
 use std::collections::BTreeMap;
 
@@ -25,13 +25,13 @@ use crate::delays::Retry;
 use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Now, Seq};
 
-/// A probe is longer than a jumbo frame.
+/// Padding that makes a probe longer than a jumbo frame.
 static PROBE_PADDING: [u8; 10 << 10] = [0; 10 << 10];
 /// A peer that asks for probes gets one this often.
 const PROBE_EVERY_MS: u64 = 1000;
-/// After a probe has arrived, this node asks for no other for this long.
+/// After a probe has arrived, this node does not ask for another probe for this long.
 const PROBE_VALID_MS: u64 = 5000;
-/// Unanswered requests are repeated more often than this. If none is, their clients have left.
+/// Unanswered requests are repeated more often than this. If none is repeated, their clients have left.
 const REQUEST_VALID_MS: u64 = 1000;
 
 /// The time limits, in milliseconds.
@@ -42,7 +42,7 @@ pub struct FlowLimits {
 }
 
 impl FlowLimits {
-    /// None if links are not judged. A longer limit for silence also applies to a stall.
+    /// The limits for this timing; None if stall detection is off. A longer limit for silence also applies to a stall.
     pub fn of(timing: &Timing) -> Option<FlowLimits> {
         let stalled_ms = timing
             .stall_ms?
@@ -56,7 +56,7 @@ impl FlowLimits {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Flow {
     links: BTreeMap<NodeId, Link>,
-    /// When the first request without an answer was sent to the master, and when the last one.
+    /// When the first and the last unanswered request were sent to the master.
     waiting: Option<(Now, Now)>,
 }
 
@@ -70,9 +70,9 @@ struct Link {
     probe_ms: Option<u64>,
     probe_arrived: Retry,
     probe_sent: Retry,
-    /// For how long this node has been at this position, behind the peer as its master.
+    /// If this node is behind the peer as its master: its position, and for how many milliseconds that has not changed.
     behind: Option<(ReceivedPosition, u64)>,
-    /// It stays stalled as long as it is suspected, even if the first sign has passed.
+    /// A link stays stalled as long as it is suspected, even if the original symptom is gone.
     is_stalled: bool,
 }
 
@@ -117,7 +117,7 @@ impl Link {
 }
 
 impl Flow {
-    /// A message other than a pulse has arrived on this lane.
+    /// Records that a message other than a pulse has arrived on this lane.
     pub fn on_message(&mut self, from: NodeId, lane: Lane) {
         if let Some(link) = self.links.get_mut(&from) {
             link.on_arrived(lane);
@@ -138,7 +138,7 @@ impl Flow {
         }
     }
 
-    /// `elapsed_ms` have passed since the last call, and the peer was heard meanwhile.
+    /// Advances the link's timers by `elapsed_ms` since the last call, during which the peer was heard.
     pub fn advance(
         &mut self,
         peer: NodeId,
@@ -180,12 +180,12 @@ impl Flow {
         is_due.then_some(Keepalive { lane: Lane::Bulk.into(), padding, is_partial: false })
     }
 
-    /// A request of a client or a proxy is sent to the master, or sent again.
+    /// Records that a request of a client or a proxy is sent to the master, or sent again.
     pub fn on_request(&mut self, now: Now) {
         self.waiting = Some((self.waiting_since(now).unwrap_or(now), now));
     }
 
-    /// The master has answered a request.
+    /// Records that the master has answered a request.
     pub fn on_answer(&mut self) {
         self.waiting = None;
     }
@@ -195,7 +195,7 @@ impl Flow {
         (now.since_ms(last) < REQUEST_VALID_MS).then_some(first)
     }
 
-    /// For this node's heartbeats. A silent peer is left out, since its silence is judged by itself.
+    /// The state of the links, for this node's heartbeats. Silent peers are left out: silence is detected separately.
     pub fn report(
         &self,
         is_heard: impl Fn(NodeId) -> bool,

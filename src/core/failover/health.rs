@@ -27,22 +27,22 @@ pub struct Peer {
     pub refused: Option<Now>,
     /// The last attempt to connect found nothing that accepts connections.
     pub unreachable: bool,
-    /// When anything was last received from it; at first the start of this process.
+    /// When anything was last received from the peer; initially the start of this process.
     pub heard: Now,
     pub beat: Option<(Beat, Now)>,
-    /// The greatest epoch that it said it has durably promised.
+    /// The greatest epoch that the peer has reported as durably promised.
     pub promised: u64,
-    /// (epoch, seq): the greatest seq that it has durably, in the history of that epoch's master.
+    /// (epoch, seq): the greatest seq that the peer has durably, in the history of that epoch's master.
     pub acked: (u64, u64),
     processes: Processes,
     pulses: Option<Pulses>,
-    /// At the last tick it had been silent for longer than its pulses allow, and nothing has arrived since.
+    /// At the last tick the peer had been silent for longer than its pulses allow, and nothing has arrived since.
     overdue: bool,
 }
 
 impl Peer {
-    /// Its port accepts a connection. If it was closed before, this is a new process, and what the old one reported need
-    /// not be true of it.
+    /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
+    /// before, this is a new process, and what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
         if let Some(refused) = self.refused {
             self.beat.take_if(|(_, at)| at.mono_us <= refused.mono_us);
@@ -67,7 +67,7 @@ pub enum PeerStatus {
 }
 
 impl Health {
-    /// All peers count as heard from at `now`.
+    /// Creates the initial state, in which all peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> Health {
         let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
         Health {
@@ -77,7 +77,7 @@ impl Health {
         }
     }
 
-    /// The other members have changed.
+    /// Updates the list of peers after the members have changed.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
         let mut known = std::mem::take(&mut self.peers);
         let fresh = || Peer { heard: now, ..Peer::default() };
@@ -101,8 +101,8 @@ impl Health {
         (now.since_ms(*at) <= age_ms).then_some(beat)
     }
 
-    /// Something was received from the peer. This does not reset `refused`, since it may be the last message of a dead
-    /// process. A new process is recognised by its connection.
+    /// Records that something was received from the peer. This does not reset `refused`, since it may be the last
+    /// message of a dead process. A new process is recognised by its connection.
     pub fn on_heard(&mut self, id: NodeId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.heard = now;
@@ -111,7 +111,7 @@ impl Health {
         self.watch.on_sign(id, now);
     }
 
-    /// The peer's process runs. Its core may hang, so only a question or an answer counts as heard.
+    /// Records a pulse. The peer's core may hang while pulses continue, so only a question or an answer counts as heard.
     pub fn on_pulse(&mut self, id: NodeId, pulse: Pulse, now: Now) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if pulse.asks || pulse.answers {
@@ -127,12 +127,13 @@ impl Health {
         self.watch.on_sign(id, now);
     }
 
-    /// The peer has sent something for clients.
+    /// Records that the peer has sent something for clients.
     pub fn on_busy(&mut self, id: NodeId) {
         self.watch.on_busy(id);
     }
 
-    /// `master`: if that is another node. `is_cheap`: whether an election would lose neither commits nor a pack.
+    /// Checks whether the master must be asked or is overdue. `master` is None unless it is another node.
+    /// `is_cheap`: whether an election would lose neither commits nor a pack.
     pub fn watch_master(
         &mut self,
         master: Option<NodeId>,
@@ -156,13 +157,14 @@ impl Health {
         self.watch.due_us()
     }
 
-    /// This node's timer has come, `late_ms` after its time. Returns the peers that have become overdue, each with its limit in
-    /// milliseconds.
+    /// Handles this node's timer, which has fired `late_ms` late. Returns the peers that have become overdue, each with
+    /// its limit in milliseconds.
     pub fn on_tick(&mut self, late_ms: u64, timing: &Timing, now: Now) -> Vec<(NodeId, u64)> {
         self.own_delays.note(late_ms, now);
         let mut news = Vec::new();
         for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
-            let exceeded = |it: &Pulses| it.exceeded_ms(peer.heard, &self.own_delays, timing, now);
+            let exceeded =
+                |pulses: &Pulses| pulses.exceeded_ms(peer.heard, &self.own_delays, timing, now);
             if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
                 peer.overdue = true;
                 news.push((*id, limit_ms));
@@ -176,8 +178,8 @@ impl Health {
         self.peers.get(&id).is_some_and(|peer| peer.overdue)
     }
 
-    /// A heartbeat has arrived. Returns false if it may be a late one of an ended process, and must not replace that of
-    /// the running process.
+    /// Checks a heartbeat that has arrived. Returns false if it may be a late heartbeat of an exited process, which
+    /// must not replace that of the running process.
     pub fn admits(
         &mut self,
         id: NodeId,
@@ -216,14 +218,14 @@ impl Health {
         }
     }
 
-    /// The peer has durably promised `epoch`. The caller has checked that this number is plausible.
+    /// Records that the peer has durably promised `epoch`. The caller has checked that this number is plausible.
     pub fn on_promised(&mut self, id: NodeId, epoch: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.promised = peer.promised.max(epoch);
         }
     }
 
-    /// The peer has `seq` durably, in the history of `epoch`'s master. The caller has checked the chain.
+    /// Records that the peer has `seq` durably, in the history of `epoch`'s master. The caller has checked the chain.
     pub fn on_acked(&mut self, id: NodeId, epoch: u64, seq: u64) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.promised = peer.promised.max(epoch);
@@ -231,7 +233,7 @@ impl Health {
         }
     }
 
-    /// A connection to the peer is open.
+    /// Records that a connection to the peer is open.
     pub fn on_up(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.forget_ended_process();
@@ -241,7 +243,7 @@ impl Health {
         }
     }
 
-    /// Returns true if this changes anything.
+    /// Records that the connection to the peer is down or was refused. Returns true if this changes anything.
     pub fn on_down(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
         match self.peers.get_mut(&id) {
             Some(peer) => {
@@ -256,7 +258,7 @@ impl Health {
         }
     }
 
-    /// The peer's port has accepted a connection that could not be used. Returns true if this changes anything.
+    /// Records that the peer's port has accepted an unusable connection. Returns true if this changes anything.
     pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
         self.peers.get_mut(&id).into_iter().for_each(Peer::forget_ended_process);
         let news = self.on_down(id, false, now);
@@ -277,7 +279,7 @@ impl Health {
         }
     }
 
-    /// For this node's heartbeats.
+    /// How this node sees each peer, for its heartbeats.
     pub fn views(&self, now: Now) -> Vec<PeerView> {
         let view = |(id, peer): (&NodeId, &Peer)| PeerView {
             node: id.0,
@@ -385,7 +387,7 @@ pub struct FailureVotes {
     pub refused: usize,
     pub silent: usize,
     pub silent_ms: u64,
-    /// Voters for which it is overdue, but not yet silent for `silence_ms`.
+    /// Number of voters for which the node is overdue, but not yet silent for `silence_ms`.
     pub overdue: usize,
 }
 

@@ -12,7 +12,8 @@ use crate::types::{Epoch, NodeId, Now};
 pub(super) struct HoldDown(BTreeMap<NodeId, (u64, Epoch, Now)>);
 
 impl HoldDown {
-    /// Whether the leader may ask now; if so, it does. Within one epoch it may ask again, since a proposal can be lost.
+    /// Whether the leader may ask for such an election now; if so, records that it does. Within one epoch it may ask
+    /// again, since a proposal can be lost.
     pub(super) fn take(&mut self, node: NodeId, boot: u64, every_ms: u64, view: &View<'_>) -> bool {
         let (epoch, now) = (view.state.epoch(), view.now);
         let is_held = self.0.get(&node).is_some_and(|(of, then, at)| {

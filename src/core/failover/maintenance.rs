@@ -25,7 +25,7 @@ pub(super) struct PlannedWork {
     newest: Option<(u64, Now)>,
 }
 
-/// Checks that another node can do the work of this one now.
+/// Checks that another node can take over the work of `node` now.
 pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
@@ -47,7 +47,7 @@ impl Controller {
         }
     }
 
-    /// Administrators have asked for these elections, so a pause does not prevent them.
+    /// Fences for a scheduled promote or a drain. Administrators have asked for these, so a pause does not prevent them.
     pub(super) fn hand_over_as_planned(
         &mut self,
         view: &View<'_>,
@@ -99,7 +99,7 @@ impl PlannedWork {
         })
     }
 
-    /// An election would cancel a pack, so that counts as work, too.
+    /// Whether the master has written nothing for `IDLE_MS`, and no pack is running that an election would cancel.
     fn is_idle(&mut self, view: &View<'_>, master: NodeId) -> bool {
         let Some(seq) = view.beat(master).map(|beat| beat.written_seq) else { return false };
         self.newest.take_if(|(newest, _)| *newest != seq);

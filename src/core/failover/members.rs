@@ -1,4 +1,4 @@
-//! Brings members that were added, are to leave, or have a new role to their place, one small step at a time (table in `control::members`).
+//! Carries out additions, removals and role changes of members, one small step at a time (table in `control::members`).
 //!
 //! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues with the same
 //! step.
@@ -51,7 +51,7 @@ impl Controller {
         true
     }
 
-    /// Returns true if it made a decision.
+    /// Proposes the next step of a pending change of the members. Returns true if it made a decision.
     pub(super) fn change_members(
         &mut self,
         view: &View<'_>,
@@ -89,7 +89,7 @@ impl Controller {
         if votes && (counts || is_witness) {
             return;
         }
-        // Before that, it would delay decisions and commits.
+        // A member that has not caught up would delay decisions and commits.
         let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else { return };
         let is_absent = view.beat(master).is_some_and(|beat| beat.absent.contains(&id.0));
         let has_data = beat.in_step && !is_absent && lacks_little(view, id, master);
@@ -138,13 +138,13 @@ impl Controller {
                 self.step(view, id, MemberRole::RaftLearner, out)
             }
         } else if id == view.me {
-            // It was elected once more before it learned that it no longer counts.
+            // This node was elected Raft leader once more before it learned that it no longer counts.
             let voters = state.raft_voters().into_iter();
             out.extend(
                 voters.filter(|id| view.is_alive(*id)).map(ControllerAction::LeadRaft).next(),
             );
         } else if state.is_leaving(id) {
-            // It ends when it has learned that it is removed, and that the voters have stored this.
+            // The node exits once it has learned that it is removed, and that the voters have stored this.
             let knows =
                 view.beat(id).is_none_or(|beat| beat.raft_applied >= state.members_changed());
             let alive = state.raft_voters().into_iter().filter(|voter| view.is_alive(*voter));
@@ -167,7 +167,7 @@ impl Controller {
         self.propose(view, Kind::MemberStep(step), out);
     }
 
-    /// The new voters count from the next epoch on, which `master` begins.
+    /// Fences to change the data voters. The new voters count from the next epoch on, which `master` begins.
     fn change_voters(
         &mut self,
         view: &View<'_>,
@@ -188,7 +188,7 @@ impl Controller {
     }
 }
 
-/// Whether the master cannot send what the node lacks, however little that is. As a voter, it would stop all commits.
+/// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.
 fn is_before_damage(view: &View<'_>, id: NodeId, master: NodeId) -> bool {
     let end = |id| Some(view.beat(id)?.position.as_ref()?.tip.as_ref()?.offset);
     let bad = view.beat(master).and_then(eligible::damage);

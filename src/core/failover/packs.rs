@@ -2,12 +2,12 @@
 //! be elected, and when a pack is hopeless.
 //!
 //! An automatic pack is one that an administrator could have asked for as well. So a wrong wall clock causes at worst
-//! one pack too many or too few. The leader measures the time between packs with its monotonic clock, from the moment
-//! when it first saw that the last one had ended. The wall clock only says how long before that moment it may have
+//! one pack too many or too few. The leader measures the time between packs with its monotonic clock, starting when it
+//! first saw that the last pack had ended. The wall clock only says how much earlier than that the pack may have
 //! ended.
 //!
-//! A pack is also the way out if no node can repair damage that holds only garbage. Until it has ended there are no
-//! backups, and no node catches up. So it neither waits for its hours, nor for a second copy.
+//! A pack is also the way out if no node can repair damage that holds only garbage. Until that pack has ended there are
+//! no backups, and no node catches up. So it waits neither for the allowed pack hours nor for a second copy.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ struct ActivePack {
     of: Option<PackId>,
     turns: BTreeMap<NodeId, BuildTurn>,
     majority_ready: Option<Now>,
-    /// Since when no remaining node could build, although too few have.
+    /// Since when no remaining node has been able to build, although too few nodes are ready.
     nobody_left: Option<Now>,
     /// Since when the master, whose base was outvoted, has had no node to hand over to.
     no_transfer_target: Option<Now>,
@@ -221,7 +221,9 @@ impl Controller {
             return true;
         }
         let drained = |transfer_target: NodeId| {
-            let of_this = |beat: &&Beat| beat.pack.as_ref().is_some_and(|it| it.pack == pack.id.0);
+            let of_this = |beat: &&Beat| {
+                beat.pack.as_ref().is_some_and(|progress| progress.pack == pack.id.0)
+            };
             let said = view.beat(master).filter(of_this);
             said.is_some_and(|beat| beat.drained_for == transfer_target.0)
         };
@@ -263,7 +265,7 @@ impl Controller {
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
         if view.state.restoring().is_some() {
-            // What is committed meanwhile is given up, so all hurry. And some may wait for the base of another.
+            // Commits during a restore are discarded, so all build at once. Also, some may wait for another's base.
             for voter in voters.into_iter().filter(|id| waits(view, pack, *id)) {
                 self.give_turn(view, pack, voter, out);
             }
@@ -307,7 +309,7 @@ impl Controller {
 
     // ---- the next pack ----
 
-    /// Starts a pack again that an election cancelled. An automatic one only starts again within its hours.
+    /// Restarts a pack that an election cancelled. An automatic pack restarts only within the allowed pack hours.
     fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<ControllerAction>) {
         let hours = Settings::of(view.state).hours;
         let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
@@ -339,7 +341,7 @@ impl Controller {
         }
     }
 
-    /// The condition that asks for a pack now, by the master's heartbeat.
+    /// The reason why an automatic pack is due now, according to the master's heartbeat.
     fn cause(&self, view: &View<'_>, settings: &Settings) -> Option<String> {
         if self.is_urgent(view) {
             return Some("damaged garbage that no node can repair".to_owned());
@@ -354,7 +356,7 @@ impl Controller {
         (most != 0 && tail >= most).then(|| format!("{tail} bytes since the last pack >= {most}"))
     }
 
-    /// Whether a pack would remove damage. A node that has just returned gets a moment to repair it instead.
+    /// Whether a pack is needed to remove damage. A node that has just returned gets a short time to repair it instead.
     fn is_urgent(&self, view: &View<'_>) -> bool {
         self.packs
             .damaged
@@ -365,7 +367,7 @@ impl Controller {
         self.opened.is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
-    /// Whether enough time has passed since the last pack. After a failed one it takes longer.
+    /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
     fn has_rested(&self, view: &View<'_>) -> bool {
         let Some((rested, seen)) = self.packs.rested else { return false };
         if rested.since_wall_us == 0 {
@@ -395,8 +397,8 @@ fn damage_of_master(view: &View<'_>) -> Option<DamageContent> {
     damage_of(view, view.state.master()?.0)
 }
 
-/// Whether the master has damage that holds only garbage, and a majority can build in spite of theirs. If only other
-/// nodes are damaged, the master repairs them.
+/// Whether the master has damage that holds only garbage, and a majority can build in spite of their own damage. If
+/// only other nodes are damaged, the master repairs them.
 fn removes_damage(view: &View<'_>) -> bool {
     if damage_of_master(view) != Some(DamageContent::Garbage) {
         return false;
@@ -408,7 +410,7 @@ fn removes_damage(view: &View<'_>) -> bool {
     voters.iter().filter(can_build).count() >= majority(voters.len())
 }
 
-/// Refuses a pack past damage that would wait forever for nodes of an older version.
+/// Refuses a pack of damaged files if it would wait forever for nodes whose older version cannot skip damage.
 fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
     let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
@@ -425,7 +427,7 @@ fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The reason to cancel a pack that no longer can get a majority, or the master.
+/// The reason to cancel a pack whose build has failed on the master, or on so many nodes that no majority is left.
 fn too_many_failed(view: &View<'_>, pack: &Pack) -> Option<String> {
     let (master, _) = view.state.master().expect("a master is open");
     let voters = view.state.voters();
@@ -527,9 +529,9 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     let in_step =
         |id: &&NodeId| view.is_alive(**id) && view.beat(**id).is_some_and(|beat| beat.in_step);
     let healthy = voters.iter().filter(in_step).count();
-    // No other build would show a wrong base, and the pack would delay the second copy (simulator: rescue, seed 23).
-    let is_awaited = |it: &&Member| {
-        it.role == Role::Voter && !voters.contains(&it.id) && !state.is_leaving(it.id)
+    // No other build would reveal a wrong base, and the pack would delay the second copy.
+    let is_awaited = |member: &&Member| {
+        member.role == Role::Voter && !voters.contains(&member.id) && !state.is_leaving(member.id)
     };
     // If the master's file is damaged, there may be no second copy without a pack.
     let is_sound = matches!(damage_of_master(view), None | Some(DamageContent::NotExamined));

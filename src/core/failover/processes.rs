@@ -1,7 +1,7 @@
-//! Tells the heartbeats of a peer's new process from late ones of a process that has ended.
+//! Distinguishes the heartbeats of a peer's new process from late heartbeats of a process that has exited.
 //!
 //! Each process has a random boot, so boots have no order. Some heartbeats prove that their process is the later one.
-//! Where the order is in doubt, time decides: a running process keeps sending, and an ended one does not.
+//! Where the order is in doubt, time decides: a running process keeps sending, and an exited process does not.
 
 use std::collections::VecDeque;
 
@@ -19,11 +19,11 @@ const REPLACED_MAX: usize = 8;
 pub struct Processes {
     believed: Option<u64>,
     replaced: VecDeque<u64>,
-    /// The process of the last heartbeat that has arrived, whether that was believed or not.
+    /// The process of the last heartbeat that has arrived, whether that heartbeat was accepted or not.
     newest: Option<HeartbeatRun>,
 }
 
-/// Heartbeats of one process, without one of another process in between.
+/// An uninterrupted series of heartbeats from one process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct HeartbeatRun {
     boot: u64,
@@ -56,8 +56,8 @@ impl Processes {
     }
 }
 
-/// Whether a heartbeat of another process than the one that was elected in `epoch` is certainly of a later process. No
-/// earlier one can have a transaction of that epoch, or know of a later epoch.
+/// Whether a heartbeat that is not from the process elected in `epoch` is certainly from a later process. No earlier
+/// process can have a transaction of that epoch, or know of a later epoch.
 pub fn succeeds_master(beat: &Beat, epoch: Epoch) -> bool {
     let tip = beat.position.as_ref().and_then(|position| position.tip.as_ref());
     beat.promised > epoch.0 || tip.is_some_and(|tip| tip.epoch >= epoch.0)

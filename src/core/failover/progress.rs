@@ -12,9 +12,9 @@ use crate::policy::eligible::{is_meant_to_lead, is_ready};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Now};
 
-/// A promote fences when its target lacks at most this many bytes of the master's file on its disk.
+/// A promote fences when its target is missing at most this many bytes of the master's file on its disk.
 pub const PROMOTE_LACKS_BYTES: u64 = 1 << 20;
-/// The same limit as a number of transactions.
+/// A promote fences only when its target is also missing at most this many transactions.
 pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
 
 /// How far something has come, and when it last made progress.
@@ -49,7 +49,7 @@ impl OpeningProgress {
         OpeningProgress { epoch, since: now, moved: Progress { bytes: 0, at: now } }
     }
 
-    /// Why another master must be elected; None if this one may continue.
+    /// Why another master must be elected; None if the elected master may continue.
     pub(super) fn stuck(&mut self, view: &View<'_>, master: NodeId) -> Option<String> {
         let patience_ms = view.timing.open_timeout_ms;
         let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
@@ -119,14 +119,14 @@ pub(super) struct Promotion {
 /// What the leader must do for a promote now.
 #[derive(Debug, PartialEq)]
 pub(super) enum PromoteStep {
-    /// The target lacks little: fence.
+    /// The target has nearly caught up: fence.
     Fence,
     /// The target has started to catch up. Returned once, so that it is logged once.
     BeginsToWait {
         lacks_bytes: u64,
     },
     Waits,
-    /// Returned once as well.
+    /// The promote was just cancelled. Returned once, so that it is logged once.
     Cancelled {
         why: String,
     },
@@ -134,7 +134,7 @@ pub(super) enum PromoteStep {
     Over,
 }
 
-/// How much of the master's file the target lacks.
+/// How much of the master's file the target is missing.
 struct Distance {
     lacks_bytes: u64,
     lacks_transactions: u64,
@@ -157,7 +157,7 @@ impl Promotion {
         }
     }
 
-    /// Called while `master` is open.
+    /// Decides the next step of the promote. Called while `master` is open.
     pub(super) fn step(&mut self, view: &View<'_>, master: NodeId) -> PromoteStep {
         if self.called_off.is_some() {
             return PromoteStep::Over;
@@ -206,7 +206,7 @@ impl Distance {
             && self.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
     }
 
-    /// None if unknown, or if the target has another generation.
+    /// The target's distance from the master; None if unknown, or if the target has another generation.
     fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<Distance> {
         let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
         let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
@@ -223,7 +223,7 @@ impl Distance {
     }
 }
 
-/// Whether clients would hardly notice it if an election waited for this slave, which must be in step.
+/// Whether clients would hardly notice it if an election waited for this slave, which must be in sync.
 pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bool {
     Distance::of(view, slave, master).is_none_or(|distance| distance.is_small())
 }

@@ -35,7 +35,7 @@ pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), R
         .into());
     }
     let beat = view.beat(target).expect("alive nodes have said something");
-    // No election would choose it, so a forced one would only make clients wait.
+    // No election would choose this node, so a forced election would only make clients wait.
     if force && member.role == Role::Voter && !member.may_be_master {
         let name = &member.name;
         return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());

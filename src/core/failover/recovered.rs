@@ -13,7 +13,7 @@ use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::types::NodeId;
 
 impl Controller {
-    /// Returns true if it made a decision.
+    /// Fences if a recovered node waits for a new epoch. Returns true if it made a decision.
     pub(super) fn let_recovered_count(
         &mut self,
         view: &View<'_>,
@@ -26,10 +26,10 @@ impl Controller {
             let Some(beat) = beat.filter(|beat| beat.awaits_epoch == epoch) else { return false };
             self.recovered.take(*id, beat.boot, RECOVER_ELECTION_EVERY_MS, view)
         };
-        let Some(node) = view.state.data_members().map(|it| it.id).find(is_due) else {
+        let Some(node) = view.state.data_members().map(|member| member.id).find(is_due) else {
             return false;
         };
-        // The other reason has the same effect, and every version knows it.
+        // `NotOpened` has the same effect as `Recover`, and every version knows it.
         let known = |id| view.beat(id).map(|beat| beat.command_level);
         let reason = match view.state.member_below(RECOVER_LEVEL, known) {
             None => Reason::Recover,

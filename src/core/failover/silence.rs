@@ -6,10 +6,10 @@
 //! late they come, and how late its own timer is. The limit is a multiple of the worst recent delay, so it widens at once when
 //! a machine or the network stalls, and narrows again after some calm minutes.
 //!
-//! Without enough pulses to judge by, or with great delays, no node is overdue, and only `silence_ms` applies. Pulses never
-//! count against that limit, so a core that hangs is noticed as well.
+//! Without enough pulses to measure, or with great delays, no node is overdue, and only `silence_ms` applies. Pulses
+//! never count against that limit, so a core that hangs is noticed as well.
 //!
-//! The master is judged sooner by `watch`, if it answers questions.
+//! `watch` detects a silent master sooner, if that master is known to answer questions.
 //!
 //! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and safety does
 //! not: a needless election only makes clients wait. With durability `local` it could lose commits, so no node is overdue then.
@@ -64,7 +64,7 @@ pub struct Pulses {
 }
 
 impl Pulses {
-    /// The first pulse has arrived.
+    /// Starts the measurement when the first pulse arrives.
     pub fn new(now: Now) -> Pulses {
         Pulses {
             first: now,
@@ -74,7 +74,7 @@ impl Pulses {
         }
     }
 
-    /// `after_ms`: the interval that the sender has meant, if it says so.
+    /// Records a pulse. `after_ms` is the interval that the sender intended, or 0 if it does not report that.
     pub fn on_pulse(&mut self, after_ms: u64, now: Now) {
         self.delays.note(self.late_ms(now), now);
         if after_ms > 0 {
@@ -85,12 +85,12 @@ impl Pulses {
         self.last = now;
     }
 
-    /// The answer to a question has taken so long.
+    /// Records how long the answer to a question has taken.
     pub fn on_answer(&mut self, took_ms: u64, now: Now) {
         self.recent.iter_mut().for_each(|recent| recent.note(took_ms, now));
     }
 
-    /// None if the peer is not to be judged by questions. `heard`: when its last other message arrived.
+    /// The peer's activity for `watch`; None if `watch` does not apply. `heard`: when its last other message arrived.
     pub fn for_watch(&self, heard: Now, timing: &Timing) -> Option<PeerActivity> {
         let recent = self.recent.as_ref().filter(|_| self.are_enough(timing))?;
         let last = if heard.mono_us > self.last.mono_us { heard } else { self.last };

@@ -16,7 +16,7 @@ use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::{Durability, majority};
 use crate::types::{Epoch, NodeId, Now};
 
-/// The pause before each further election, while they do not help. The last one repeats.
+/// The pause before each further election, as long as elections do not help. The last pause repeats.
 const BACKOFF_MS: [u64; 5] = [0, 15_000, 60_000, 120_000, 300_000];
 /// An election has helped if its master has exchanged data with a majority for this long. A later stall is a new fault.
 const HELPED_MS: u64 = 2000;
@@ -24,7 +24,7 @@ const HELPED_MS: u64 = 2000;
 /// What the Raft leader remembers about stalls.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stalls {
-    /// The elections since the last one that has helped: their number, and the epoch that the last one ended, with its time.
+    /// The elections since the last one that helped: their count, the epoch that the newest of them ended, and its time.
     elections: Option<(usize, Epoch, Now)>,
     /// Since when the master of this epoch has worked beyond doubt.
     works_since: Option<(Epoch, Now)>,
@@ -57,7 +57,7 @@ impl Stalls {
 }
 
 impl Controller {
-    /// Returns true if it made a decision.
+    /// Fences if the master is cut off and another voter could work. Returns true if it made a decision.
     pub(super) fn replace_stalled(
         &mut self,
         view: &View<'_>,
@@ -146,8 +146,8 @@ pub(super) fn left_out(view: &View<'_>, fence: &Fencing) -> Vec<NodeId> {
     if are_enough && !mutants::broken(Mutant::CutOffElectedAgain) { cut_off } else { Vec::new() }
 }
 
-/// Whether a master beside a witness must not continue without this slave yet. If data does not flow between the two, the
-/// master may be the one that is cut off, which only its link to the witness shows.
+/// Whether, in a cluster with a witness, the master must not drop this slave yet. If data does not flow between the
+/// two, the master may be the one that is cut off, which only its link to the witness shows.
 pub(super) fn is_fault_unclear(view: &View<'_>, master: NodeId, slave: NodeId) -> bool {
     let (links, voters) = (view.links(), view.state.voters());
     let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));

@@ -15,7 +15,7 @@ pub struct Timing {
     pub silence_ms: u64,
     /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`). None: never.
     pub silence_adapts_after_ms: Option<u64>,
-    /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`). None: progress is not judged, as in 0.3.0.
+    /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`). None: no detection.
     pub stall_ms: Option<u64>,
     /// Length of a Raft tick.
     pub raft_tick_ms: u64,
@@ -24,7 +24,7 @@ pub struct Timing {
     pub raft_election_ticks: u64,
     /// An elected master that has transferred almost nothing for this long and is not open is replaced.
     pub open_timeout_ms: u64,
-    /// "Almost nothing" means fewer bytes per second than this.
+    /// A transfer rate below this counts as "almost nothing" for `open_timeout_ms`.
     pub opening_bytes_per_s_min: u64,
     /// A disk that writes fewer bytes per second than this is considered stuck.
     pub disk_bytes_per_s_min: u64,

@@ -66,8 +66,8 @@ impl View<'_> {
         !maintenance.is_drained(id) && !maintenance.is_paused(id)
     }
 
-    /// The heir, which takes over from a master that continues until then: the best of the voters that are in step
-    /// and may be master.
+    /// The transfer target, which takes over from a master that continues until then: the best of the voters that are
+    /// in sync and may be master.
     pub(super) fn best_in_step(
         &self,
         master: NodeId,

@@ -1,13 +1,14 @@
 //! Finds a silent master *overdue* within some tens of milliseconds, by asking it.
 //!
-//! An election takes a few milliseconds, and costs no client an error. So it is cheaper to hold one in vain than to wait until the master
-//! is certainly gone. A master that has just worked for clients is asked after a short silence, an idle one when its pulse is missing.
-//! Its core answers, and if that is busy, its next pulse does. It is overdue after two questions in vain. A question counts only if this
-//! node has woken on time to look for the answer, since all others seem silent to a node that stalls.
+//! An election takes a few milliseconds, and costs no client an error. So a needless election is cheaper than waiting
+//! until the master is certainly gone. A master that has just worked for clients is asked after a short silence, an
+//! idle master when its pulse is missing. The master's core answers or, if the core is busy, its next pulse does. The
+//! master is overdue after two unanswered questions. A question counts only if this node has woken on time to look for
+//! the answer, since all others seem silent to a node that stalls.
 //!
-//! The time for the answers grows with the round trip and the delays of the last seconds, and with each needless election: one after
-//! which the master was back at once. A long stall changes nothing, since that election has saved time. An election also cancels a
-//! pack, so during one only `silence` judges.
+//! The timeout for answers grows with the round trip and the delays of the last seconds, and with each needless
+//! election: one after which the master was back at once. A long stall changes nothing, since that election has saved
+//! time. An election also cancels a pack, so during a pack only `silence` applies.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,14 +20,14 @@ use crate::types::{NodeId, Now};
 const BUSY_SILENCE_MS: u64 = 15;
 const IDLE_SILENCE_MS: u64 = PULSE_EVERY_MS + 10;
 const QUESTIONS: u64 = 2;
-/// The time for each answer is at least this, and this many times the worst recent delay.
+/// The timeout for each answer is at least this, and at least `MARGIN` times the worst recent delay.
 const ANSWER_MS_MIN: u64 = 20;
 const MARGIN: u64 = 2;
 /// The round trip is measured this often.
 const MEASURE_EVERY_MS: u64 = 1000;
-/// The first needless election adds about what it has cost. Each further one doubles that.
+/// The first needless election adds this to the limit, about what it has cost. Each further one doubles the addition.
 const ELECTION_MS: u64 = 10;
-/// The addition is halved after this time without one.
+/// The addition is halved after this time without a needless election.
 const HALF_LIFE_MS: u64 = 1_800_000;
 
 /// What has arrived from a peer.
@@ -57,7 +58,7 @@ pub struct Watch {
 struct Master {
     id: NodeId,
     is_busy: bool,
-    /// Questions in the present silence that were in vain, and when the last one was sent.
+    /// Number of unanswered questions in the present silence, and when the last one was sent.
     suspicion: Option<(u64, Now)>,
     /// The oldest question without an answer.
     asked: Option<Now>,
@@ -69,13 +70,13 @@ struct Master {
 #[derive(Debug, Serialize, Deserialize)]
 struct Verdict {
     id: NodeId,
-    /// If it is back before this time, an election was needless.
+    /// If the master is back before this time, an election was needless.
     soon_us: u64,
     is_back: bool,
 }
 
 impl Watch {
-    /// The master, if it is another node and no election is in progress.
+    /// Sets the master to watch; None unless it is another node and no election is in progress.
     pub fn set_master(&mut self, id: Option<NodeId>, now: Now) {
         self.due_us = None;
         if self.master.as_ref().map(|master| master.id) != id {
@@ -100,7 +101,7 @@ impl Watch {
         self.master.as_mut().filter(|master| master.id == id)
     }
 
-    /// Anything has arrived from this peer.
+    /// Records that anything at all has arrived from this peer.
     pub fn on_sign(&mut self, id: NodeId, now: Now) {
         self.master(id).into_iter().for_each(|master| master.suspicion = None);
         if let Some(verdict) = self.verdict.as_mut().filter(|verdict| verdict.id == id) {
@@ -112,7 +113,7 @@ impl Watch {
         self.master(id).into_iter().for_each(|master| master.is_busy = true);
     }
 
-    /// Returns how many milliseconds the answer has taken.
+    /// Records an answer of the master. Returns how many milliseconds it has taken.
     pub fn on_answer(&mut self, id: NodeId, now: Now) -> Option<u64> {
         let master = self.master(id)?;
         let asked = master.asked.take()?;
@@ -120,7 +121,8 @@ impl Watch {
         Some(now.since_ms(asked))
     }
 
-    /// To be called after `set_master`, unless the master is overdue already. No limit reaches `silence_ms`.
+    /// Decides whether to ask the master or to declare it overdue. To be called after `set_master`, unless the master
+    /// is overdue already. No limit reaches `silence_ms`.
     pub fn look(&mut self, signs: PeerActivity, silence_ms: u64, now: Now) -> Option<WatchAction> {
         let added_ms = self.added_ms(now);
         let master = self.master.as_mut()?;

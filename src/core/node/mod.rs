@@ -3,7 +3,7 @@
 //! Nothing here reads a clock, opens a socket, starts a thread or draws a random number. The core uses the disk only
 //! through the trait of `storage`, and after its start it only reads. So the simulator runs this same code.
 //!
-//! `Core` (`router`) delivers each input to those of the `handlers` that handle it. They share the `state`. `start`
+//! `Core` (`router`) delivers each input to the `handlers` that it concerns. The handlers share the `state`. `start`
 //! creates a core from a data directory.
 
 mod handlers;

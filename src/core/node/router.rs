@@ -1,7 +1,7 @@
-//! The router delivers every input to the machine that handles it, and every event of a machine to those that it
+//! The router delivers every input to its handler, and every event that a handler emits to the handlers that it
 //! concerns.
 //!
-//! It decides nothing. If several machines must act in a certain order, that order is defined here and nowhere else.
+//! If several handlers must act in a certain order, that order is defined here and nowhere else.
 
 mod flips;
 pub(super) mod heartbeat;
@@ -46,14 +46,14 @@ use crate::storage::task::TaskDone;
 use crate::types::{Epoch, Generation, LinkId, NodeId, Now};
 use crate::work::{self, Work};
 
-/// How often every machine is asked in a step. What is possible after that is done in the next step, so that each one ends.
+/// Greatest number of polls of each handler in one step. Remaining work is left to the next step, so that steps end.
 const PASSES_MAX: usize = 8;
 
-/// One node. See the module `core`.
+/// One node: its handlers and their shared state. See the module `node`.
 #[derive(Serialize, Deserialize)]
 pub struct Core {
     pub(super) cx: Context,
-    /// The last step has left something over.
+    /// Work remains from the last step, so the next step is due at once.
     pub(super) has_more_work: bool,
     /// The work of the last step.
     pub(super) work: Work,
@@ -73,12 +73,12 @@ pub struct Core {
 }
 
 impl Core {
-    /// Call it before the first step with the last time that the previous process has believed.
+    /// Sets the last time that the previous process accepted as plausible. Call this before the first step.
     pub fn remember_believed_time(&mut self, believed_us: u64) {
         self.cx.clock.remember_believed(believed_us);
     }
 
-    /// Whether its serialized form would have everything that a replay needs.
+    /// Whether the core's serialized form would contain everything that a replay needs.
     pub(crate) fn can_be_recorded(&self) -> bool {
         self.cx.raft.driver().is_at_rest()
     }
@@ -92,7 +92,7 @@ impl Core {
         self.step_in_round(now, input, Poll::Now, out);
     }
 
-    /// The same for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
+    /// Like `step`, for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
     pub fn step_in_round(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
         self.work = Work::default();
         if self.cx.is_exited() {
@@ -199,12 +199,12 @@ impl Core {
         timers::next_due_us(self)
     }
 
-    /// The setting, as this node has applied it.
+    /// The setting `durability`, as this node has applied it.
     pub fn durability(&self) -> Durability {
         self.cx.settings.durability
     }
 
-    /// What an administrator's request acts on, as this node knows it now.
+    /// The state that an administrator's request acts on, as this node knows it now.
     pub fn seen(&self, message: &AdminRequest) -> Seen {
         admin::seen(message, &self.cx)
     }
@@ -214,7 +214,7 @@ impl Core {
         self.cx.file.generation()
     }
 
-    /// Lets every machine continue that can: first the state, then data, then clients, and at the end the messages to
+    /// Polls every handler: first those for the replicated state, then data, then clients, and last the messages to
     /// other nodes.
     fn poll(&mut self) {
         const POLLS: [fn(&mut Core); 24] = [
@@ -272,7 +272,7 @@ impl Core {
         self.file_checker.poll_file_check(&mut self.cx);
         self.poll_heartbeats();
         stop::poll_stop(&mut self.cx);
-        // Nothing is left over for the next step.
+        // No event is left for the next step.
         self.on_events();
         local_file::assert_frontiers(&self.cx);
     }
@@ -285,7 +285,7 @@ impl Core {
         }
     }
 
-    /// Delivers the events that the machines have emitted.
+    /// Delivers the events that the handlers have emitted.
     pub(super) fn on_events(&mut self) {
         while let Some(event) = self.cx.next_event() {
             let cx = &mut self.cx;
@@ -564,10 +564,12 @@ impl Core {
             ApplyOutcome::Changed => {
                 self.on_control_changed(&before);
                 match &command.kind {
-                    Some(CommandKind::Barrier(it)) => self.role.on_barrier(it, &mut self.cx),
-                    Some(CommandKind::Rejoin(it)) => self.cx.voter.on_rejoin(it),
-                    Some(CommandKind::LossAccepted(it)) => {
-                        members::on_loss_accepted(it, &mut self.cx)
+                    Some(CommandKind::Barrier(barrier)) => {
+                        self.role.on_barrier(barrier, &mut self.cx)
+                    }
+                    Some(CommandKind::Rejoin(rejoin)) => self.cx.voter.on_rejoin(rejoin),
+                    Some(CommandKind::LossAccepted(accepted)) => {
+                        members::on_loss_accepted(accepted, &mut self.cx)
                     }
                     _ => {}
                 }
@@ -595,7 +597,8 @@ impl Core {
         self.generations.on_pack_changed(&mut self.cx);
     }
 
-    /// `known`: the epoch of the election that this node has already acted upon.
+    /// Acts on the election phase in the replicated state: promises its epoch, or takes this node's role. `known`: the
+    /// epoch of the election that this node has already acted upon.
     pub(super) fn adopt_phase(&mut self, known: Option<Epoch>) {
         if self.cx.voter.is_unproved() {
             return;

@@ -73,9 +73,9 @@ use crate::work::Work;
 const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last ran. No \
     object is lost: current.durus is a Durus file, which stock Durus opens";
 
-/// How many of the newest transactions are read again, to recognise repeated commits.
+/// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
-/// How many bytes of them are read at most.
+/// How many bytes of these transactions are read at most.
 const REMEMBER_BYTES: u64 = 256 << 20;
 
 mod by_index;
@@ -101,9 +101,9 @@ pub enum StartError {
     /// The data file cannot be used.
     #[error("{name}: {error}")]
     Shelf {
-        /// Its name in the data directory.
+        /// The file's name in the data directory.
         name: String,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         error: ShelfError,
     },
     /// This file is missing, although the directory has had data.
@@ -146,7 +146,7 @@ impl StartError {
     }
 }
 
-/// Reads and verifies everything. This blocks while the disk works. All repairs are durable when it returns.
+/// Reads and verifies the data directory, and creates the core. Blocks on the disk. All repairs are durable on return.
 pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
     start_with(setup, None, Box::new(Sha1::new()), now)
 }
@@ -179,7 +179,7 @@ pub fn start_with(
     let members = members(&setup)?;
     let now_members = match &recovered.snapshot {
         None => members.len(),
-        Some(snapshot) => State::decode(&snapshot.data).map_or(1, |it| it.members().count()),
+        Some(snapshot) => State::decode(&snapshot.data).map_or(1, |state| state.members().count()),
     };
     let others = now_members > 1;
     let marked = disk.exists(REJOINING)?;
@@ -189,7 +189,7 @@ pub fn start_with(
     }
     let (raft_log, recovered) = match lost.raft_log.take_if(|_| others) {
         Some(why) => {
-            // What is there already was created in place of a lost one.
+            // If the marker exists, the log on the disk was itself created in place of a lost one.
             let keep = !marked || outdated;
             begin_raft_log_anew(&disk, marked, keep, &why, &log)?
         }
@@ -256,11 +256,11 @@ pub fn start_with(
     let quarantined = quarantine_at_start(&*disk, &lost, others)?;
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
     let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
-    if let Some(it) = &quarantined {
+    if let Some(quarantine) = &quarantined {
         if others {
-            slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &it.why)
+            slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &quarantine.why)
         } else {
-            slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &it.why)
+            slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &quarantine.why)
         }
     } else if !lost.promise && !disk.exists(promise::NAME)? {
         promise::write(&*disk, Epoch(0))?;
@@ -269,7 +269,7 @@ pub fn start_with(
     let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
     // The number is different on every node, so that two of them rarely campaign at the same time.
     let election_ticks = setup.timing.raft_election_ticks as usize + 3 * rank;
-    // A disk that has never promised anything cannot have forgotten anything, and a node alone has no others to ask.
+    // A disk that has never promised anything cannot have forgotten anything, and a single node has no others to ask.
     let blank = recovered.fresh && promised == Epoch(0);
     let amnesia_check =
         ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
@@ -341,14 +341,14 @@ pub fn start_with(
     Ok((core, raft_log))
 }
 
-/// The file of a core that has ended, if it is exactly as its start has verified it, and no job can still be at work. This is so when a
-/// node finds at its start that its disk is an older copy.
+/// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
+/// using it. That is the case when a node finds at its start that its disk is an older copy.
 pub fn untouched_file(core: Core) -> Option<Shelf> {
     core.cx.file.into_untouched().filter(|_| core.cx.jobs.has_begun_none())
 }
 
-/// After this, the whole file counts as durable. `ended` is the note of the previous process, if everything was durable
-/// at its end.
+/// Rewrites and syncs what may not be on the disk, so that the whole file counts as durable. `ended`: the sync marker
+/// of the previous process, if everything was durable when it exited.
 fn write_again(
     disk: &dyn Disk,
     shelf: &Shelf,
@@ -363,7 +363,7 @@ fn write_again(
     } else {
         let from = synced::noted(disk, generation)?.min(end);
         if !shelf.is_blank() {
-            // A file that was put here by hand has no note, although nothing has crashed.
+            // A file that was put here by hand has no sync marker, although nothing has crashed.
             if from == 0 {
                 slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
             } else if from < end {
@@ -378,8 +378,8 @@ fn write_again(
     disk.sync_dir()
 }
 
-/// The mark comes first: a new log must never be taken for one that remembers what this node has voted for. With `keep`, what is
-/// there is kept for administrators.
+/// Creates an empty Raft log. The marker file is written first: a new log must never be mistaken for one that remembers
+/// this node's votes. With `keep`, the existing log files are kept for administrators.
 fn begin_raft_log_anew(
     disk: &Arc<dyn Disk>,
     marked: bool,
@@ -396,7 +396,8 @@ fn begin_raft_log_anew(
     Ok(RaftLog::anew(disk.clone(), keep)?)
 }
 
-/// The disk is an older copy of itself, and its Raft log is put aside (`voter::outdated`). With the mark, the reason is gone, too.
+/// Removes the promise and the rollback markers of a disk that is an older copy of itself, and whose Raft log was set
+/// aside (`voter::outdated`).
 fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
     for name in [promise::NAME, CONFIRMED, AMNESIAC] {
         if disk.exists(name)? {
@@ -407,9 +408,9 @@ fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
     Ok(())
 }
 
-/// What is missing, but existed before.
+/// The files that are missing, but existed before.
 struct MissingFiles {
-    /// What has happened to it, as the end of a sentence.
+    /// What has happened to the Raft log, as the end of a sentence.
     raft_log: Option<String>,
     promise: bool,
 }
@@ -424,8 +425,8 @@ fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     Ok(MissingFiles { raft_log, promise: born && !promised })
 }
 
-/// Returns the loss, unless it is restored. If the file has the bound again, because it was put back or repaired, it
-/// also has everything that was acknowledged before the loss. The same holds for the end of a `restored` file.
+/// Returns the loss, unless it was made good. A file that has the bound again, because it was put back or repaired, has
+/// everything that was acknowledged before the loss. The same holds for `restored`, the end of a reconstructed file.
 fn still_lost(
     disk: &dyn Disk,
     shelf: &Shelf,
@@ -441,7 +442,7 @@ fn still_lost(
     Ok(None)
 }
 
-/// Why this node takes no part; None if it does.
+/// Why this node starts in quarantine; None if it does not.
 fn quarantine_at_start(
     disk: &dyn Disk,
     lost: &MissingFiles,

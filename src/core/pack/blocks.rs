@@ -98,11 +98,11 @@ impl Blocks {
     }
 }
 
-/// Makes the list from consecutive bytes of a base.
+/// Computes the list of block hashes from consecutive bytes of a base.
 pub struct Lister {
     block_bytes: u64,
     done: u64,
-    /// For the last block, which is not complete yet.
+    /// The running hash of the last block, which is not complete yet.
     sha: Sha1,
     hashes: Vec<Hash>,
 }
@@ -182,7 +182,7 @@ impl Parts {
         Ok(self.next() == self.count)
     }
 
-    /// To be called when `take` has returned true.
+    /// Returns the complete list. To be called when `take` has returned true.
     pub fn whole(self) -> Blocks {
         let Parts { base_len, block_bytes, hashes, .. } = self;
         Blocks { base_len, block_bytes, hashes }
@@ -191,7 +191,7 @@ impl Parts {
 
 // ---- jobs ----
 
-/// Makes the list of the first `base_len` bytes of a file.
+/// The job that computes the block hashes of the first `base_len` bytes of a file.
 pub struct List {
     name: String,
     base_len: u64,

@@ -46,14 +46,14 @@ pub struct Build {
     stage: BuildStage,
 }
 
-/// What makes a build that of a restore.
+/// The extra parameters of a build for a restore.
 #[derive(Clone, Copy)]
 pub struct EarlierState {
     /// The transaction after which the objects are taken, and its chain. None: the end of a file of any history.
     pub state: Option<(Seq, Chain)>,
     /// The transaction of the present file after which the new one continues.
     pub cut: Tip,
-    /// Its time.
+    /// The time of the transaction at `cut`.
     pub time_us: u64,
 }
 
@@ -85,7 +85,7 @@ enum BuildStage {
 struct Hashes {
     whole: Sha1,
     blocks: Option<Lister>,
-    /// What `whole` must be, by the second pass of a restore.
+    /// The value that `whole` must have, as computed by the second pass of a restore.
     wanted: Option<Chain>,
 }
 
@@ -97,7 +97,7 @@ struct Base {
     kept: Option<RoaringTreemap>,
     removed: RoaringTreemap,
     out: Output,
-    /// The places of the objects in the new file.
+    /// The offsets of the objects in the new file.
     index: OidMap,
 }
 
@@ -108,12 +108,12 @@ impl Build {
         Build { generation, to, block_bytes: None, read: 0, has_seal: true, past: None, stage }
     }
 
-    /// Builds the base of a restore: what the root reaches in an earlier state, which `file` has.
+    /// Builds the base of a restore: the objects that the root reaches in an earlier state of `file`.
     pub fn restore(file: String, generation: Generation, past: EarlierState, to: String) -> Build {
         Build { generation, past: Some(past), ..Build::whole(file, to) }
     }
 
-    /// Goes around damaged blocks. The detour must be valid at P.
+    /// Makes the build skip damaged blocks. The damage map must be valid at P.
     pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Build {
         match self.stage {
             BuildStage::Mark(mark) => {
@@ -142,7 +142,7 @@ impl Build {
         }
     }
 
-    /// The same as a plain file, byte for byte as stock Durus 4.3 packs. Its base hash is the hash of the whole file.
+    /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole file.
     pub fn plain(file: String, to: String) -> Build {
         Build { has_seal: false, ..Build::whole(file, to) }
     }
@@ -342,7 +342,7 @@ impl Build {
         Ok(900)
     }
 
-    /// The result, or the progress.
+    /// Hashes the next piece of the file. Returns the finished base, or else the progress in permille.
     fn hash(
         &mut self,
         base: Box<Base>,

@@ -39,7 +39,7 @@ pub struct BaseLayout {
 }
 
 impl Objects {
-    /// Reads a file up to its end or up to `moment`. `progress` is called with the bytes read and all bytes.
+    /// Reads a file up to its end or up to `moment`. `progress` is called with the bytes read and the total.
     pub fn of(
         file: Arc<dyn DiskFile>,
         moment: Option<Moment>,
@@ -48,7 +48,7 @@ impl Objects {
         Objects::found_by(Scan::new(file, None)?.at_moment(moment), progress)
     }
 
-    /// The same with a scan that has not begun yet.
+    /// Like `of`, but reads with the given scan, which must not have begun yet.
     pub fn found_by(
         mut scan: Scan,
         progress: &mut dyn FnMut(u64, u64),
@@ -85,7 +85,7 @@ impl Objects {
         }
     }
 
-    /// Writes the records of a base to the places that its map names.
+    /// Writes the records of a base at the offsets that its offset map gives.
     pub fn lay_out(&mut self, map: &OffsetMap, to: &dyn DiskFile) -> Result<BaseLayout, JobError> {
         let start = map.shape().start;
         let places = map.places()?;
@@ -112,7 +112,7 @@ impl Objects {
         Ok(laid)
     }
 
-    /// An object that the root reaches and whose present version is nowhere in `newer`.
+    /// Finds an object that the root reaches and whose present version is nowhere in `newer`.
     pub fn lost_in(&mut self, newer: &Arc<dyn DiskFile>) -> Result<Option<Oid>, JobError> {
         let mut left = self.reachable()?;
         let mut scan = Scan::new(newer.clone(), None)?;

@@ -28,7 +28,7 @@ pub struct MarkResult {
     pub dead: RoaringTreemap,
     /// Length of the kept records, approximately: some are counted as of P.
     pub kept_bytes: u64,
-    /// Only jobs use it. None in a replay, which runs no jobs.
+    /// The file as read so far, which only jobs use. None in a replay, which runs no jobs.
     #[serde(skip)]
     pub(super) history: Option<Box<History>>,
     /// The objects that the root reaches as of P. The next field is the length of their records.
@@ -58,7 +58,7 @@ enum MarkStage {
     Read(Box<History>),
     /// Walks from the root as of P.
     Reach(Box<History>, Walk, Records),
-    /// Reads on to F.
+    /// Continues reading up to F.
     ReadOn(Box<History>, RoaringTreemap),
     /// Walks from the objects that were stored or referred to since P.
     Close(Box<History>, RoaringTreemap, Walk, Records),
@@ -93,7 +93,7 @@ impl Mark {
         }
     }
 
-    /// Goes around damaged blocks. The detour must be valid at P.
+    /// Makes the mark skip damaged blocks. The damage map must be valid at P.
     pub(crate) fn around(self, damage_map: Option<Arc<DamageMap>>) -> Mark {
         Mark { damage_map, ..self }
     }
@@ -225,7 +225,7 @@ impl Mark {
     }
 }
 
-/// One bounded part of a walk; true when the walk is over.
+/// Performs one bounded part of a walk. Returns true when the walk is over.
 fn walk_some(
     history: &History,
     walk: &mut Walk,

@@ -70,12 +70,12 @@ pub enum Job {
     Verify {
         /// The file, and how far it is verified.
         verify: Box<Verify>,
-        /// Keep to the rate of scrubs.
+        /// Whether the rate limit for scrubs applies.
         paced: bool,
     },
     /// Checks bytes against agreed hashes.
     Judge(Box<BlockVerifier>),
-    /// A part of the restoration of a damaged file from other damaged ones.
+    /// One part of the reconstruction of a damaged file from other damaged copies.
     Restore(Box<reconstruct::ReconstructJob>),
     /// Saves the index of a file that is in use.
     Index(Box<IndexWriter>),
@@ -84,9 +84,9 @@ pub enum Job {
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rates {
-    /// For each job except scrubs.
+    /// The limit for each job except scrubs.
     pub jobs: u64,
-    /// For a regular scrub. One that other work waits for counts as a job.
+    /// The limit for a regular scrub. A scrub that other work waits for gets the limit for jobs.
     pub scrub: u64,
 }
 
@@ -104,25 +104,25 @@ pub enum Step {
 /// The result of a job.
 #[derive(Serialize, Deserialize)]
 pub enum JobOutcome {
-    /// Of [`Job::Mark`].
+    /// The result of [`Job::Mark`].
     Marked(MarkResult),
-    /// Of [`Job::Build`].
+    /// The result of [`Job::Build`].
     Built(Built),
-    /// Of [`Job::Open`].
+    /// The result of [`Job::Open`].
     Opened(Box<Opened>),
-    /// Of [`Job::List`].
+    /// The result of [`Job::List`].
     Listed(Blocks),
-    /// Of [`Job::Check`].
+    /// The result of [`Job::Check`].
     Checked(blocks::Checked),
-    /// Of [`Job::Read`].
+    /// The result of [`Job::Read`].
     Read(Bytes),
-    /// Of [`Job::Verify`].
+    /// The result of [`Job::Verify`].
     Verified(VerifySummary),
-    /// Of [`Job::BlockVerifier`].
+    /// The result of [`Job::Judge`].
     Judged(Verification),
-    /// Of [`Job::Restore`].
+    /// The result of [`Job::Restore`].
     Restore(reconstruct::ReconstructOutcome),
-    /// Of [`Job::Index`].
+    /// The result of [`Job::Index`].
     Indexed(Box<IndexSummary>),
 }
 
@@ -179,10 +179,10 @@ pub enum JobError {
     NoSuchSeq {
         /// The file that the job reads.
         name: String,
-        /// That transaction.
+        /// The seq of the missing transaction.
         wanted: Seq,
     },
-    /// A record has other bytes than when the file was verified.
+    /// The bytes of a record have changed since the file was verified.
     #[error(
         "the record of oid {oid} at offset {offset} of {name} has changed since the file was verified"
     )]
@@ -191,10 +191,10 @@ pub enum JobError {
         name: String,
         /// The record's object.
         oid: Oid,
-        /// Its place in the file, in bytes.
+        /// The record's offset in the file, in bytes.
         offset: u64,
     },
-    /// A pack needs a record that is damaged, or that nothing tells from the damage beside it.
+    /// A pack needs a record that is damaged, or that cannot be distinguished from the damage beside it.
     #[error("the newest version of oid {oid} is in a damaged block of {name}, and is still in use")]
     Lost {
         /// The file that the job reads.
@@ -202,12 +202,12 @@ pub enum JobError {
         /// The record's object.
         oid: Oid,
     },
-    /// A pack cannot go around so much damage.
+    /// The file has more damaged blocks than a pack can skip.
     #[error("{blocks} blocks of {name} are damaged, more than a pack can examine")]
     TooDamaged {
         /// The file that the job reads.
         name: String,
-        /// Their number.
+        /// The number of damaged blocks.
         blocks: u64,
     },
     /// The oids are too sparse for an offset map.
@@ -227,7 +227,7 @@ pub enum JobError {
     /// Reading or writing has failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The two passes of a restore have made different bytes of the same records.
+    /// The two passes of a restore have produced different bytes from the same records.
     #[error(
         "two builds of the same state differ, so the disk or memory of this node is probably faulty: check or replace it"
     )]
@@ -235,7 +235,7 @@ pub enum JobError {
 }
 
 impl Job {
-    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `ReconstructOutcome` or an error.
+    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `Step::Done` or an error.
     pub fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         match self {
             Job::Mark(mark) => mark.step(disk),

@@ -9,7 +9,7 @@ use crate::types::Chain;
 
 /// Bytes collected before they are written.
 const WRITE_BYTES: u64 = 1 << 20;
-/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for so many.
+/// Bytes written between two syncs of a base, on a node that also syncs commits. A commit may wait for this much I/O.
 const SYNC_EVERY: u64 = 256 << 10;
 
 /// A file that is written from its beginning to its end.
@@ -52,7 +52,7 @@ impl Output {
         Ok(())
     }
 
-    /// The buffer, with space for a little more.
+    /// The buffer to append to, flushed first if it is full.
     pub fn room(&mut self) -> Result<&mut Vec<u8>, DiskError> {
         if self.buf.len() as u64 >= WRITE_BYTES.min(self.sync_every) {
             self.flush()?;
@@ -60,8 +60,8 @@ impl Output {
         Ok(&mut self.buf)
     }
 
-    /// The records were checked when they were read, and the checksums for reading them back are made from the written
-    /// bytes. A change in between is found by another node's build, or by the second pass of a restore.
+    /// Writes out the buffer. Records were checked when read, and the checksums for reading them back come from the written
+    /// bytes. Corruption in between is found by another node's build, or by the second pass of a restore.
     pub fn flush(&mut self) -> Result<(), DiskError> {
         match &mut self.second_pass {
             Some((hash, _)) => hash.update(&self.buf),
@@ -89,7 +89,7 @@ impl Output {
         self.second_pass.is_some()
     }
 
-    /// After a flush: the hash of the second pass, if there was one. Writing goes on at the end of the file.
+    /// After a flush: returns the hash of the second pass, if there was one. Writing continues at the end of the file.
     pub fn end_second_pass(&mut self) -> Option<Chain> {
         let (hash, end) = self.second_pass.take()?;
         self.at = end;

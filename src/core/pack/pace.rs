@@ -6,7 +6,7 @@
 /// Greatest amount of unused time that counts, in microseconds.
 const SAVED_US_MAX: u64 = 200_000;
 
-/// The bytes of one job, and the time since which they are counted.
+/// The rate limiter of one job: counts the job's bytes since a starting time.
 #[derive(Default)]
 pub struct Pace {
     rate: u64,

@@ -1,4 +1,4 @@
-//! Reads a file up to the end of its damage, for a pack that does without the damaged blocks.
+//! Reads a file up to the end of its damage, for a pack that skips the damaged blocks.
 //!
 //! Undamaged stretches are scanned and verified as always. Where the objects of the other transactions are is known
 //! from the index of the open file (`shelf::DamageMap`). So the result is the index that a scan of the undamaged file
@@ -28,20 +28,20 @@ use crate::types::{Chain, Epoch, Oid, Tip};
 
 /// Greatest number of damaged blocks. They are kept in memory: 64 MiB.
 const BLOCKS_MAX: usize = 16 << 10;
-/// Number of places that a step adds to the index.
+/// Number of object offsets that a step adds to the index.
 const STEP_PLACES: usize = 8 << 10;
-/// In the index, stands for the place of an object of the base whose slot in the offset map is lost.
+/// Placeholder offset in the index for an object of the base whose slot in the offset map is lost.
 const NOWHERE: u64 = 1;
 
-/// The bytes of a file that are damaged, or cannot be told from damaged ones.
+/// The byte ranges of a file that are damaged, or cannot be distinguished from damaged ones.
 #[derive(Clone, Default)]
 pub(super) struct LostRanges {
-    /// Ascending.
+    /// The ranges, in ascending order.
     ranges: Vec<Range<u64>>,
 }
 
 impl LostRanges {
-    /// Whether a byte is lost of the record that begins at `offset` and has at least `len` bytes.
+    /// Whether any byte of the record that begins at `offset` and has at least `len` bytes is lost.
     pub fn touches(&self, offset: u64, len: u64) -> bool {
         let first = self.ranges.partition_point(|range| range.end <= offset);
         offset == NOWHERE || self.ranges.get(first).is_some_and(|range| range.start < offset + len)
@@ -51,7 +51,7 @@ impl LostRanges {
 /// The part of a job that reads up to `DamageMap::last`.
 pub(super) struct DamagedScan {
     damage_map: Arc<DamageMap>,
-    /// Returns the damaged blocks as they are.
+    /// A view of the file that returns the damaged blocks without verifying their checksums.
     file: Arc<dyn DiskFile>,
     stage: Stage,
     lost: LostRanges,
@@ -81,7 +81,7 @@ enum Stage {
         gap: usize,
         valid: Vec<Option<Epoch>>,
     },
-    /// Adds the places that only the open file knows.
+    /// Adds the object offsets that only the index of the open file knows.
     Places {
         done: usize,
     },
@@ -117,7 +117,7 @@ impl DamagedScan {
         self.at
     }
 
-    /// Reads one part. Returns what is lost when all are read.
+    /// Reads one part. Returns the lost ranges once all parts are read.
     pub fn step(&mut self, index: &mut OidMap) -> Result<Option<LostRanges>, JobError> {
         self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
             Stage::Base(scan) => self.base(scan, index)?,
@@ -137,7 +137,7 @@ impl DamagedScan {
         Scan::going_on(self.file.clone(), end, &reached)
     }
 
-    /// One step of a scan that must end with this chain. Returns whether it has.
+    /// Performs one step of a scan that must end with `chain`. Returns whether the scan has ended.
     fn scan_to(
         &mut self,
         scan: &mut Scan,
@@ -208,7 +208,7 @@ impl DamagedScan {
         Ok(Stage::Map { block: block + 1 })
     }
 
-    /// The stage that begins where the base or the gap before this one ends.
+    /// The stage that scans up to `gap`, from the end of the base or of the previous gap.
     fn towards(&self, gap: usize) -> Stage {
         let DamageMap { base, gaps, .. } = &*self.damage_map;
         let Some(next) = gaps.get(gap) else { return Stage::Places { done: 0 } };
@@ -270,7 +270,7 @@ impl DamagedScan {
         Ok(tx.map(|tx| tx.meta.epoch))
     }
 
-    /// Nothing proves these bytes, so those in damaged blocks are lost.
+    /// Records as lost those bytes of the unproved `range` that are in damaged blocks.
     fn lose(&mut self, range: Range<u64>) {
         let damaged =
             blocks_of(range.start, range.end).filter(|at| self.damage_map.blocks.contains(at));
@@ -297,7 +297,7 @@ fn range_of(gap: &Gap, nth: usize) -> Range<u64> {
     gap.ends[..nth].last().copied().unwrap_or(gap.from)..gap.ends[nth]
 }
 
-/// A checked file whose damaged blocks were read once, unchecked. So the bytes that are used are those that were hashed.
+/// A checksummed file whose damaged blocks were read once, unchecked, and kept, so the bytes used are the bytes hashed.
 struct FrozenDamage {
     file: Arc<dyn DiskFile>,
     blocks: BTreeMap<u64, Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Checks whether the bytes of doubtful blocks are the agreed ones.
+//! Checks whether the bytes of suspect blocks are the agreed ones.
 //!
 //! A checksum only says that a block has changed; SHA-1 says what it should be. A check reads a part of a file,
 //! replaces some of its blocks by other bytes, and compares the hashes: chains of transactions, hashes of blocks of a
@@ -114,7 +114,7 @@ pub struct BlockVerifier {
     name: String,
     file: Option<Arc<dyn DiskFile>>,
     items: VecDeque<Item>,
-    /// The doubtful blocks: offset and length. They are read at the beginning.
+    /// The suspect blocks: offset and length. They are read at the beginning.
     ours: BTreeMap<u64, u64>,
     /// Bytes that replace blocks of the file, by offset.
     patches: BTreeMap<u64, Bytes>,
@@ -269,7 +269,7 @@ impl BlockVerifier {
         Ok(bytes)
     }
 
-    /// Reads block by block. Those with a wrong checksum are read once, as they are, and kept.
+    /// Reads block by block. Blocks with a wrong checksum are read once, unchecked, and kept.
     fn find_rot(
         &mut self,
         from: u64,
@@ -299,7 +299,7 @@ impl BlockVerifier {
         Ok(())
     }
 
-    /// Continues only to find other damaged blocks.
+    /// Marks the check as failed, and reads the remaining ranges only to find other damaged blocks.
     fn look_only(&mut self) {
         let rest = Proof { items: std::mem::take(&mut self.items) }.ranges();
         self.items = rest.into_iter().map(|(from, to)| Item::Look { from, to }).collect();

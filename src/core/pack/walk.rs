@@ -14,7 +14,7 @@ use crate::types::{Generation, Oid, Seq, Tip};
 
 /// Bytes read at a time. The next object of a walk is usually near the last one in the file.
 const BLOCK: u64 = 16 << 10;
-/// Number of blocks that are kept, each at the place that the low bits of its number name: 8 MiB.
+/// Number of cached blocks (8 MiB). The low bits of a block's number select its slot.
 const BLOCKS: usize = 512;
 /// A buffer that grew beyond this for a large record is freed after it.
 const LONG_KEEP_MAX: usize = 1 << 20;
@@ -23,13 +23,13 @@ const LONG_KEEP_MAX: usize = 1 << 20;
 pub(super) struct History {
     pub file: Arc<dyn DiskFile>,
     scan: Scan,
-    /// The places of all objects, as of the end of what was read.
+    /// The offsets of all objects, as of the end of what was read.
     pub index: OidMap,
     /// After the first call of `aim`: all oids that were stored or referred to since.
     pub touched: Option<RoaringTreemap>,
     /// The last seq to read. None: all of the file, to which nothing is written. It may be a plain one of stock Durus.
     wanted: Option<Seq>,
-    /// Transactions of stock Durus after the last seal count too.
+    /// Whether transactions that stock Durus wrote after the last seal count too.
     pub takes_foreign: bool,
     /// Reads a damaged file up to where `scan` begins.
     passage: Option<DamagedScan>,
@@ -46,7 +46,7 @@ impl History {
         Ok(History::of(scan, until, None))
     }
 
-    /// For a file with damage before `until`.
+    /// Like `new`, for a file with damage before `until`.
     pub fn around(
         disk: &dyn Disk,
         name: &str,
@@ -64,7 +64,7 @@ impl History {
         History { file, scan, index, touched: None, wanted, takes_foreign: false, passage, lost }
     }
 
-    /// Continues to `until`, in the file as long as it is now, and records all oids that are stored or referred to.
+    /// Extends the read to `until`, using the file's present length, and records all oids stored or referred to.
     pub fn aim(&mut self, until: Seq) -> Result<(), JobError> {
         if self.touched.is_none() || self.wanted != Some(until) {
             self.touched.get_or_insert_default();
@@ -142,7 +142,7 @@ impl History {
     }
 }
 
-/// Records the places of the objects that a scan has found.
+/// Records the offsets of the objects that a scan has found.
 pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
     match found {
         ScanItem::Base { oid, offset } => drop(index.insert(*oid, *offset)),
@@ -160,7 +160,7 @@ pub(super) struct Records {
     file: Arc<dyn DiskFile>,
     end: u64,
     blocks: Vec<Block>,
-    /// A record that is not in a single block.
+    /// The buffer for a record that spans several blocks.
     long: Vec<u8>,
     lost: LostRanges,
     /// Bytes read so far.
@@ -175,7 +175,7 @@ struct Block {
 }
 
 impl Records {
-    /// For the first `end` bytes of a file.
+    /// Creates a reader for the first `end` bytes of a file.
     pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Records {
         let blocks = vec![Block::default(); BLOCKS];
         Records { file, end, blocks, long: Vec::new(), lost: LostRanges::default(), read: 0 }
@@ -228,7 +228,7 @@ impl Records {
         Ok(())
     }
 
-    /// The place of the block in `blocks`, after reading it if necessary.
+    /// The index of the block in `blocks`, after reading it if necessary.
     fn block(&mut self, number: u64) -> Result<usize, JobError> {
         let nth = number as usize % BLOCKS;
         let block = &mut self.blocks[nth];

@@ -17,12 +17,12 @@ pub fn for_pack(file_bytes: u64, garbage_bytes: u64) -> u64 {
     live.saturating_add(live / 4).saturating_add(FREE_BYTES_MIN)
 }
 
-/// The same if the length of the base is known.
+/// Like `for_pack`, for a base whose length is known.
 pub fn for_base(base_bytes: u64) -> u64 {
     for_pack(base_bytes, 0)
 }
 
-/// Free bytes that commits may need before a node has noticed it, and has removed the state from before a restore.
+/// Free bytes that commits may need until a node has noticed a shortage of space and removed the pre-restore state.
 pub fn for_commits(file_bytes: u64) -> u64 {
     FREE_BYTES_MIN + (file_bytes / 4).clamp(FREE_BYTES_MIN, 256 << 20)
 }

@@ -1,10 +1,10 @@
 //! Decides which nodes may become master, and which of several does.
 //!
-//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition by its heartbeat. An election
-//! asks the first, and takes the condition from the node's report, which is newer (`failover::election::Report`). [`electable`] asks the
-//! same for `ctl promote` and the status, and says why not.
+//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition according
+//! to its heartbeat. An election checks the former, and takes the condition from the node's report, which is newer
+//! (`failover::election::Report`). [`electable`] checks the same for `ctl promote` and the status, and gives the reason.
 //!
-//! **The order.** Elections, the choice of an heir for a master that still works, and the status compare nodes as
+//! **The order.** Elections, the choice of a transfer target for a working master, and the status compare nodes as
 //! [`Candidate`]s. The first difference decides:
 //!
 //! 1. the greater position (epoch, then seq), unless [`position_counts`] says that it does not matter;
@@ -15,8 +15,8 @@
 //! 6. the present master;
 //! 7. the lower node number.
 //!
-//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another candidate works. Their reports
-//! count as ever, so the elected node fetches what only they have.
+//! **Passed over.** Drained and paused nodes are the last resort: [`best`] leaves them out while another candidate
+//! works. Their reports still count, so the elected node fetches what only they have.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -68,7 +68,7 @@ pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 #[derive(Clone, Copy)]
 pub struct Applicant {
     pub role: Role,
-    /// It is among the settled voters.
+    /// The member is among the settled voters.
     pub is_counted: bool,
     pub may_be_master: bool,
     /// The cluster has no other member.
@@ -88,7 +88,7 @@ impl Applicant {
     }
 }
 
-/// Whether this member may be elected at all. The state decides, and not what the node knows of it, since the node may be behind.
+/// Whether this member may be elected at all. The replicated state decides, not the member's own view, which may lag.
 pub fn is_meant_to_lead(state: &State, id: NodeId) -> bool {
     state.member(id).is_some_and(|member| member.may_be_master)
 }
@@ -107,7 +107,7 @@ pub fn eligible(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
     if beat.failing.is_empty() { Ok(()) } else { Err(Ineligible::Failing(beat.failing.clone())) }
 }
 
-/// A drained node is never promoted, since it would hand over again.
+/// Fails if the node is drained. A drained node is never promoted, since it would hand over again.
 pub fn undrained(id: NodeId, name: &str, maintenance: &Maintenance) -> Result<(), Ineligible> {
     if maintenance.is_drained(id) { Err(Ineligible::Drained(name.to_owned())) } else { Ok(()) }
 }
@@ -122,9 +122,9 @@ pub fn electable(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
         Role::Voter if !member.may_be_master => return Err(Ineligible::Barred),
         Role::Voter => {}
     }
-    if let Some(it) = &beat.quarantined {
-        let why = it.why.clone();
-        return Err(if it.is_recovery() {
+    if let Some(quarantine) = &beat.quarantined {
+        let why = quarantine.why.clone();
+        return Err(if quarantine.is_recovery() {
             Ineligible::Recovering(why)
         } else {
             Ineligible::Quarantined(why)
@@ -152,12 +152,12 @@ pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
 }
 
-/// The same, unless it is proved to hold only garbage. Elections ignore such damage.
+/// Like `damage`, unless the damaged blocks are proved to hold only garbage. Elections ignore such damage.
 pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
     damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
 }
 
-/// A node with another generation must rebase first, since its position cannot be compared with the others.
+/// Checks that the node has the agreed generation and base. Otherwise its position is not comparable: it must rebase.
 fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), Ineligible> {
     let Some(position) = &beat.position else {
         return Err(Ineligible::NoPosition);
@@ -184,34 +184,34 @@ pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
     }
 }
 
-/// What is compared of a node that can become master. The greatest candidate wins (see the head of this file).
+/// The properties by which possible masters are compared. The greatest candidate wins (see the module comment).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
     pub node: NodeId,
     /// Epoch and seq of its position. Only this matters for safety.
     pub order: (Epoch, Seq),
-    /// It reports a failure, such as a full disk.
+    /// The node reports a failure, such as a full disk.
     pub failing: bool,
-    /// It is drained or paused (see [`Candidate::during`]).
+    /// The node is drained or paused (see [`Candidate::during`]).
     pub passed_over: bool,
     /// The fence names this node.
     pub requested: bool,
     pub priority: i64,
-    /// It is the present master.
+    /// The node is the present master.
     pub master: bool,
 }
 
 impl Ord for Candidate {
     fn cmp(&self, other: &Candidate) -> Ordering {
-        let key = |it: &Candidate| {
+        let key = |candidate: &Candidate| {
             (
-                it.order,
-                !it.failing,
-                !it.passed_over,
-                it.requested,
-                it.priority,
-                it.master,
-                Reverse(it.node),
+                candidate.order,
+                !candidate.failing,
+                !candidate.passed_over,
+                candidate.requested,
+                candidate.priority,
+                candidate.master,
+                Reverse(candidate.node),
             )
         };
         key(self).cmp(&key(other))
@@ -228,8 +228,9 @@ impl PartialOrd for Candidate {
 pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
     // A new generation must begin on a node that has everything. And after a master that did not open, clients have waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
-    let has_choice = may_fetch && candidates.iter().any(|it| !it.passed_over && !it.failing);
-    candidates.iter().filter(|it| !(has_choice && it.passed_over)).max()
+    let has_choice = may_fetch
+        && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.failing);
+    candidates.iter().filter(|candidate| !(has_choice && candidate.passed_over)).max()
 }
 
 impl Candidate {

@@ -29,13 +29,13 @@ pub struct OldGeneration {
 /// Another member that has data.
 pub struct OtherMember {
     pub name: String,
-    /// As it has last reported; None if it was not seen since this node started.
+    /// The generation that the member last reported; None if it was not seen since this node started.
     pub generation: Option<u64>,
     pub answers: bool,
 }
 
 impl OtherMember {
-    /// The archive needs files like a member that is away.
+    /// The archive as a pseudo-member: it needs old files like a member that does not answer.
     pub fn archive(report: Option<&ArchiveReport>) -> OtherMember {
         let generation = report.map(|report| report.generation);
         OtherMember { name: "the archive".into(), generation, answers: false }
@@ -51,7 +51,7 @@ pub struct Rules<'a> {
     /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
-    /// Ages count up to this time, which is earlier while the clock is in doubt.
+    /// Ages are measured up to this time, which is earlier than the present while the clock is suspect.
     pub ages_wall_us: u64,
     pub ways_back: &'a [PreRestoreFiles],
 }
@@ -65,9 +65,9 @@ pub enum KeepReason {
     Number,
     /// Because of `keep.age`.
     Age,
-    /// It would be too old for `keep.age`, if the clock could be believed.
+    /// The file would be too old for `keep.age`, but the clock cannot be trusted.
     Clock,
-    /// So that a restore can be taken back.
+    /// The file is needed to undo a restore.
     Restore { until_wall_us: u64 },
 }
 

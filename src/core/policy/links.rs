@@ -36,7 +36,7 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
         self.either_reports(one, other, |flow| &flow.suspected)
     }
 
-    /// Whether the two nodes hear each other. If only one of them reports, its word counts.
+    /// Whether the two nodes hear each other. If only one of them reports, that report decides.
     fn is_connected(&self, one: NodeId, other: NodeId) -> bool {
         let hears =
             |by: NodeId, of: NodeId| {
@@ -49,7 +49,7 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
         reports.contains(&Some(true)) && !reports.contains(&Some(false))
     }
 
-    /// How many of `voters` exchange data with `node` beyond doubt, counting the node itself.
+    /// How many of `voters` exchange data with `node` over links that are not suspected, counting the node itself.
     pub fn reached_by(&self, node: NodeId, voters: &[NodeId]) -> usize {
         let works =
             |other: NodeId| self.is_connected(node, other) && !self.is_suspected(node, other);

@@ -1,6 +1,6 @@
 //! The rules that several parts must agree on: who may become master, whether there is space for a pack, which older files stay.
 //!
-//! The controller acts by them, a dry run answers by them, and the status explains them. Nobody else judges these questions.
+//! The controller acts on them, a dry run answers by them, and the status explains them. No other code decides these.
 
 pub mod disk_space;
 pub mod eligible;

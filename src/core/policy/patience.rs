@@ -1,7 +1,7 @@
 //! Gives a silent master more time during a pack that elections have interrupted before.
 //!
-//! Every election starts a pack anew. Without this rule, a master that pauses regularly would never finish one. A master
-//! whose process has ended is replaced at once in any case.
+//! Every election restarts a pack. Without this rule, a master that pauses regularly would never finish one. A master
+//! whose process has exited is replaced at once in any case.
 
 /// From this many interruptions on, patience has not helped, and an administrator must act.
 pub const INTERRUPTIONS_ALARMING: usize = 4;
@@ -14,7 +14,7 @@ pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> u
     of_this_pack.filter(|what| *what == "pack cancelled by election").count()
 }
 
-/// The least time for which a silent master is awaited during the pack, in milliseconds. None: as at other times.
+/// The least time to wait for a silent master during the pack, in milliseconds. None: the usual timeout applies.
 pub fn patience_ms(interruptions: usize) -> Option<u64> {
     match interruptions {
         0 | 1 => None,

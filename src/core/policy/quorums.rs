@@ -10,15 +10,15 @@ use packmaster_proto::control::Beat;
 
 use crate::replication::quorum::majority;
 
-/// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. One of them must; the others
-/// are waited for if they take part and can write.
+/// Whether the senders of these heartbeats would still know after a crash that Raft has committed `index`. At least
+/// one must have stored it, and so must all others that take part and can write.
 pub fn have_stored<'a>(beats: impl Iterator<Item = &'a Beat>, index: u64) -> bool {
     let has_it = |beat: &&Beat| beat.raft_applied >= index && !beat.raft_commit_unstored;
     let (have, lack): (Vec<&Beat>, Vec<&Beat>) = beats.partition(has_it);
     !have.is_empty() && lack.iter().all(|beat| !beat.takes_part || !beat.failing.is_empty())
 }
 
-/// How many of the data voters must report to an election. `may_shrink`: it may drop the others.
+/// How many data voters must report to an election. `may_shrink`: the election may drop the other voters.
 pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
     if may_shrink { voters.div_ceil(2) } else { majority(voters) }
 }

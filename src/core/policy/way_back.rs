@@ -1,4 +1,4 @@
-//! Which files are kept so that a restore can be taken back.
+//! Which files are kept so that a restore can be undone.
 
 use std::ops::RangeInclusive;
 
@@ -10,13 +10,13 @@ const KEPT_US: u64 = 86_400_000_000;
 /// The files that have the state before one restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreRestoreFiles {
-    /// The generation that the restore has made.
+    /// The generation that the restore has created.
     pub restore: u64,
     pub generations: RangeInclusive<u64>,
     pub until_wall_us: u64,
 }
 
-/// Oldest first. Restores up to the generation `released` need none. `ages_wall_us` is the time up to which ages count.
+/// The files to keep for each restore after generation `released`, oldest first. Ages count up to `ages_wall_us`.
 pub fn ways_back(
     restores: &[Restore],
     record: impl Fn(u64) -> Option<GenerationRecord>,
@@ -38,7 +38,7 @@ pub fn ways_back(
     restores.iter().filter_map(of).collect()
 }
 
-/// The newest release that a node has reported. One of a restore that the cluster does not know is ignored.
+/// The newest release that a node has reported. A release of a restore that the cluster does not know is ignored.
 pub fn released(restores: &[Restore], reported: impl Iterator<Item = u64>) -> u64 {
     let is_known = |number: &u64| restores.iter().any(|restore| restore.generation == *number);
     reported.filter(is_known).max().unwrap_or(0)

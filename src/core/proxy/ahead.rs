@@ -3,8 +3,8 @@
 //! A record lists the objects that it refers to. If a client misses one of them, the others are fetched in the same request. Sessions
 //! know nothing of that, so it changes no answer and causes no conflict.
 //!
-//! A budget bounds the waste. Each record that is fetched ahead is paid for, and one that is then used earns what several cost. Every
-//! miss earns a little, so that a walk is noticed after random lookups have used the budget up.
+//! A budget bounds the waste. Each record fetched ahead is charged to it, and a record that is then used earns the cost
+//! of several. Every miss earns a little, so that a traversal is noticed after random lookups have used the budget up.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,13 @@ use crate::durus::OIDS_AT_ONCE;
 use crate::shelf;
 use crate::types::Oid;
 
-/// The references of so many records are remembered, and so many of each.
+/// Limits for the number of records whose references are remembered, and for the references of each.
 const PARENTS_MAX: usize = 64;
 const REFERENCES_MAX: usize = 128 << 10;
-/// A smaller request does not pay.
+/// Fetching fewer records ahead than this is not worthwhile.
 const BATCH_MIN: usize = 4;
 
-/// In what a miss earns.
+/// The cost of one record. The unit of the budget is what one miss earns.
 const RECORD_COST: i64 = 8;
 const BYTES_PER_COST: usize = 256;
 const USE_EARNS: i64 = 8 * RECORD_COST;
@@ -26,7 +26,7 @@ const BUDGET_AT_FIRST: i64 = 32 * RECORD_COST;
 const BUDGET_MAX: i64 = 1024 * RECORD_COST;
 
 pub struct FetchAhead {
-    /// The newest first. Durus writes references in ascending order; others are not found.
+    /// The references of recent records, newest first. Lookups rely on the ascending order in which Durus writes them.
     parents: VecDeque<Vec<Oid>>,
     budget: i64,
 }
@@ -38,7 +38,7 @@ impl Default for FetchAhead {
 }
 
 impl FetchAhead {
-    /// A client is the first to get this record since it has come from a node.
+    /// Notes the first use of a record by a client since it came from a node.
     pub fn on_used(&mut self, record: &[u8], was_ahead: bool) {
         self.budget = (self.budget + if was_ahead { USE_EARNS } else { 1 }).min(BUDGET_MAX);
         let references =
@@ -49,12 +49,12 @@ impl FetchAhead {
         }
     }
 
-    /// A record has arrived that nobody has asked for.
+    /// Charges the budget for the size of a record that was fetched ahead.
     pub fn on_fetched(&mut self, record: &[u8]) {
         self.budget = (self.budget - (record.len() / BYTES_PER_COST) as i64).max(-BUDGET_MAX);
     }
 
-    /// The objects to fetch together with this one.
+    /// The objects to fetch together with `oid`.
     pub fn siblings(&mut self, oid: Oid, is_cached: impl Fn(Oid) -> bool) -> Vec<Oid> {
         let count = usize::try_from(self.budget / RECORD_COST).unwrap_or(0).min(OIDS_AT_ONCE - 1);
         let place =

@@ -14,25 +14,25 @@ use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
 
-/// Every registration lists the free oids, so their number is bounded. The next master finds those that are dropped.
+/// Limit for the free oids, since every registration lists them all. The next master finds the dropped ones.
 const FREE_MAX: usize = 1 << 16;
 
 #[derive(Default)]
 pub struct Block {
     size: u32,
-    /// In the order of the master, which is that of stock Durus.
+    /// The free oids in the master's order, which is that of stock Durus.
     free: VecDeque<Oid>,
     sessions: BTreeMap<u64, Borrower>,
     /// Id, session and count of each request that waits.
     waiting: VecDeque<(u64, u64, u32)>,
-    /// The id of the request for more.
+    /// The id of the pending request to the master for more oids.
     asked: Option<u64>,
 }
 
 #[derive(Default)]
 struct Borrower {
     lent: RoaringTreemap,
-    /// The id of its newest commit, and what that claims. The session may ask for the same commit twice.
+    /// The id of the session's newest commit, and the oids that it claims. The session may send the same commit twice.
     claim: (u64, Vec<Oid>),
 }
 
@@ -81,19 +81,21 @@ impl Block {
         Some((id, oids))
     }
 
-    /// As in stock Durus, the holes of a pack are used first. The next master finds the oids that are dropped here.
+    /// Drops the free oids after a pack, so that its holes are used first, as in stock Durus. The next master finds them.
     pub fn on_packed(&mut self) {
         self.free.clear();
     }
 
-    /// These oids of the block have objects, since a restore has brought them back. Returns the lent ones by session.
+    /// Removes oids whose objects a restore has brought back. Returns those of them that sessions hold, by session.
     pub fn on_revived(&mut self, oids: &[Oid]) -> Vec<(u64, Vec<Oid>)> {
         let revived: RoaringTreemap = oids.iter().map(|oid| oid.0).collect();
         self.free.retain(|oid| !revived.contains(oid.0));
-        let take = |(session, it): (&u64, &mut Borrower)| {
-            let mut held = &it.lent & &revived;
-            it.lent -= &revived;
-            held.extend(it.claim.1.iter().map(|oid| oid.0).filter(|oid| revived.contains(*oid)));
+        let take = |(session, borrower): (&u64, &mut Borrower)| {
+            let mut held = &borrower.lent & &revived;
+            borrower.lent -= &revived;
+            held.extend(
+                borrower.claim.1.iter().map(|oid| oid.0).filter(|oid| revived.contains(*oid)),
+            );
             (!held.is_empty()).then(|| (*session, held.iter().map(Oid).collect()))
         };
         self.sessions.iter_mut().filter_map(take).collect()
@@ -103,7 +105,10 @@ impl Block {
     pub fn save(&self) -> (Vec<Oid>, Vec<(u64, RoaringTreemap)>) {
         (
             self.free.clone().into(),
-            self.sessions.iter().map(|(session, it)| (*session, it.lent.clone())).collect(),
+            self.sessions
+                .iter()
+                .map(|(session, borrower)| (*session, borrower.lent.clone()))
+                .collect(),
         )
     }
 
@@ -136,10 +141,10 @@ impl Block {
         self.free.extend(oids.iter().filter(|oid| **oid != Oid::ROOT));
     }
 
-    /// Turns the unused oids by session into what the master must know.
+    /// Converts the unused oids by session into the master's view, in which free and lent oids belong to the block.
     pub fn pools(&self, mut pools: Vec<(u64, Vec<Oid>)>) -> Vec<(u64, Vec<Oid>)> {
         let mut own: RoaringTreemap = self.free.iter().map(|oid| oid.0).collect();
-        self.sessions.values().for_each(|it| own |= &it.lent);
+        self.sessions.values().for_each(|borrower| own |= &borrower.lent);
         pools.iter_mut().for_each(|(_, oids)| oids.retain(|oid| !own.contains(oid.0)));
         if !mutants::broken(Mutant::BlockNotRegistered) {
             pools.push((BLOCK_SESSION, own.iter().map(Oid).collect()));

@@ -19,7 +19,7 @@ use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
 /// Memory of an entry beside its record.
 const ENTRY_BYTES: u64 = 128;
-/// One record may take this part of the cache, so that it does not displace all others.
+/// One record may take at most 1/`SHARE_MAX` of the cache, so that it does not displace all others.
 const SHARE_MAX: u64 = 8;
 
 /// How far the feed has come.
@@ -29,7 +29,7 @@ pub struct Position {
     pub generation: Generation,
     pub acknowledged: Seq,
     pub has_root: bool,
-    /// Of transaction `seq`, as far as a node has told them. With these the next node proves the position.
+    /// The chain and commit id of transaction `seq`, if a node has sent them. The next node proves the position by them.
     pub chain: Option<Chain>,
     pub commit_id: Option<CommitId>,
     /// Earlier positions were not proved, so no commit may be based on them.
@@ -47,7 +47,7 @@ pub struct LoadAnswer {
 }
 
 pub struct Cache {
-    /// Each with whether it was fetched ahead and is unused. A read changes the order.
+    /// The records, each with a flag that it was fetched ahead and not used yet. A read changes the LRU order.
     records: RefCell<LruCache<Oid, (Bytes, bool)>>,
     /// None: nothing is fetched ahead.
     ahead: Option<RefCell<FetchAhead>>,
@@ -77,7 +77,7 @@ impl Cache {
         self.records.borrow().contains(&oid)
     }
 
-    /// The objects to fetch together with this one.
+    /// The objects to fetch together with `oid`.
     pub fn siblings(&self, oid: Oid) -> Vec<Oid> {
         self.ahead
             .as_ref()
@@ -150,10 +150,13 @@ impl ProxyView<'_> {
         if let Some((_, why)) = arrived.failed.as_ref().filter(|(of, _)| *of == oid) {
             return Err(ReadError::Failed(why.clone()));
         }
-        let version =
-            arrived.objects.get(&oid).filter(|it| fits(it)).ok_or(ReadError::NotCached)?;
-        self.cache.misses.update(|it| it + 1);
-        // A bulk load has named what it wants.
+        let version = arrived
+            .objects
+            .get(&oid)
+            .filter(|version| fits(version))
+            .ok_or(ReadError::NotCached)?;
+        self.cache.misses.update(|count| count + 1);
+        // A bulk load names all the objects that it wants, so it does not feed fetching ahead.
         if arrived.only.is_some() || arrived.objects.len() == 1 {
             self.cache.note_use(&version.record, false);
         }
@@ -163,7 +166,7 @@ impl ProxyView<'_> {
 
 impl View for ProxyView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
-        self.arrived(oid, |it| it.current).or_else(|unread| {
+        self.arrived(oid, |version| version.current).or_else(|unread| {
             let take =
                 |(record, is_ahead): &mut (Bytes, bool)| (record.clone(), std::mem::take(is_ahead));
             let (record, was_ahead) =
@@ -171,13 +174,13 @@ impl View for ProxyView<'_> {
             if was_ahead {
                 self.cache.note_use(&record, true);
             }
-            self.cache.hits.update(|it| it + 1);
+            self.cache.hits.update(|count| count + 1);
             Ok(Some(record))
         })
     }
 
     fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ReadError> {
-        if self.arrived.is_some_and(|it| it.as_of != seq) {
+        if self.arrived.is_some_and(|answer| answer.as_of != seq) {
             Ok(None)
         } else {
             self.arrived(oid, |_| true).map(Some)

@@ -1,5 +1,5 @@
 //! Answers a sync in one round trip: asks the master for its position, and other voters for their confirmation, at the
-//! same time. `node::machines::role::confirm` says why that is enough.
+//! same time. `node::handlers::role::confirm` says why that is enough.
 //!
 //! Only as many voters are asked as a majority needs. If one of them refuses or is late, the sync also goes to the
 //! followed node like any other request, and the first complete answer counts. A node that is late is not asked again
@@ -15,7 +15,7 @@ use crate::mutants::{self, Mutant};
 use crate::replication::requests::{Reply, Request};
 use crate::types::{LinkId, Now, Seq};
 
-/// The answers may take this many of the longest round trip, and this many microseconds more.
+/// The time allowed for the answers: this multiple of the longest round trip, plus `PATIENCE_US` microseconds.
 const PATIENCE_ROUND_TRIPS: u64 = 3;
 const PATIENCE_US: u64 = 5000;
 /// Rounds overlap, so that a sync need not wait for the end of the round before it. More rounds than one in this many
@@ -53,7 +53,7 @@ enum Stage {
     Asking {
         due_us: u64,
     },
-    /// It has gone to the followed node.
+    /// The sync has gone to the followed node.
     Forwarded,
     Complete,
 }
@@ -160,13 +160,13 @@ impl Confirmations {
         self.rounds.values().filter_map(Round::due_us).min()
     }
 
-    /// Whether the followed node owes no answer to this request, because it has not got it.
+    /// Whether a round handles this request, so that the followed node has not received it and owes no answer.
     pub fn handles(&self, id: u64) -> bool {
         self.rounds.values().any(|round| round.request.id == id && round.stage != Stage::Forwarded)
     }
 }
 
-/// How many rounds may be out at the same time if the master is this far away.
+/// How many rounds may be in flight at the same time, given the round trip to the master.
 pub fn rounds_max(round_trip_us: u64) -> usize {
     (round_trip_us / ROUND_EVERY_US).clamp(1, ROUNDS_MAX) as usize
 }

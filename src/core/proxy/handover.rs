@@ -21,16 +21,16 @@ use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid,
 /// The version of what [`Proxy::save`] returns: `SavedProxy`, `Appendix` and `SavedReferences` in the encoding of postcard 1.
 /// Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
-/// The wait ends early if clients send this much meanwhile.
+/// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
 /// Why the sessions stay with this process.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    /// It was asked to stop, or has no position for a program that needs one.
+    /// The proxy was asked to stop, or has no position although the next program needs one.
     #[error("the proxy has not begun to serve, or is stopping")]
     NotServing,
-    /// The sessions have not come to rest in time.
+    /// The sessions have not become idle in time.
     #[error(
         "a command is still not answered, for lack of a master or because its client reads slowly"
     )]
@@ -86,7 +86,7 @@ fn take_optional<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8
 }
 
 impl Proxy {
-    /// The state for [`Proxy::restore`], and the connections that belong to it. For the moment after `Action::StartAgain`.
+    /// Returns the state for [`Proxy::restore`], and its connections. To be called right after `Action::StartAgain`.
     pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
         if self.stage != Stage::Serving {
             return Err(HandoverError::NotServing);
@@ -131,13 +131,13 @@ impl Proxy {
         ))
     }
 
-    /// Fails unless version 0.2.0 can continue what [`Proxy::save`] returns: it knows no waiting clients.
+    /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`] returns.
     pub fn check_at_rest(&self) -> Result<(), HandoverError> {
         self.enrollment.position.ok_or(HandoverError::NotServing)?;
         self.is_at_rest().then_some(()).ok_or(HandoverError::Busy)
     }
 
-    /// Every client, with what it has sent and no session has got.
+    /// Every client, with the bytes that it has sent and that no session has received yet.
     fn unread_input(&self) -> BTreeMap<ConnId, Vec<u8>> {
         let mut sent: BTreeMap<_, Vec<u8>> =
             self.enrollment.sessions.conns().map(|conn| (conn, Vec::new())).collect();
@@ -154,8 +154,8 @@ impl Proxy {
         sent
     }
 
-    /// Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new ones need greater numbers than any before.
-    /// The proxy that has saved the state must not do another step.
+    /// Continues from a saved state. Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new
+    /// ones need greater numbers than any before. The proxy that has saved the state must not do another step.
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
@@ -200,12 +200,12 @@ impl Proxy {
             self.hold
                 .take()
                 .into_iter()
-                .flat_map(|it| it.inputs)
+                .flat_map(|hold| hold.inputs)
                 .for_each(|input| self.on_client(input));
         }
     }
 
-    /// Returns a client's input unless it is held, or announces a restored session.
+    /// Returns a client's input, or None if the input is held or only announces a restored session.
     pub(super) fn unless_handed_over(&mut self, input: Input) -> Option<Input> {
         match (&input, &mut self.hold) {
             (Input::ClientData { bytes, .. }, Some(hold)) => {
@@ -259,16 +259,17 @@ impl Proxy {
     }
 
     pub(super) fn is_hold_over(&self) -> bool {
-        let is_over = |it: &Hold| {
-            it.bytes > HELD_BYTES_MAX
-                || self.now.since_ms(it.since) >= HANDOVER_PATIENCE_MS
+        let is_over = |hold: &Hold| {
+            hold.bytes > HELD_BYTES_MAX
+                || self.now.since_ms(hold.since) >= HANDOVER_PATIENCE_MS
                 || self.is_at_rest()
                 || !self.nodes.is_fit(self.now) && self.can_be_saved()
         };
-        self.hold.as_ref().is_some_and(|it| !it.is_answered && is_over(it))
+        self.hold.as_ref().is_some_and(|hold| !hold.is_answered && is_over(hold))
     }
 
-    /// For the end of a tick, which is the last input of a round: the shell carries out no action after this one.
+    /// Requests the handover when the hold is over. Called at the end of a tick, which is the last input of a round: the
+    /// shell carries out no action after this one.
     pub(super) fn poll_hold(&mut self) {
         if self.is_hold_over()
             && let Some(hold) = &mut self.hold

@@ -1,4 +1,4 @@
-//! The loads for which sessions wait, at most one for each. They are kept until a node has answered them.
+//! The loads for which sessions wait, at most one per session. They are kept until a node has answered them.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::types::{ConnId, Oid, Seq};
 /// After so many failed reads, the load fails. That is long enough to try several nodes.
 const FAILURES_MAX: u32 = 32;
 
-/// The node sends only a few pieces before it hears that they have arrived.
+/// Pieces after which their arrival is reported. The node sends only a few pieces without such a report.
 const PIECES_PER_REPORT: u32 = 2;
 
 struct PendingLoad {
@@ -23,9 +23,9 @@ struct PendingLoad {
     failures: u32,
     /// No session waits for the oids after the first.
     is_ahead: bool,
-    /// The session can do without all of them. The first oid is `MARKER`.
+    /// The session can do without all of these objects. The first oid is `MARKER`.
     is_optional: bool,
-    /// What has come of the first record in pieces.
+    /// The bytes of the first record that have arrived in pieces so far.
     begun: Vec<u8>,
 }
 
@@ -48,7 +48,7 @@ pub struct Loads {
     last_id: u64,
     unsent: BTreeMap<u64, PendingLoad>,
     sent: BTreeMap<u64, PendingLoad>,
-    /// The node is repairing their first objects, or could not read them.
+    /// Postponed loads: the node is repairing their first objects, or could not read them.
     put_off: BTreeMap<u64, PendingLoad>,
     arrived_bytes: u64,
     reported_bytes: u64,
@@ -90,7 +90,7 @@ impl Loads {
         None
     }
 
-    /// False if it does not follow the earlier pieces.
+    /// Stores a piece of a long record. Returns false if it does not follow the earlier pieces.
     pub fn on_piece(&mut self, piece: &pb::Piece) -> bool {
         self.arrived_bytes += piece.data.len() as u64;
         self.unreported_pieces += 1;
@@ -102,7 +102,7 @@ impl Loads {
         follows
     }
 
-    /// Whether the pieces have arrived that this answer continues.
+    /// Whether all pieces that precede this answer have arrived.
     pub fn fits(&self, loaded: &pb::Loaded) -> bool {
         loaded.offset == 0
             || self
@@ -112,7 +112,8 @@ impl Loads {
     }
 
     pub fn on_loaded(&mut self, mut loaded: pb::Loaded) -> Option<(ConnId, LoadAnswer)> {
-        self.arrived_bytes += loaded.objects.iter().map(|it| it.record.len() as u64).sum::<u64>();
+        self.arrived_bytes +=
+            loaded.objects.iter().map(|object| object.record.len() as u64).sum::<u64>();
         let mut wanted = self.sent.remove(&loaded.id)?;
         let mut begun = std::mem::take(&mut wanted.begun);
         if let Some(first) = loaded.objects.first_mut().filter(|_| loaded.offset > 0) {
@@ -140,7 +141,7 @@ impl Loads {
         self.unsent.append(&mut self.put_off);
     }
 
-    /// For another node.
+    /// Queues all sent loads again, for another node.
     pub fn start_over(&mut self) {
         self.unsent.append(&mut self.sent);
         (self.arrived_bytes, self.reported_bytes) = (0, 0);
@@ -150,11 +151,11 @@ impl Loads {
     pub fn oldest(&self) -> Option<u64> {
         [&self.unsent, &self.sent, &self.put_off]
             .into_iter()
-            .filter_map(|it| it.keys().next().copied())
+            .filter_map(|loads| loads.keys().next().copied())
             .min()
     }
 
-    /// Whether the node must be told soon what has arrived, so that it need not pause.
+    /// Whether the arrived bytes must be reported to the node soon, so that it need not pause.
     pub fn must_report(&self) -> bool {
         self.arrived_bytes - self.reported_bytes >= LOADED_WINDOW_BYTES / 4
             || self.unreported_pieces >= PIECES_PER_REPORT

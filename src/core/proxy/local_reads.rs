@@ -14,7 +14,7 @@ pub struct LocalReads {
     max_staleness_us: Option<u64>,
     /// The present time, on a clock that also runs while the host is suspended.
     now_us: u64,
-    /// When the syncs began that are being confirmed, by request id.
+    /// The start times of the syncs that are being confirmed, by request id.
     pending: BTreeMap<u64, u64>,
     /// When the last confirmed sync began.
     confirmed_us: Option<u64>,

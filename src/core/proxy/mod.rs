@@ -4,17 +4,17 @@
 //! with the oids of every committed transaction, and records as of a given transaction (`loads`, `cache`). That node also passes
 //! requests on to the master. So a node keeps nothing that a session needs, and `nodes` may choose another one at any time:
 //!
-//! 1. The proxy becomes a new incarnation, and tells the new node its position. The feed continues exactly there.
+//! 1. The proxy becomes a new incarnation, and sends the new node its position. The feed continues exactly there.
 //! 2. It registers its oids with the master, which refuses requests of older incarnations from then on.
 //! 3. It repeats all unanswered loads and requests. The master recognises a repeated commit by its id.
 //!
 //! The feed has only committed transactions, so the position never goes back. After a gap in it, any object may have changed:
-//! the cache is emptied, and each client is told of all that it may have. If the cluster has forgotten the proxy (`control::proxies`),
-//! all sessions end, and it begins again with another id.
+//! the cache is emptied, and each client gets invalidations for all that it may have cached. If the cluster has
+//! forgotten the proxy (`control::proxies`), all sessions end, and the proxy starts over with another id.
 //!
-//! Only a reset of all disks takes committed transactions back. So each node that the proxy comes to proves its position by the chain
-//! (`node::machines::proxies::proof`). Without proof there is a gap, and commits from before it are refused. If the position is not in
-//! the history, the cluster forgets the proxy. `reset` notices that epochs were taken back.
+//! Only a reset of all disks undoes committed transactions. So each node that the proxy switches to proves the proxy's
+//! position by the chain (`node::handlers::proxies::proof`). Without proof there is a gap, and commits from before it are
+//! refused. If the position is not in the history, the cluster forgets the proxy. `reset` detects rolled-back epochs.
 //!
 //! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers from its feed if
 //! its configuration allows that (`local_reads`).
@@ -58,27 +58,27 @@ use crate::types::{BootId, ConnId, Generation, Now, Seq};
 
 /// What a proxy needs to start.
 pub struct Setup {
-    /// A random number.
+    /// The proxy's id, a random number.
     pub id: BootId,
-    /// For `ctl status`.
+    /// The name that `ctl status` shows.
     pub name: String,
     /// The addresses that `Input::LinkOpened` names, beside those of `Action::Connect`.
     pub nodes: Vec<String>,
-    /// For its clients. `allow_quit` stops the proxy.
+    /// The limits for the proxy's clients. `allow_quit` stops the proxy.
     pub limits: Limits,
     /// Memory for cached records; 0: there is no cache.
     pub cache_bytes_max: u64,
-    /// Whether it fetches objects into the cache that a client will probably ask for.
+    /// Whether the proxy fetches objects into the cache that a client will probably ask for.
     pub fetches_ahead: bool,
     /// Longer records come from the node in pieces, so that they hold up no other client; 0: they come whole.
     pub piece_bytes: u32,
-    /// Oids that it asks for at a time, up to `durus::BLOCK_OIDS_MAX`.
+    /// Number of oids that the proxy requests at a time, up to `durus::BLOCK_OIDS_MAX`.
     pub block_oids: u32,
-    /// A longer commit is repeated to the same master by its id only.
+    /// A commit longer than this is repeated to the same master by its id only.
     pub sent_again_bytes_max: u64,
     /// How long clients may stay after `Input::Stop`.
     pub drain_ms: u64,
-    /// Gets a line for each change of the node.
+    /// Gets a line for each change of the followed node.
     pub log: Logger,
 }
 
@@ -104,19 +104,19 @@ pub struct Proxy {
     check_due_us: u64,
     stage: Stage,
     hold: Option<handover::Hold>,
-    /// Clients of the previous process whose connections are not announced yet, with what they have sent. No node is followed before.
+    /// Clients of the previous process that are not announced yet, with their input. No node is followed until all are.
     inherited: BTreeMap<ConnId, Vec<u8>>,
 }
 
 /// Everything that ends when the cluster forgets the proxy.
 struct ProxyRegistration {
     id: BootId,
-    /// Its Raft index; 0 until a master has said it.
+    /// The Raft index of the enrollment; 0 until a master has reported it.
     index: u64,
     position: Option<Position>,
     sessions: Sessions,
     requests: OpenRequests,
-    /// Answers that name a transaction after the position, by request. They count when the feed has it, since only that can be proved.
+    /// Answers that name a transaction after the position, by request. They wait for the feed, since only it can be proved.
     early: BTreeMap<u64, (Seq, Reply)>,
     loads: Loads,
     block: Block,
@@ -125,9 +125,9 @@ struct ProxyRegistration {
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
     Serving,
-    /// It was asked to stop at this time, and still has clients.
+    /// The proxy was asked to stop at this time, and still has clients.
     Draining(Now),
-    /// It has asked the cluster to forget it.
+    /// The proxy has asked the cluster to forget it.
     Leaving(Now),
     Ended,
 }
@@ -153,7 +153,7 @@ impl ProxyRegistration {
 }
 
 impl Proxy {
-    /// It waits for links.
+    /// Creates a proxy that waits for links to nodes.
     pub fn new(setup: Setup) -> Proxy {
         Proxy {
             now: Now::default(),
@@ -177,7 +177,7 @@ impl Proxy {
         }
     }
 
-    /// Before the first step: an earlier process has learned these nodes of the cluster with this origin (`Action::Connect`).
+    /// Passes in the cluster's origin and the nodes that an earlier process learned (`Action::Connect`). Call before `step`.
     pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
         self.nodes.remember(origin, addresses);
     }
@@ -193,7 +193,7 @@ impl Proxy {
         self.local_reads.set_time(now_us);
     }
 
-    /// Whether a node refuses this proxy because their clusters have different names. No link is opened then.
+    /// Sets whether a node refuses this proxy because their clusters have different names. No link is opened then.
     pub fn set_refused_by_other_cluster(&mut self, is_refused: bool) {
         self.is_refused = is_refused;
     }
@@ -268,7 +268,7 @@ impl Proxy {
             sessions.run_queued_work(now, view, actions);
         });
         if self.now.mono_us
-            >= self.nodes.due_us().map_or(self.check_due_us, |it| it.min(self.check_due_us))
+            >= self.nodes.due_us().map_or(self.check_due_us, |due_us| due_us.min(self.check_due_us))
         {
             self.check_due_us = self.now.mono_us + LOAD_AGAIN_MS * 1000;
             self.startup_queue.tick(&self.setup.limits, self.now, &mut self.out);
@@ -281,7 +281,7 @@ impl Proxy {
         }
     }
 
-    /// The Durus protocol has no other way to tell clients of an error than to disconnect them.
+    /// Disconnects all clients if only another cluster is reachable. The Durus protocol has no other way to report errors.
     fn check_stray(&mut self) {
         self.nodes.check_stray(self.is_refused, self.now);
         if !self.nodes.is_stray(self.now) || !self.inherited.is_empty() {
@@ -317,7 +317,7 @@ impl Proxy {
         });
     }
 
-    /// Calls the sessions, and passes on what they want. Without a position there are none.
+    /// Calls the sessions, and carries out their actions. Does nothing without a position, since there are no sessions.
     fn with_view(
         &mut self,
         arrived: Option<&LoadAnswer>,
@@ -354,7 +354,8 @@ impl Proxy {
                         RequestKind::Commit(_) => self.nodes.on_commit(self.now),
                         _ => {}
                     }
-                    if let Some(ask) = block.on_ask(id, ask, position.is_some_and(|it| it.has_root))
+                    if let Some(ask) =
+                        block.on_ask(id, ask, position.is_some_and(|position| position.has_root))
                     {
                         requests.add(id, ask);
                     }

@@ -1,4 +1,4 @@
-//! Finds out whether the cluster was put back to an earlier epoch.
+//! Finds out whether the cluster was rolled back to an earlier epoch.
 //!
 //! A proxy uses no master of an older epoch than the newest that it has heard of. Such a master is usually one that was replaced and
 //! does not know it. But after a reset of all disks it is the only one. To tell these apart, the proxy asks it for a new enrollment,
@@ -12,14 +12,14 @@ use super::{Proxy, Stage};
 use crate::delays::{ASK_AGAIN_MS, Retry};
 use crate::types::{Epoch, LinkId};
 
-/// The question to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
+/// The enrollment request to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
 pub(super) struct ResetProbe {
     epoch: Epoch,
     sent: Retry,
 }
 
 impl Proxy {
-    /// Begins, repeats or ends the trial.
+    /// Begins, repeats or ends the probe for a reset.
     pub(super) fn poll_trial(&mut self) {
         let older =
             self.nodes.older_epoch(self.now).filter(|_| !matches!(self.stage, Stage::Leaving(_)));

@@ -7,36 +7,36 @@ use super::{Proxy, Stage};
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// As `ctl status` shows it.
+    /// The proxy's name, as `ctl status` shows it.
     pub name: String,
     /// Identifies its cluster, in hexadecimal; empty before the first contact.
     pub origin: String,
-    /// It follows a node that hears the master, is registered there, and gets the data that it waits for.
+    /// The proxy follows a node that hears the master, is registered there, and gets the data that it waits for.
     pub ready: bool,
-    /// It was asked to stop, and accepts no more clients.
+    /// The proxy was asked to stop, and accepts no more clients.
     pub draining: bool,
-    /// It reaches only nodes of another cluster, and disconnects all clients.
+    /// The proxy reaches only nodes of another cluster, and disconnects all clients.
     #[serde(default)]
     pub other_cluster: bool,
     /// Number of sessions.
     pub clients: u64,
-    /// The newest transaction that it knows; `null` before its first contact with a master.
+    /// The newest transaction that the proxy knows; `null` before its first contact with a master.
     pub seq: Option<u64>,
-    /// How often it has chosen a node, including the first time.
+    /// How often the proxy has chosen a node, including the first time.
     pub node_changes: u64,
     /// The cache of records.
     pub cache: CacheStatus,
-    /// In the order of its list, then those that it has learned.
+    /// The configured nodes in their order, then the learned ones.
     pub nodes: Vec<NodeStatus>,
 }
 
 /// The [`Status`], and how the proxy answers syncs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct FullStatus {
-    /// Its fields are at the top level of the JSON.
+    /// The basic status, whose fields are at the top level of the JSON.
     #[serde(flatten)]
     pub status: Status,
-    /// A proxy of 0.3.0 does not report this.
+    /// How syncs were answered. A proxy of 0.3.0 does not report this.
     #[serde(default)]
     pub syncs: SyncStatus,
 }
@@ -59,13 +59,13 @@ pub struct SyncStatus {
 pub struct CacheStatus {
     /// Number of records.
     pub objects: u64,
-    /// Their memory.
+    /// The memory that the records use, in bytes.
     pub bytes: u64,
-    /// The limit.
+    /// The limit for `bytes`.
     pub bytes_max: u64,
     /// Objects that clients have got from the cache.
     pub hits: u64,
-    /// Objects that they have got from a node.
+    /// Objects that clients have got from a node.
     pub misses: u64,
 }
 
@@ -74,16 +74,16 @@ pub struct CacheStatus {
 pub struct NodeStatus {
     /// Its peer address.
     pub address: String,
-    /// It is not in the proxy's list: the cluster has named it.
+    /// The node is not in the proxy's configured list: the cluster has named it.
     #[serde(default)]
     pub learned: bool,
-    /// `null` if it has never answered.
+    /// The node's name; `null` if it has never answered.
     pub name: Option<String>,
     /// "ready", or why another node is preferred.
     pub state: String,
     /// The proxy uses this node.
     pub followed: bool,
-    /// It is the master.
+    /// This node is the master.
     pub master: bool,
     /// About the shortest recent round trip; `null` without a link.
     pub round_trip_us: Option<u64>,
@@ -92,7 +92,7 @@ pub struct NodeStatus {
 }
 
 impl Proxy {
-    /// As of the last step.
+    /// The status with the statistics of syncs, as of the last step.
     pub fn full_status(&self) -> FullStatus {
         let syncs = SyncStatus {
             max_staleness_us: self.local_reads.max_staleness_us(),
@@ -103,7 +103,7 @@ impl Proxy {
         FullStatus { status: self.status(), syncs }
     }
 
-    /// As of the last step.
+    /// The status as of the last step.
     pub fn status(&self) -> Status {
         let own = &self.enrollment;
         let is_registered =
@@ -118,7 +118,7 @@ impl Proxy {
             draining: self.stage != Stage::Serving,
             other_cluster: self.nodes.is_stray(self.now),
             clients: own.sessions.len() as u64,
-            seq: own.position.map(|it| it.seq.0),
+            seq: own.position.map(|position| position.seq.0),
             node_changes: self.nodes.changes,
             cache: self.cache.status(),
             nodes: self.nodes.status(self.now),

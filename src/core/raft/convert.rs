@@ -44,7 +44,7 @@ pub enum MessageError {
     /// A snapshot has an unacceptable set of members.
     #[error("it has a snapshot of other members: {0:?}")]
     OtherMembers(Option<eraftpb::ConfState>),
-    /// Its parts contradict each other, or packmaster never sends them.
+    /// The message's fields contradict each other, or packmaster never sends such values.
     #[error("{0}")]
     Absurd(&'static str),
 }
@@ -101,7 +101,7 @@ pub(crate) fn hard_state_from_raft(state: &eraftpb::HardState) -> RaftHardState 
     RaftHardState { term: state.term, vote: state.vote, commit: state.commit }
 }
 
-/// The members that count in Raft, and those that only learn, both ascending.
+/// Builds raft-rs's configuration from the voters and the learners, both sorted ascending.
 pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState {
     let numbers = |ids: &[NodeId]| {
         let mut numbers: Vec<u64> = ids.iter().map(|id| id.0).collect();
@@ -232,7 +232,9 @@ fn check_snapshot(snapshot: &RaftSnapshot, message: &RaftMessage) -> Result<(), 
     // raft-rs ignores a snapshot without its receiver, and the sender would repeat it for ever.
     let members = snapshot.conf_state.as_ref().and_then(plain_members);
     let is_member = |id: u64| {
-        members.as_ref().is_some_and(|it| it.voters.contains(&id) || it.learners.contains(&id))
+        members
+            .as_ref()
+            .is_some_and(|members| members.voters.contains(&id) || members.learners.contains(&id))
     };
     if is_member(message.to) { Ok(()) } else { Err(MessageError::OtherMembers(members)) }
 }

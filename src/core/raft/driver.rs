@@ -53,7 +53,7 @@ pub const HEARTBEAT: u32 = MessageType::MsgHeartbeat as u32;
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 1;
 
-/// Begins the refusal of a change of the members that may pass a moment later. `ctl` recognises it, also from 0.2.0.
+/// The start of the error text for a membership change that may succeed shortly. `ctl` recognises it, also from 0.2.0.
 pub const BUSY: &str = "another decision is under way";
 
 /// Why Raft did not take a command or a message, or could not start.
@@ -116,11 +116,11 @@ impl RaftOutput {
 #[derive(Default)]
 struct Batch {
     record: RaftRecord,
-    /// It contains more than a new commit index, so messages must wait for it.
+    /// The record contains more than a new commit index, so messages must wait for it.
     must: bool,
-    /// Number of the last ready in it; 0: none.
+    /// Number of the last ready in the record; 0: none.
     ready: u64,
-    /// Index of the leader's snapshot in it; 0: none.
+    /// Index of the leader's snapshot in the record; 0: none.
     installs: u64,
     /// Messages that are sent when the record is durable.
     held: Vec<Message>,
@@ -141,7 +141,7 @@ impl Batch {
 /// This node's part in Raft: raft-rs with its log in memory, and the records that are not durable yet.
 pub struct Driver {
     id: u64,
-    /// Who counts and who only learns, as of the last applied entry.
+    /// The voters and the learners, as of the last applied entry.
     members: ConfState,
     /// The greatest id that was ever given to a member, as far as this node knows.
     last_member: NodeId,
@@ -205,8 +205,8 @@ impl Driver {
         })
     }
 
-    /// From now on, Raft counts by these members. To be called when the command that has changed them is applied, and not before.
-    /// A leader that no longer counts becomes a follower.
+    /// Sets the members that Raft uses from now on. To be called when the command that has changed them is applied, and
+    /// not before. A leader that is no longer a voter becomes a follower.
     pub fn set_members(&mut self, voters: &[NodeId], learners: &[NodeId], last_member: NodeId) {
         self.last_member = last_member;
         let members = convert::conf_state(voters, learners);
@@ -230,7 +230,7 @@ impl Driver {
         }
     }
 
-    /// Whether this node counts in Raft.
+    /// Whether this node is a voter in Raft.
     pub fn is_voter(&self) -> bool {
         self.members.voters.contains(&self.id)
     }
@@ -357,8 +357,8 @@ impl Driver {
         self.is_leader() && self.applied == self.node.raft.raft_log.last_index()
     }
 
-    /// The term of that entry. A command that was proposed in an earlier term and has not been applied by now never
-    /// will be.
+    /// The term of the last applied entry. A command that was proposed in an earlier term and has not been applied by
+    /// now never will be.
     pub fn applied_term(&self) -> u64 {
         self.node.raft.raft_log.term(self.applied).unwrap_or(0)
     }
@@ -372,8 +372,8 @@ impl Driver {
         }
     }
 
-    /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that does not count, or while committed
-    /// entries are not applied.
+    /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that is not a voter, or while
+    /// committed entries are not applied.
     pub fn campaign(&mut self) {
         if self.may_campaign() && self.node.raft.promotable() {
             // The only error concerns messages, and this is not one.
@@ -389,7 +389,7 @@ impl Driver {
         }
     }
 
-    /// The messages that were sent last have probably not arrived.
+    /// Tells Raft that the last messages to `node` have probably not arrived.
     pub fn report_unreachable(&mut self, node: NodeId) {
         self.node.report_unreachable(node.0);
     }
@@ -427,7 +427,7 @@ impl Driver {
         mem::take(&mut self.out)
     }
 
-    /// The record with this number is durable.
+    /// Notes that the record with this number is durable.
     pub fn persisted(&mut self, number: u64) {
         let Some((expected, batch)) = self.outstanding.take() else {
             panic!("record {number} is durable, but none is at the disk");
@@ -536,7 +536,7 @@ impl Driver {
         }
     }
 
-    /// All readies up to this number are durable.
+    /// Notes that all readies up to this number are durable, and releases what has waited for them.
     fn settle(&mut self, ready: u64, installed: u64, held: Vec<Message>) {
         if ready != 0 {
             self.node.on_persist_ready(ready);

@@ -56,7 +56,7 @@ pub fn generation_of(file: &[u8]) -> Option<u64> {
     good.then(|| u64_at(covered, 8))
 }
 
-/// `payload` is at most 4 GiB - 1 byte; records are far smaller.
+/// Encodes a record with its header. `payload` is at most 4 GiB - 1 byte; records are far smaller.
 pub fn encode_record(generation: u64, seq: u64, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("a record of the Raft log is below 4 GiB");
     let mut bytes = Vec::with_capacity(RECORD_HEADER + payload.len());
@@ -116,13 +116,13 @@ fn record_at(file: &[u8], offset: usize, generation: u64) -> RecordAtOffset<'_> 
 /// The log as both copies of one generation show it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Contents<'a> {
-    /// In order; never empty.
+    /// The payloads of the records, in order; never empty.
     pub payloads: Vec<&'a [u8]>,
     /// Seq of the last record.
     pub last_seq: u64,
     /// Offset after the last record.
     pub end: usize,
-    /// Both files contain exactly this: no damage and no torn record.
+    /// Both files contain exactly these records: no damage and no torn record.
     pub whole: bool,
 }
 

@@ -32,7 +32,7 @@ pub enum ImageError {
 pub struct LogImage {
     pub hard_state: RaftHardState,
     pub snapshot: Option<RaftSnapshot>,
-    /// Without gaps. The first entry follows the snapshot, or has index 1.
+    /// The entries, without gaps. The first entry follows the snapshot, or has index 1.
     pub entries: VecDeque<RaftEntry>,
 }
 

@@ -68,7 +68,7 @@ impl From<Damage> for RaftLogError {
 pub struct Recovered {
     /// The newest term, vote and commit index.
     pub hard_state: RaftHardState,
-    /// Without gaps. The first entry follows the snapshot, or has index 1.
+    /// The entries, without gaps. The first entry follows the snapshot, or has index 1.
     pub entries: Vec<RaftEntry>,
     /// The state that replaces all earlier entries, if there is one.
     pub snapshot: Option<RaftSnapshot>,
@@ -79,12 +79,12 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// It has neither a snapshot nor entries.
+    /// Whether the log has neither a snapshot nor entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.snapshot.is_none()
     }
 
-    /// Nothing was ever stored in it.
+    /// Whether nothing was ever stored in the log.
     pub fn is_blank(&self) -> bool {
         self.hard_state == RaftHardState::default()
             && self.entries.is_empty()
@@ -115,8 +115,8 @@ impl RaftLog {
         NAMES.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?))
     }
 
-    /// Reads a log that no node uses, without changing anything. Before the usual names of its files stands `prefix`. None if there
-    /// is no log.
+    /// Reads a log that no node uses, without changing anything. `prefix` is put before the usual file names. None if
+    /// there is no log.
     pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<Recovered>, RaftLogError> {
         let [a, b] = NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
         let (a, b) = (a?, b?);
@@ -128,8 +128,8 @@ impl RaftLog {
         Ok(Some(Recovered { hard_state, entries, snapshot, fresh: false, repaired: None }))
     }
 
-    /// Stands for a log that is lost. It creates no files, so that the next start finds the old ones if somebody
-    /// restores them.
+    /// A placeholder for a log that is lost. It creates no files, so that the next start finds the old ones if somebody
+    /// puts them back.
     pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, Recovered) {
         let log = RaftLog {
             disk,
@@ -233,10 +233,11 @@ impl RaftLog {
         Ok(true)
     }
 
-    /// Whether the files lack anything that was appended, in either copy.
+    /// Whether either copy is missing anything that was appended.
     fn is_damaged(&self) -> bool {
         let [Ok(a), Ok(b)] = NAMES.map(|name| read(&*self.disk, name)) else { return true };
-        !find(&a, &b).is_ok_and(|it| it.contents.whole && it.contents.last_seq == self.last_seq)
+        !find(&a, &b)
+            .is_ok_and(|copy| copy.contents.whole && copy.contents.last_seq == self.last_seq)
     }
 
     fn extend(&mut self, record: &RaftRecord) -> Result<(), DiskError> {

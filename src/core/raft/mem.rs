@@ -5,12 +5,12 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 /// The `Storage` of raft-rs. `Driver` fills it.
 pub struct MemLog {
-    /// As of the start. raft-rs asks for it only once.
+    /// The hard state at startup. raft-rs asks for it only once.
     hard_state: HardState,
     conf_state: ConfState,
-    /// Index 0: no snapshot.
+    /// The newest snapshot. Its index is 0 if there is none.
     snapshot: Snapshot,
-    /// Without gaps. The first entry follows the snapshot, or has index 1.
+    /// The entries, without gaps. The first entry follows the snapshot, or has index 1.
     entries: Vec<Entry>,
 }
 

@@ -40,12 +40,12 @@ impl TestDisk {
         self.0.lock().expect("no test panics holding it")
     }
 
-    /// Fails the change after `changes` more, and every later one.
+    /// Lets `changes` more changes succeed, and fails every later one.
     pub fn fail_in(&self, changes: u64) {
         self.lock().fails_in = Some(changes);
     }
 
-    /// The disk as it is found after a power failure. This one stays unchanged.
+    /// A copy of the disk as it would be found after a power failure. `self` stays unchanged.
     pub fn crashed(&self, data: Keep, names_survive: bool) -> TestDisk {
         let inner = self.lock();
         let names = if names_survive { &inner.names } else { &inner.durable_names };

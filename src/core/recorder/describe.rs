@@ -1,4 +1,4 @@
-//! Inputs and actions as a line for people, and as a checksum. No line contains the data of an object.
+//! Describes inputs and actions as readable lines, and computes their checksum. No line contains an object's data.
 
 use std::fmt::{Debug, Display};
 
@@ -11,12 +11,12 @@ use prost::Message;
 use crate::node::{Action, Input};
 use crate::storage::task::DiskTask;
 
-/// Of longer data, a checksum covers the length and this many bytes at the end. A transaction has its chain there.
+/// For longer data, a checksum covers only the length and this many final bytes, where a transaction has its chain.
 const SUMMED_BYTES_MAX: usize = 64;
-/// Of a longer message, it covers the length.
+/// For a longer message, a checksum covers only the length.
 const ENCODED_BYTES_MAX: usize = 4096;
 
-/// Never 0. The order of Raft's messages does not count, since raft-rs takes it from a hash map.
+/// The checksum of a step's actions; never 0. It ignores the order of Raft messages, which comes from a hash map.
 pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
     let mut of_raft = 0u32;
     scratch.clear();
@@ -33,7 +33,10 @@ pub fn checksum(actions: &[Action], scratch: &mut Vec<u8>) -> u32 {
 
 fn summed(it: &Action, to: &mut Vec<u8>) {
     fn data(numbers: &[u64], bytes: &[u8], to: &mut Vec<u8>) {
-        numbers.iter().chain(&[bytes.len() as u64]).for_each(|it| to.extend(it.to_be_bytes()));
+        numbers
+            .iter()
+            .chain(&[bytes.len() as u64])
+            .for_each(|number| to.extend(number.to_be_bytes()));
         to.extend(&bytes[bytes.len().saturating_sub(SUMMED_BYTES_MAX)..]);
     }
     fn encoded(number: u64, message: &impl Message, to: &mut Vec<u8>) {
@@ -46,13 +49,17 @@ fn summed(it: &Action, to: &mut Vec<u8>) {
     match it {
         // Encoding the messages of commits a second time would cost too much.
         Action::Send { to: node, message } => match &message.kind {
-            Some(Kind::Append(it)) => {
-                data(&[node.0, it.epoch, seq(&it.prev), seq(&it.commit)], &it.transactions, to)
+            Some(Kind::Append(append)) => data(
+                &[node.0, append.epoch, seq(&append.prev), seq(&append.commit)],
+                &append.transactions,
+                to,
+            ),
+            Some(Kind::AppendReply(reply)) => {
+                data(&[node.0, reply.epoch, seq(&reply.durable), reply.matched.into()], &[], to)
             }
-            Some(Kind::AppendReply(it)) => {
-                data(&[node.0, it.epoch, seq(&it.durable), it.matched.into()], &[], to)
+            Some(Kind::ClientRequest(request)) => {
+                data(&[node.0, request.epoch, request.id], &[], to)
             }
-            Some(Kind::ClientRequest(it)) => data(&[node.0, it.epoch, it.id], &[], to),
             _ => encoded(node.0, message, to),
         },
         Action::RaftPersist { number, record } => encoded(*number, record, to),
@@ -100,7 +107,9 @@ pub fn is_routine_action(action: &Action) -> bool {
 pub fn input(input: &Input) -> String {
     match input {
         Input::Tick => "a timer is due".into(),
-        Input::Peer { from, message: it, .. } => format!("from node {from}: {}", message(it)),
+        Input::Peer { from, message: received, .. } => {
+            format!("from node {from}: {}", message(received))
+        }
         Input::PeerUp { peer } => format!("connected to node {peer}"),
         Input::PeerDown { peer, refused: true } => {
             format!("the port of node {peer} refuses connections")
@@ -137,7 +146,7 @@ pub fn input(input: &Input) -> String {
 
 pub fn action(action: &Action) -> String {
     match action {
-        Action::Send { to, message: it } => format!("to node {to}: {}", message(it)),
+        Action::Send { to, message: sent } => format!("to node {to}: {}", message(sent)),
         Action::Connect { members, .. } => format!("connect to {} members", members.len()),
         Action::ClientSend { conn, bytes } => format!("to client {conn}: {}", data(bytes)),
         Action::ClientRead { conn, on } => format!("read from client {conn}: {on}"),
@@ -193,35 +202,46 @@ pub fn task(work: &DiskTask) -> String {
 
 fn message(message: &PeerMessage) -> String {
     match &message.kind {
-        Some(Kind::Beat(it)) => format!("heartbeat, epoch {}, seq {}", it.promised, it.written_seq),
-        Some(Kind::Raft(it)) => {
-            let kind = <raft::eraftpb::MessageType as protobuf::ProtobufEnum>::from_i32(
-                it.msg_type as i32,
-            );
-            format!("Raft {}, term {}{}", variant(&kind), it.term, commands(&it.entries))
+        Some(Kind::Beat(heartbeat)) => {
+            format!("heartbeat, epoch {}, seq {}", heartbeat.promised, heartbeat.written_seq)
         }
-        Some(Kind::Append(it)) => format!(
-            "append in epoch {} after seq {}, committed {}: {}",
-            it.epoch,
-            seq(&it.prev),
-            seq(&it.commit),
-            data(&it.transactions)
-        ),
-        Some(Kind::AppendReply(it)) => format!(
-            "durable up to seq {} in epoch {}, matches: {}",
-            seq(&it.durable),
-            it.epoch,
-            it.matched
-        ),
-        Some(Kind::FenceReport(it)) => {
+        Some(Kind::Raft(raft_message)) => {
+            let kind = <raft::eraftpb::MessageType as protobuf::ProtobufEnum>::from_i32(
+                raft_message.msg_type as i32,
+            );
             format!(
-                "promise of epoch {}, at seq {}",
-                it.epoch,
-                it.position.as_ref().map_or(0, |at| seq(&at.tip))
+                "Raft {}, term {}{}",
+                variant(&kind),
+                raft_message.term,
+                commands(&raft_message.entries)
             )
         }
-        Some(Kind::ClientRequest(it)) => format!("request {}: {}", it.id, variant(&it.ask)),
-        Some(Kind::ClientReply(it)) => format!("answer {}: {}", it.id, variant(&it.answer)),
+        Some(Kind::Append(append)) => format!(
+            "append in epoch {} after seq {}, committed {}: {}",
+            append.epoch,
+            seq(&append.prev),
+            seq(&append.commit),
+            data(&append.transactions)
+        ),
+        Some(Kind::AppendReply(reply)) => format!(
+            "durable up to seq {} in epoch {}, matches: {}",
+            seq(&reply.durable),
+            reply.epoch,
+            reply.matched
+        ),
+        Some(Kind::FenceReport(report)) => {
+            format!(
+                "promise of epoch {}, at seq {}",
+                report.epoch,
+                report.position.as_ref().map_or(0, |at| seq(&at.tip))
+            )
+        }
+        Some(Kind::ClientRequest(request)) => {
+            format!("request {}: {}", request.id, variant(&request.ask))
+        }
+        Some(Kind::ClientReply(reply)) => {
+            format!("answer {}: {}", reply.id, variant(&reply.answer))
+        }
         other => format!("{}, {}", variant(other), data(&message.encode_to_vec())),
     }
 }
@@ -232,12 +252,15 @@ fn seq(tip: &Option<Tip>) -> u64 {
 
 fn commands(entries: &[RaftEntry]) -> String {
     let command = |it: &RaftEntry| Command::decode(&it.data[..]).ok().and_then(|it| it.kind);
-    entries.iter().map(|it| format!(", {} at index {}", variant(&command(it)), it.index)).collect()
+    entries
+        .iter()
+        .map(|entry| format!(", {} at index {}", variant(&command(entry)), entry.index))
+        .collect()
 }
 
 /// The name of a variant, without its content.
 fn variant(value: &Option<impl Debug>) -> String {
-    let text = value.as_ref().map_or("nothing".into(), |it| format!("{it:?}"));
+    let text = value.as_ref().map_or("nothing".into(), |inner| format!("{inner:?}"));
     text.chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 

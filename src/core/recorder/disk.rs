@@ -98,7 +98,7 @@ impl DiskFile for RecordedFile<dyn DiskFile> {
             .map(|()| replay_log::filled(buf))
     }
 
-    /// Reads the whole file, so no step calls it.
+    /// Not recorded: this reads the whole file, so no step calls it.
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
         self.real().bad_blocks()
     }

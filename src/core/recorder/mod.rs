@@ -6,10 +6,10 @@
 //! Memory and time are bounded. A segment has at most a quarter of the ring, and at most ten begin in a second. Steps that exceed this are
 //! not recorded, and a replay shows the gap. The state is recorded without the tables that grow with the database.
 //!
-//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian) and its
-//! content. A segment contains frames: the number of its first step with the state, and then one for each step. That has the time, the
-//! input, when to poll, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of
-//! this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
+//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian)
+//! and its content. A segment contains frames: the number of its first step with the state, and then one for each step. A step's
+//! frame has the time, the input, when to poll, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values
+//! are encoded by postcard, in the layout of this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
 
 mod describe;
 mod disk;
@@ -33,11 +33,11 @@ const SEGMENT_EVERY_US: u64 = 100_000;
 /// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer pause.
 const FLOOD_WITHIN_US: u64 = SEGMENT_EVERY_US / 4;
 const FLOOD_PAUSE_US: u64 = 400_000;
-/// At least so many bytes after the last step are written in advance.
+/// At least this many bytes after the last step are touched in advance (`prepare`).
 const PREPARED_BYTES: usize = 4096;
-/// A large state is encoded less often, also if it does not fit. Otherwise that could take all the time of the core.
+/// Rate limit for encoding the state, even if it does not fit. Otherwise a large state could take all the core's time.
 const STATE_BYTES_PER_US: u64 = 2;
-/// In place of the checksum of a step that has not ended.
+/// Stands in for the checksum of a step that has not ended.
 const PANICKED: u32 = 0;
 
 /// Where a recording is from.
@@ -47,7 +47,7 @@ pub struct Head {
     pub version: String,
     /// The name of the node.
     pub node: String,
-    /// Why it was saved.
+    /// Why the recording was saved.
     pub reason: String,
 }
 
@@ -59,12 +59,12 @@ pub struct Recorder {
     segments: VecDeque<Bytes>,
     /// The segment that takes the next step; None in a gap.
     open: Option<ReplayLog>,
-    /// Where the running step begins in its segment, which the thread's tape has meanwhile.
+    /// Where the running step begins in its segment, which the thread's `replay_log` holds during the step.
     step_at: Option<usize>,
     next_segment_us: u64,
     /// When the newest segment began.
     began_us: u64,
-    /// Its memory is prepared up to this length.
+    /// The memory of the open segment is prepared up to this length.
     prepared: usize,
     steps: u64,
     /// The memory of a segment that has left the ring.
@@ -78,7 +78,7 @@ impl Recorder {
         Recorder { bytes_max, ..Recorder::default() }
     }
 
-    /// Calls [`Core::step_in_round`].
+    /// Calls [`Core::step_in_round`], and records the step.
     pub fn step(
         &mut self,
         core: &mut Core,
@@ -88,7 +88,8 @@ impl Recorder {
         out: &mut Vec<Action>,
     ) {
         self.steps += 1;
-        let is_due = self.open.as_ref().is_none_or(|it| it.bytes.len() >= self.bytes_max / 8);
+        let is_due =
+            self.open.as_ref().is_none_or(|segment| segment.bytes.len() >= self.bytes_max / 8);
         if is_due
             && self.bytes_max > 0
             && now.mono_us >= self.next_segment_us
@@ -109,14 +110,14 @@ impl Recorder {
         // A single large step, such as a large commit, is no flood: it leaves a short segment.
         if self.open.is_none()
             && now.mono_us < self.began_us + FLOOD_WITHIN_US
-            && self.segments.back().is_some_and(|it| it.len() >= self.bytes_max / 8)
+            && self.segments.back().is_some_and(|segment| segment.len() >= self.bytes_max / 8)
         {
             self.next_segment_us = self.next_segment_us.max(now.mono_us + FLOOD_PAUSE_US);
         }
     }
 
-    /// For a moment in which nobody waits for the core. The ring is larger than the processor's caches, so this takes the cache misses
-    /// and page faults of the next steps in advance.
+    /// Touches the memory for the next steps; to be called while nobody waits for the core. The ring is larger than the
+    /// processor's caches, so this takes their cache misses and page faults in advance.
     pub fn prepare(&mut self) {
         let Some(ReplayLog { bytes, .. }) = &mut self.open else { return };
         let len = bytes.len();
@@ -140,7 +141,7 @@ impl Recorder {
         [first.bytes.into()].into_iter().chain(self.segments.iter().cloned()).collect()
     }
 
-    /// Enough for a segment that ends as soon as it is due, so that its memory can be used again as it is.
+    /// The capacity that suffices for a segment that ends as soon as it is due, so that its memory can be reused as it is.
     fn usual_bytes(&self) -> usize {
         self.bytes_max / 7
     }

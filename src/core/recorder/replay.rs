@@ -13,10 +13,10 @@ use crate::types::Now;
 /// Why a file cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// It is another kind of file.
+    /// The file is not a flight recording.
     #[error("this is not a flight recording; `packmaster ctl record` makes one")]
     Foreign,
-    /// Its checksum is wrong.
+    /// The file's checksum is wrong.
     #[error("the recording is damaged or cut short: copy it again")]
     Damaged,
     /// A value cannot be decoded.
@@ -32,16 +32,16 @@ impl From<postcard::Error> for ReplayError {
 
 /// The content of a recording's file.
 pub struct Recording {
-    /// Where it is from.
+    /// Where the recording is from.
     pub head: Head,
     segments: Vec<Bytes>,
 }
 
 /// One replayed step, for people. It has lengths and checksums in place of the data of objects.
 pub struct StepDescription {
-    /// Counted from the start of the core.
+    /// The step's number, counted from the start of the core.
     pub number: u64,
-    /// The time that the core was told.
+    /// The time that was passed to the core.
     pub now: Now,
     /// How many steps before this one were not recorded.
     pub gap: u64,
@@ -49,7 +49,7 @@ pub struct StepDescription {
     pub input: String,
     /// What the core has done.
     pub actions: Vec<String>,
-    /// It is ordinary traffic: heartbeats, loads and commits.
+    /// The step is ordinary traffic: heartbeats, loads and commits.
     pub is_routine: bool,
 }
 
@@ -63,7 +63,7 @@ pub enum Outcome {
     Panicked(String),
     /// The last step panicked when it was recorded, and now it does not.
     Survived,
-    /// The last step has read or done something else.
+    /// The last step has read or done something other than what was recorded.
     Diverged,
 }
 
@@ -76,7 +76,7 @@ pub struct Replayed {
     pub last: u64,
     /// How many steps were run.
     pub steps: u64,
-    /// How it has ended.
+    /// How the replay has ended.
     pub outcome: Outcome,
 }
 
@@ -140,7 +140,7 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription),
     let has_read_all = replay_log::end_replay();
     let outcome = match ran {
         Err(panic) if !panic.is::<Divergence>() => {
-            let text = panic.downcast_ref::<&str>().map(|it| it.to_string());
+            let text = panic.downcast_ref::<&str>().map(|message| message.to_string());
             Outcome::Panicked(text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_default())
         }
         _ if sum == PANICKED => Outcome::Survived,

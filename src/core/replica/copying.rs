@@ -26,7 +26,7 @@ pub(super) struct FileCopy {
 struct State {
     /// The copy contains all bytes before this offset.
     written: u64,
-    /// The bytes after that, as far as they were read.
+    /// The bytes after `written`, as far as they were read.
     pending: Vec<u8>,
     /// Number of bytes that the source has sent.
     moved: u64,
@@ -49,7 +49,7 @@ impl FileCopy {
         }
     }
 
-    /// As a file that can only be read.
+    /// A read-only `DiskFile` view of this copy.
     pub fn as_file(self: &Arc<FileCopy>) -> Arc<dyn DiskFile> {
         Arc::new(ReadOnly(self.clone()))
     }

@@ -1,4 +1,4 @@
-//! Finds the first difference of a replica and a file of its source, for people who must decide what to do.
+//! Finds the first difference between a replica and a file of its source, for people who must decide what to do.
 
 use std::fmt;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ pub(super) fn tips(
     }
 }
 
-/// Compares a replica with a file that does not begin like it.
+/// Finds what a replica has in common with a source file of which it is not a prefix.
 pub(super) fn parting(
     source: &SharedSource,
     offer: &FileOffer,

@@ -1,4 +1,4 @@
-//! Decides by a node's word whether one of its files follows the replica, when the files in between are gone.
+//! Decides from a node's report whether one of its files follows the replica, when the files in between are gone.
 //!
 //! No hash leads from the replica to such a file. But a cluster never changes a committed transaction, except in a
 //! rollback that it records. So a later generation of the cluster that the replica was copied from follows it, unless
@@ -17,13 +17,13 @@ const OPENED_WITHIN_US: u64 = 1_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ancestry {
     Proved,
-    /// The cluster has had the replica's generation, but the replica's note does not name its cluster: version 0.2.0
-    /// has written it, or it is lost.
+    /// The cluster has had the replica's generation, but the replica's note does not name its cluster: the note was
+    /// written by version 0.2.0, or is lost.
     Likely,
     Unknown,
 }
 
-/// `tips` are those of the replica.
+/// Decides whether `offer` follows the replica. `tips` are those of the replica.
 pub(super) fn ancestry(
     source: &SharedSource,
     have: &ReplicaState,
@@ -74,7 +74,7 @@ pub(super) fn ancestry(
     })
 }
 
-/// Whether the replica's cluster has given up commits on purpose since the replica's last transaction.
+/// Whether the replica's cluster has discarded commits on purpose since the replica's last transaction.
 pub(super) fn is_rolled_back(have: &ReplicaState, said: &Provenance) -> bool {
     let is_own = have.origin.is_some() && have.origin == said.origin;
     let epoch = have.reached.sealed.map(|(_, tip)| tip.epoch);

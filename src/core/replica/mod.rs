@@ -15,7 +15,7 @@
 //! * `round`: one comparison, and the resulting changes
 //! * `rebase`: follows a source through its packs
 //! * `lineage`, `provenance`: follows a cluster through packs whose files are gone, by what its nodes say
-//! * `watch`: notices changes of the replica that it has not made itself
+//! * `watch`: notices changes that something else has made to the replica
 //! * `explain`: finds the first difference of two files
 //!
 //! Nothing here knows where the source is, reads a clock or waits. A round depends only on the files of the source and
@@ -58,7 +58,7 @@ pub const TAIL_BYTES: u64 = 1 << 20;
 pub struct FileOffer {
     /// The number that names it in requests.
     pub id: u32,
-    /// For messages.
+    /// The file's name, for messages.
     pub name: String,
     /// Identifies the file. Another file has another identity, even if it has the same name.
     pub identity: String,
@@ -72,8 +72,8 @@ pub trait Source: Send {
     /// until the next call.
     fn files(&mut self) -> Result<Vec<FileOffer>, SourceError>;
 
-    /// What the source has said about its database with the last list of files. None if it is no node, or one of
-    /// version 0.2.0.
+    /// What the source has reported about its database with the last list of files. None if the source is not a node,
+    /// or runs version 0.2.0.
     fn provenance(&self) -> Option<Provenance> {
         None
     }
@@ -103,7 +103,7 @@ pub trait Source: Send {
 /// A source that several readers share.
 pub type SharedSource = Arc<Mutex<dyn Source>>;
 
-/// A panic of another reader leaves the source in a valid state.
+/// Locks the source. Poisoning is ignored, since a panic of another reader leaves the source in a valid state.
 pub fn locked(source: &SharedSource) -> MutexGuard<'_, dyn Source + 'static> {
     source.lock().unwrap_or_else(PoisonError::into_inner)
 }

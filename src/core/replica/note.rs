@@ -1,8 +1,8 @@
 //! A small file beside the replica, the note, which speeds up the next run.
 //!
-//! With it, the next run need not read the whole replica, unless the file system says that the replica has changed.
-//! Before it is used, the hash of the last bytes that it covers is compared. It also says which database the replica is
-//! of. Without it, a run takes as long as reading the file, and follows only packs that hashes prove.
+//! With the note, the next run need not read the whole replica, unless the file system says that the replica has changed.
+//! Before the note is used, the hash of the last bytes that it covers is checked. It also says which database the replica
+//! belongs to. Without a note, a run takes as long as reading the file, and follows only packs that hashes prove.
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
@@ -39,7 +39,7 @@ pub(super) struct Note {
     pub origin: Option<String>,
     /// What the file system said about the replica when it was last known to be sound.
     pub stamp: Option<String>,
-    /// As in `Held`.
+    /// As in `ReplicaFile::archived`.
     pub archived: Option<String>,
 }
 

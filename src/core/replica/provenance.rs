@@ -6,8 +6,8 @@ use packmaster_proto::admin as pb;
 
 use crate::types::{Chain, Epoch, Generation, Seq};
 
-/// Tells a cluster's database from all others, also from those with the same name or the same first file. A rescue
-/// keeps it. A new cluster that imports a backup has another one.
+/// Distinguishes a cluster's database from all others, even those with the same name or the same first file. A rescue
+/// keeps the origin. A new cluster that imports a backup gets another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Origin(pub [u8; 16]);
 
@@ -37,8 +37,8 @@ pub struct Provenance {
     pub node: String,
     /// A majority has confirmed that the newest file has every commit that was acknowledged before the request.
     pub confirmed: bool,
-    /// The first epoch after the newest rescue or accepted loss. Commits of earlier epochs that the files lack were
-    /// given up on purpose.
+    /// The first epoch after the newest rescue or accepted loss. Commits of earlier epochs that are missing from the
+    /// files were discarded on purpose.
     pub rollback: Option<Epoch>,
     /// Peer addresses of the members that have data.
     pub peers: Vec<String>,
@@ -53,9 +53,9 @@ pub struct KnownBase {
     pub generation: Generation,
     /// The chain of its seal.
     pub base_hash: Chain,
-    /// The transaction of the generation before at which the base was taken.
+    /// The transaction of the previous generation at which the base was taken.
     pub cut: Seq,
-    /// The chain of that transaction in the generation before.
+    /// The chain of that transaction in the previous generation.
     pub cut_chain: Chain,
     /// When it became current, in microseconds since 1970-01-01 UTC; 0 if that is unknown.
     pub since_us: u64,

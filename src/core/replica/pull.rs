@@ -16,14 +16,14 @@ use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
-/// An unfinished first copy is synced and recorded after this many bytes. After a power failure, at most these are read
-/// again.
+/// An unfinished first copy is synced and recorded after this many bytes. After a power failure, at most this many
+/// are read again.
 const NOTE_BYTES: u64 = 32 << 20;
 
 /// The part of a source's file to copy.
 #[derive(Default)]
 pub(super) struct CopyRange<'a> {
-    /// The copy contains this many bytes of it.
+    /// The number of bytes that the copy contains already.
     pub written: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
     pub from: Option<ScanState>,
@@ -49,7 +49,7 @@ impl PullOutcome {
         Report { transactions, moved, unfinished, ..Report::default() }
     }
 
-    /// Why the copy is not the state at this moment; None if it is.
+    /// Why the copy is not the state at this point in time; None if it is.
     fn lacks(&self, moment: Moment, is_newest_file: bool) -> Option<String> {
         let Some((_, tip)) = self.reached.sealed else {
             let why = "the source is a plain Durus file, which contains neither seqs nor times";
@@ -212,7 +212,7 @@ impl Replica {
         Ok(PullOutcome { reached, transactions, moved: copying.moved(), unfinished, is_stopped })
     }
 
-    /// Gives the new file the replica's name. After a crash before that, the next run finds and uses it.
+    /// Gives the new file the replica's name. After a crash before the rename, the next run finds and uses the file.
     pub(super) fn take_name(&mut self, have: &ReplicaState) -> Result<(), ReplicaError> {
         let part = self.part();
         have.to_note()?.write(&*self.disk, &part)?;
@@ -224,7 +224,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Renames the replica to the first free name beside its own.
+    /// Renames the replica to the first free name of the form `NAME.aside-N`, and returns that name.
     pub(super) fn keep_aside(&self) -> Result<String, ReplicaError> {
         for number in 1_u32.. {
             let name = format!("{}.aside-{number}", self.name);
@@ -238,7 +238,7 @@ impl Replica {
     }
 }
 
-/// Whether the first `end` bytes of a copy are those of the source, as far as that can tell.
+/// Whether the first `end` bytes of a copy are those of the source. True if the source cannot compute hashes.
 fn is_equal(
     source: &SharedSource,
     offer: &FileOffer,

@@ -97,7 +97,7 @@ impl Head {
         }))
     }
 
-    /// For a file of `len` bytes.
+    /// Reads the head of a file of `len` bytes.
     fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<Head, ReplicaError> {
         let mut bytes = |at: u64, count: usize| {
             let mut bytes = vec![0; count];
@@ -142,14 +142,14 @@ pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), 
     })
 }
 
-/// The seal directly after the base of a file, with its chain; None if stock Durus has written there, or nobody.
+/// The seal directly after the base of a file, with its chain; None if nothing or a stock Durus transaction follows.
 pub fn seal_of(
     file: &Arc<dyn DiskFile>,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
     Ok(Head::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))?.seal)
 }
 
-/// The same for a file of the source.
+/// Like `seal_of`, for a file of the source.
 pub(super) fn offered_seal(
     source: &SharedSource,
     offer: &FileOffer,
@@ -340,7 +340,7 @@ fn lost_after(
     let Some((_, tip)) = have.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);
     };
-    // A restore gives up the objects of these transactions, and keeps their chain records.
+    // A restore discards the objects of these transactions, and keeps their chain records.
     let with_objects = !seal_of(new)?.is_some_and(|(_, seal, _)| seal.is_restore());
     let ours = contents(&have.file, have.reached.end, cut, tip.seq, with_objects)?;
     let theirs = contents(new, reached.end, cut, tip.seq, with_objects)?;

@@ -41,13 +41,13 @@ pub enum UpdateMethod {
     Ahead,
     /// There was no replica, and it was created.
     Begun,
-    /// New transactions were added at its end.
+    /// New transactions were appended to the replica.
     Appended,
     /// The source was packed since the last round.
     Rebased,
-    /// Replaced on request, after damage, or because the cluster has given up commits. The old replica has this name now.
+    /// The replica was replaced: on request, after damage, or because the cluster has discarded commits.
     Replaced {
-        /// A name in the replica's directory.
+        /// The new name of the old replica, in the same directory.
         kept: String,
     },
 }
@@ -96,7 +96,7 @@ pub fn part_name(replica: &str) -> String {
 }
 
 impl Replica {
-    /// `progress` is called with the number of finished bytes and of all bytes.
+    /// Creates the handle of the replica `name`. `progress` is called with the bytes finished and the total.
     pub fn new(
         disk: Arc<dyn Disk>,
         name: &str,
@@ -128,7 +128,7 @@ impl Replica {
         self.remark.take()
     }
 
-    /// Computes hashes of copied bytes with this, for example on another thread.
+    /// Uses `hashing` to compute the hashes of copied bytes, for example on another thread.
     pub fn hashed_by(self, hashing: fn() -> Box<dyn Hashing>) -> Replica {
         Replica { hashing, ..self }
     }
@@ -204,7 +204,7 @@ impl Replica {
         }
     }
 
-    /// Whether the cluster has recorded that it gave up commits after the replica's last one. Leaves a remark if so.
+    /// Whether the cluster has recorded that it discarded commits after the replica's last one. Leaves a remark if so.
     fn is_rolled_back(&mut self, source: &SharedSource, have: &ReplicaState) -> bool {
         let provenance = locked(source).provenance();
         let is_rolled_back = provenance.is_some_and(|said| lineage::is_rolled_back(have, &said));
@@ -217,7 +217,7 @@ impl Replica {
         is_rolled_back
     }
 
-    /// Moves the replica onto one of these files, which are of later packs. Returns its index.
+    /// Moves the replica onto one of these files, which come from later packs. Returns its state and the file's index.
     fn cross_pack(
         &mut self,
         source: &SharedSource,
@@ -253,8 +253,8 @@ impl Replica {
         explain::parting(source, offer, &have.file, &have.reached)
     }
 
-    /// The replica is the beginning of `offers[nth]`. The files before it in the list were created by later packs,
-    /// which are followed one by one.
+    /// Updates a replica that is a prefix of `offers[nth]`. The files before that one in the list were created by later
+    /// packs, which are followed one by one.
     fn advance(
         &mut self,
         source: &SharedSource,

@@ -13,11 +13,11 @@ use crate::storage::{DiskError, DiskFile};
 /// A file that is or was the replica, for the writer of an archive.
 #[derive(Clone)]
 pub struct ReplicaFile {
-    /// It may be longer than `end`.
+    /// The file, which may be longer than `end`.
     pub file: Arc<dyn DiskFile>,
     /// The end of the last complete transaction.
     pub end: u64,
-    /// The cluster that it was last compared with.
+    /// The cluster that the file was last compared with.
     pub origin: Option<Origin>,
     /// Counts the times that the replica was created or replaced. Files with the same number follow each other by packs.
     pub copy: u64,
@@ -28,25 +28,25 @@ pub struct ReplicaFile {
 /// The state of a replica.
 pub(super) struct ReplicaState {
     pub file: Arc<dyn DiskFile>,
-    /// Its end is 0 if the file cannot be read at all.
+    /// How far the replica is verified. `end` is 0 if the file cannot be read at all.
     pub reached: ScanState,
-    /// The identity of the source's file with which it was last compared.
+    /// The identity of the source's file with which the replica was last compared.
     pub of: Option<String>,
-    /// That file, if the last round has found the replica to be its beginning.
+    /// That source file, if the last round has found the replica to be a prefix of it.
     pub offer: Option<FileOffer>,
     pub origin: Option<Origin>,
     pub archived: Option<String>,
-    /// It is certainly durable up to this offset.
+    /// The replica is certainly durable up to this offset.
     pub synced: u64,
-    /// Something else may have written to it, and it has not been compared with its source since.
+    /// Something else may have written to the replica, and it has not been compared with its source since.
     pub is_changed: bool,
-    /// Why a part of it that was complete cannot be read any more.
+    /// Why a part of the replica that was complete cannot be read any more.
     pub damage: Option<String>,
-    /// The note that lay beside it, even if that does not fit. Dropped after the first round.
+    /// The note found beside the replica, even if it does not match. Dropped after the first round.
     pub note: Option<Note>,
     /// The note that was written last.
     noted: Option<Note>,
-    /// The slow reading that is under way.
+    /// The slow background read of the replica that is in progress.
     pub pass: Option<Pass>,
 }
 
@@ -167,7 +167,7 @@ fn origin_of(note: &Note) -> Option<Origin> {
 }
 
 impl ReplicaState {
-    /// For a file that is durable up to the end of `reached`.
+    /// The state of a new copy that is durable up to the end of `reached`.
     pub fn fresh(file: Arc<dyn DiskFile>, reached: ScanState, offer: &FileOffer) -> ReplicaState {
         ReplicaState {
             file,
@@ -238,8 +238,8 @@ impl ReplicaState {
         self.is_changed && !self.note.as_ref().is_none_or(is_explained)
     }
 
-    /// Bytes that an earlier run has written but not synced may be only in the page cache, even if they can be read
-    /// (see `storage::again`).
+    /// Writes the unsynced bytes again, durably. Bytes that an earlier run has written but not synced may be only in the
+    /// page cache, even if they can be read (see `storage::again`).
     pub fn make_durable(&mut self) -> Result<(), DiskError> {
         if self.synced < self.reached.end {
             write_again(&*self.file, self.synced, self.reached.end)?;

@@ -1,4 +1,4 @@
-//! Notices changes of the replica that it has not made itself.
+//! Notices changes that something else has made to the replica.
 //!
 //! A write by another program changes the file's *stamp*, such as its ctime. Then the next run reads the whole file.
 //! Damage by the disk changes no stamp, so a follower also reads its replica slowly, again and again.
@@ -25,9 +25,9 @@ pub(super) struct Watch {
     is_damaged: bool,
 }
 
-/// One reading of the replica, up to where it ended when the reading began.
+/// One read through the replica, up to where the file ended when the pass began.
 pub(super) struct Pass {
-    /// None for a plain file, which is compared with its source.
+    /// The scan that verifies the chains; None for a plain file, which is compared with its source.
     scan: Option<Scan>,
     at: u64,
     end: u64,
@@ -39,7 +39,7 @@ impl Watch {
         self.stamp.as_ref().and_then(|stamp| stamp())
     }
 
-    /// To be called before the replica changes its file.
+    /// Checks the stamp for foreign changes. To be called before the replica changes its own file.
     pub fn look(&mut self) {
         let now = self.now();
         self.changes += u64::from(self.own.is_some() && now != self.own);
@@ -50,7 +50,7 @@ impl Watch {
         self.own = self.now();
     }
 
-    /// The whole file has just been verified.
+    /// Notes that the whole file has just been verified.
     pub fn trust(&mut self) {
         (self.cleared, self.is_trusted, self.is_damaged) = (self.changes, true, false);
     }
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     /// Reads about `budget` more bytes of the replica; call it after a round. Returns whether that has ended a pass
-    /// over the file. If it finds damage, the next round mends it.
+    /// over the file. If the pass finds damage, the next round repairs it.
     pub fn reread(&mut self, source: &SharedSource, budget: u64) -> Result<bool, ReplicaError> {
         let Some(have) = &mut self.have else { return Ok(true) };
         let end = have.reached.end;

@@ -53,7 +53,7 @@ pub struct Plan {
 /// What an append contains besides its position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendPayload {
-    /// Only a new commit position, or a question.
+    /// No transactions: only a new commit position, or a request for a reply.
     Nothing,
     /// As many whole transactions as fit into `bytes_max`. With `one_at_least`, the first one is sent whatever its
     /// length.
@@ -69,9 +69,9 @@ pub struct AppendAck {
     pub durable: Tip,
     /// The slave has written everything up to here.
     pub written: Tip,
-    /// The newest append that it had processed.
+    /// The number of the newest append that the slave had processed.
     pub number: u64,
-    /// The number of bytes that it has of the transaction after `written`.
+    /// The number of bytes that the slave has of the transaction after `written`.
     pub incoming: u64,
 }
 
@@ -81,7 +81,7 @@ struct InFlight {
     /// The last transaction in this append, or the one that it has a piece of.
     seq: Seq,
     bytes: u64,
-    /// A piece that is not the last one. It has arrived when a later number is answered.
+    /// The append is a piece other than the last. It counts as arrived once a reply covers its number.
     is_piece: bool,
     sent: Now,
 }
@@ -219,7 +219,7 @@ impl Follower {
         self.commit_sent < awaited || now.mono_us >= due_us
     }
 
-    /// Whether the slave has not been told yet that this much is committed.
+    /// Whether the slave has not been told yet that `committed` is committed.
     pub fn has_update(&self, committed: Seq) -> bool {
         committed > self.commit_sent
     }
@@ -346,15 +346,16 @@ impl Follower {
         let Some(partial) = self.partial.filter(|_| said.written.seq == self.sent.seq) else {
             return;
         };
-        let on_its_way = self.in_flight.iter().filter(|it| it.is_piece && it.number > number);
-        let on_its_way: u64 = on_its_way.map(|it| it.bytes).sum();
+        let on_its_way =
+            self.in_flight.iter().filter(|append| append.is_piece && append.number > number);
+        let on_its_way: u64 = on_its_way.map(|append| append.bytes).sum();
         let should_have = partial.upto.saturating_sub(on_its_way);
         if said.incoming > partial.upto {
             self.partial = Some(Partial { upto: said.incoming, ..partial });
         } else if said.incoming < should_have && number >= partial.since {
             // Pieces after a gap are useless to the slave.
-            self.in_flight.retain(|it| !it.is_piece);
-            self.in_flight_bytes = self.in_flight.iter().map(|it| it.bytes).sum();
+            self.in_flight.retain(|append| !append.is_piece);
+            self.in_flight_bytes = self.in_flight.iter().map(|append| append.bytes).sum();
             let since = self.number + 1;
             self.partial = Some(Partial { upto: said.incoming, since });
         }
@@ -393,7 +394,7 @@ impl Follower {
         }
     }
 
-    /// It is unknown what has arrived of the appends on their way.
+    /// Returns to probing, since it is unknown which of the appends in flight have arrived.
     fn probe_again(&mut self) {
         let from = if self.acked.seq > Seq(0) { self.acked } else { self.sent };
         self.probe_from(from, None);

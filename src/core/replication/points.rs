@@ -29,7 +29,7 @@ pub fn coarse(seal: Seq, tip: Seq) -> Vec<Seq> {
 }
 
 /// The seqs to send between a match and the mismatch above it, newest first. The mismatch itself is the first, and the
-/// match the last. The other node judges each message by itself: if all points between them match, it needs the
+/// match the last. The other node checks each message on its own: if all points between them match, it needs the
 /// mismatch to say where to cut.
 pub fn fine(matched: Seq, mismatch: Seq) -> Vec<Seq> {
     let between = mismatch.0.saturating_sub(matched.0 + 1);
@@ -44,7 +44,7 @@ pub fn fine(matched: Seq, mismatch: Seq) -> Vec<Seq> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Match {
     pub point: Tip,
-    /// The oldest point above it that was sent and did not match.
+    /// The oldest point above `point` that was sent and did not match.
     pub newer_mismatch: Option<Tip>,
 }
 

@@ -20,7 +20,7 @@ pub struct Request {
     pub epoch: Epoch,
     /// The process that asks.
     pub boot: BootId,
-    /// 0 for a node. For a proxy, it counts the nodes that it has used.
+    /// 0 for a node. For a proxy, the number of nodes that it has followed so far.
     pub incarnation: u64,
     pub id: u64,
     pub ask: RequestKind,
@@ -152,7 +152,8 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
 }
 
 fn get_commit(commit: pb::Commit) -> Result<CommitData, WireError> {
-    let records = commit.records.into_iter().map(|it| (Oid(it.oid), it.record)).collect();
+    let records =
+        commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
     let ahead =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
     Ok(CommitData {

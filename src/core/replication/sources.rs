@@ -38,11 +38,11 @@ pub struct Sources {
 
 #[derive(Serialize, Deserialize)]
 struct Source {
-    /// None: it has not answered.
+    /// Whether the source has the base; None if it has not answered.
     has: Option<bool>,
     probed: Retry,
     probes: u32,
-    /// When it last answered a request.
+    /// When the source last answered a request.
     heard: Option<Now>,
     patience_ms: u64,
     refused_until_us: u64,
@@ -167,7 +167,7 @@ impl Sources {
         })
     }
 
-    /// The peer was silent for too long. From now on it gets more time.
+    /// Doubles the timeout for a peer that was silent for too long.
     pub fn was_silent(&mut self, peer: NodeId) {
         if let Some(source) = self.peers.get_mut(&peer) {
             source.patience_ms = (2 * source.patience_ms).min(SOURCE_PATIENCE_MS_MAX);
@@ -323,7 +323,7 @@ impl Plan {
         }
     }
 
-    /// The data was not this block.
+    /// The data that `from` sent does not match this block's hash. All its requests go to other sources.
     pub fn bad(&mut self, from: NodeId, block: u64) {
         self.failed_to_give(from, block);
         self.give_back_all_of(from, true);

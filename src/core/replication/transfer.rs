@@ -81,7 +81,7 @@ pub(crate) enum PieceError {
     TooLong { bytes: usize, offset: u64, len: u64 },
 }
 
-/// The beginning of one transaction.
+/// The part of one long transaction that has arrived so far.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Incoming {
     held: Option<PartialTransaction>,
@@ -97,7 +97,7 @@ struct PartialTransaction {
 }
 
 impl PartialTransaction {
-    /// `len` is the length of the whole transaction.
+    /// Holds the first `bytes` of a transaction whose total length is `len`.
     fn new(key: &Key, len: u64, bytes: Vec<u8>) -> PartialTransaction {
         PartialTransaction { key: *key, bytes, chain: ChainSoFar::new(&key.prev.chain, len) }
     }
@@ -171,7 +171,7 @@ impl Incoming {
         }
     }
 
-    /// Tells where the file ends now. Data of a transaction that does not follow is dropped.
+    /// Drops the held data unless its transaction follows `tip`, the present end of the file.
     pub fn keep_after(&mut self, generation: Generation, base_hash: Chain, tip: &Tip) {
         self.held.take_if(|held| !held.key.follows(generation, base_hash, tip));
     }

@@ -25,9 +25,9 @@ struct OpenRequest {
 impl OpenRequest {
     /// The request in the form in which it is sent now.
     ///
-    /// A commit of more than `again_bytes_max` is not repeated, but replaced by the question whether it has arrived. The master reads
-    /// that after the last copy. So if it does not have the commit by then, it will not get it. A new epoch is no exception: its master
-    /// is often the same node, and a copy for each epoch would queue on the line to it.
+    /// A commit of more than `again_bytes_max` is not repeated. Instead the master is asked whether it has arrived. The
+    /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A new
+    /// epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the connection.
     fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestKind {
         let before = self.sent.replace((epoch, now));
         let is_repeated =
@@ -44,8 +44,8 @@ impl OpenRequest {
         }
     }
 
-    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier one, and each gets that answer.
-    /// A master of version 0.1.0 does not say which copy it means.
+    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier copy, and each gets
+    /// that answer. A master of version 0.1.0 does not say which copy it means.
     fn is_last(&self, copy: u32) -> bool {
         (self.is_questioned && [self.copies, 0].contains(&copy))
             || mutants::broken(Mutant::SentForEachAnswer)
@@ -82,7 +82,7 @@ impl OpenRequests {
         self.add(id, RequestKind::Release { session });
     }
 
-    /// The answer to a sync is also valid for all earlier ones.
+    /// Drops the syncs before `id`, since the answer to a sync is also valid for all earlier ones.
     pub fn drop_syncs_before(&mut self, id: u64) {
         self.open.extract_if(..id, |_, open| open.ask == RequestKind::Sync).for_each(drop);
     }
@@ -132,7 +132,7 @@ impl OpenRequests {
         (self.registered, self.register_sent) = (None, None);
     }
 
-    /// Everything that was sent may be lost.
+    /// Registers and sends all requests again, since everything that was sent may be lost.
     pub fn start_over(&mut self) {
         self.register_again();
         self.open.values_mut().for_each(|open| open.sent = None);

@@ -13,7 +13,7 @@ use crate::types::Now;
 const QUEUED_SHORT_MS: u64 = 250;
 /// The window shrinks when acknowledged data has waited this long.
 const QUEUED_LONG_MS: u64 = 750;
-/// After this time without traffic, the window starts again.
+/// After this time without traffic, the window shrinks to at most its initial size.
 const IDLE_MS: u64 = 1000;
 /// The fastest acknowledgement is remembered for between one and two of these periods, since routes change.
 const FASTEST_VALID_MS: u64 = 10_000;
@@ -61,7 +61,7 @@ impl Window {
         (self.bytes / 4).clamp(self.pacing.piece_min, self.pacing.piece_max)
     }
 
-    /// Longer transactions are sent in pieces.
+    /// The greatest length of a transaction that is sent whole. Longer ones are sent in pieces.
     pub fn whole_max(&self) -> u64 {
         self.bytes.min(self.pacing.piece_max)
     }
@@ -71,7 +71,7 @@ impl Window {
         self.last_ms
     }
 
-    /// Something is being sent after nothing was on its way.
+    /// Notes that sending resumes with nothing in flight. After a long pause, this resets a grown window.
     pub fn begins(&mut self, now: Now) {
         if now.since_ms(self.last) >= IDLE_MS {
             self.bytes = self.bytes.min(self.pacing.window_start);

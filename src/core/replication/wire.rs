@@ -35,7 +35,7 @@ impl Position {
     }
 }
 
-/// `what` names the field in the error, here and below.
+/// Parses a chain. `what` names the field in the error, here and below.
 pub(crate) fn chain(what: &'static str, bytes: &[u8]) -> Result<Chain, WireError> {
     Chain::from_slice(bytes).ok_or(WireError::Length { what, len: bytes.len(), wanted: Chain::LEN })
 }
@@ -89,7 +89,7 @@ pub(crate) fn put_chain(chain: Chain) -> Bytes {
     Bytes::copy_from_slice(&chain.0)
 }
 
-/// Empty if there is none.
+/// Encodes a block root; empty for None.
 pub(crate) fn put_root(root: Option<BlockRoot>) -> Bytes {
     root.map_or(Bytes::new(), |root| Bytes::copy_from_slice(&root.0))
 }

@@ -2,7 +2,7 @@
 //!
 //! After a pack, nearly all of a file is its base, which is verified by a single hash. If this hash is wrong at a
 //! start, the saved block table (`storage::table_file`) tells which blocks are damaged. Then the file is opened, as if
-//! the damage had been found while the node was running. Reads of these blocks fail. They are recorded as doubts, and
+//! the damage had been found while the node was running. Reads of these blocks fail. They are recorded as suspect, and
 //! are repaired from other nodes with the agreed hashes. Until then, loads of objects in them wait.
 //!
 //! Everything else must be undamaged: the beginning of the file, the offset map and the seal (verified by the table),
@@ -24,7 +24,7 @@ use crate::storage::table_file::Identity;
 const BLOCKS_MAX: usize = 4096;
 
 impl Shelf {
-    /// For a file whose base does not match its hash. None if the damage cannot be located, or is in a part that must
+    /// Opens a file whose base does not match its hash. None if the damage cannot be located, or is in a part that must
     /// be undamaged. Then the file cannot be used.
     pub fn open_with_bad_base(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
         match open(disk, name) {

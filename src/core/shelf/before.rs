@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Oid, Seq};
 
-/// Greatest number of places that are kept. Beyond it, earlier states cannot be read any more.
+/// Greatest number of record offsets that are kept. Beyond it, earlier states cannot be read any more.
 const PLACES_MAX: usize = 1_000_000;
-/// Greatest number of places that are dropped in one call.
+/// Greatest number of record offsets that are dropped in one call.
 const FORGOTTEN_MAX: usize = 4096;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct EarlierVersions {
     /// The oldest state that can be read.
     since: Seq,
-    /// For each object, oldest first: the transaction that replaced it, and its place before that. None: where the
-    /// disk says (the saved index, or else the base), or no object.
+    /// For each object, oldest first: the transaction that replaced it, and its offset before that. None: the offset is
+    /// on the disk (in the saved index, or else the base), or the object did not exist.
     places: BTreeMap<Oid, VecDeque<(Seq, Option<u64>)>>,
     /// The same entries in the order in which they were added.
     noted: VecDeque<(Seq, Oid)>,
@@ -28,7 +28,7 @@ impl EarlierVersions {
         EarlierVersions { since, places: BTreeMap::new(), noted: VecDeque::new() }
     }
 
-    /// Transaction `seq` has stored an object that was at `place`.
+    /// Notes that transaction `seq` has stored an object whose previous version was at `place`.
     pub fn note(&mut self, oid: Oid, seq: Seq, place: Option<u64>) {
         if self.noted.len() == PLACES_MAX {
             *self = EarlierVersions::new(seq);
@@ -40,7 +40,7 @@ impl EarlierVersions {
         }
     }
 
-    /// States before the one after transaction `seq` are not needed any more.
+    /// Gradually drops the states before the one after transaction `seq`, which are not needed any more.
     pub fn forget(&mut self, seq: Seq) {
         for _ in 0..FORGOTTEN_MAX {
             let Some((stored, oid)) = self.noted.pop_front_if(|(stored, _)| *stored <= seq) else {
@@ -55,7 +55,7 @@ impl EarlierVersions {
         }
     }
 
-    /// Whether a state that can be read differs from the one after `seq` by being older.
+    /// Whether a state older than the one after `seq`, and different from it, can still be read.
     pub fn reaches_before(&self, seq: Seq) -> bool {
         self.noted.front().is_some_and(|(stored, _)| *stored <= seq)
     }
@@ -65,7 +65,7 @@ impl EarlierVersions {
         seq >= self.since
     }
 
-    /// The place of the object after transaction `seq`, if a later transaction has stored it again.
+    /// The offset of the object as of transaction `seq`, if a later transaction has stored it again.
     pub fn place(&self, oid: Oid, seq: Seq) -> Option<Option<u64>> {
         let places = self.places.get(&oid)?;
         let later = places.partition_point(|(stored, _)| *stored <= seq);

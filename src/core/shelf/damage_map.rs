@@ -1,4 +1,4 @@
-//! Collects what an open file knows about its damaged parts, so that a pack can do without them.
+//! Collects what an open file knows about its damaged parts, so that a pack can skip them.
 //!
 //! Damaged bytes do not say which objects they held. If a reader skipped them, an older version would pass for the one
 //! that is hidden there. The index does say it, since it was made from verified bytes before the damage. A `DamageMap` has
@@ -22,7 +22,7 @@ use crate::types::{Chain, Oid, Seq, Tip};
 pub(crate) struct DamageMap {
     /// Offsets of the damaged blocks.
     pub blocks: BTreeSet<u64>,
-    /// Length of the file at that time.
+    /// Length of the file when this map was made.
     pub len: u64,
     pub seal: SealInfo,
     /// The tip after the seal.
@@ -43,13 +43,13 @@ pub(crate) struct DamageMap {
 /// Consecutive transactions that overlap damaged blocks.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Gap {
-    /// Where the first one begins.
+    /// The offset at which the first transaction begins.
     pub from: u64,
-    /// Where each of them ends.
+    /// The offset at which each transaction ends.
     pub ends: Vec<u64>,
     /// By offset, the chains that are known from memory or from undamaged blocks. The first and the last always are.
     pub chains: BTreeMap<u64, Chain>,
-    /// The tip after the last one.
+    /// The tip after the last transaction.
     pub after: Tip,
 }
 
@@ -64,7 +64,7 @@ impl DamageMap {
         self.blocks.first().is_some_and(|block| *block < self.base.offset)
     }
 
-    /// Whether it still describes this file with these damaged blocks. A damaged last block may have grown.
+    /// Whether this map still describes the file with these damaged blocks. A damaged last block may have grown.
     pub fn fits(&self, shelf: &Shelf, blocks: impl Iterator<Item = u64>) -> bool {
         let is_closed = self.blocks.last().is_none_or(|block| block + CHECK_BLOCK <= self.len);
         self.base.chain == shelf.base_hash()
@@ -74,8 +74,8 @@ impl DamageMap {
 }
 
 impl Shelf {
-    /// The way around these damaged blocks, for the states from `settled` on, which must be committed and durable. None
-    /// if `settled` is too early for that. Visits every entry of the index.
+    /// Builds the map for skipping these damaged blocks, for the states from `settled` on, which must be committed and
+    /// durable. None if `settled` is too early for that. Visits every entry of the index.
     pub(crate) fn damage_map(&self, blocks: BTreeSet<u64>, settled: Seq) -> Option<DamageMap> {
         let base = self.tip_at(self.cut()).ok()??;
         let gaps = self.gaps(&blocks)?;
@@ -109,7 +109,7 @@ impl Shelf {
         })
     }
 
-    /// None if a chain cannot be read, because more is damaged.
+    /// The runs of transactions that overlap these blocks. None if a chain cannot be read, because more is damaged.
     fn gaps(&self, blocks: &BTreeSet<u64>) -> Option<Vec<Gap>> {
         let mut runs: Vec<Range<u64>> = Vec::new();
         for block in blocks {

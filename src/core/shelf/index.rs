@@ -1,7 +1,7 @@
 //! Knows where the objects after the base are, and estimates how much of the file is garbage.
 //!
-//! Memory has the places of the objects that were stored since the index was last saved. The others are read from the
-//! saved index (`saved_places`).
+//! The offsets of the objects that were stored since the index was last saved are in memory. The others are read from
+//! the saved index (`saved_places`).
 //!
 //! Garbage is what a pack would drop. It is counted without reading the disk, when transactions are indexed: each
 //! record that is replaced by a later one (if its place is on the disk, its length is guessed from the new record), and
@@ -26,8 +26,8 @@ use crate::work;
 /// Length of a transaction's length field and chain record.
 const OVERHEAD: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
-/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length, as an exponent
-/// and a mantissa, so that lengths need no memory of their own. They are too short by less than 1 %.
+/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length, as
+/// an exponent and a mantissa, so that lengths need no memory of their own. Lengths are rounded down by less than 1 %.
 const OFFSET_BITS: u32 = 50;
 const MANTISSA_BITS: u32 = 8;
 
@@ -70,7 +70,7 @@ impl Index {
         self.saved.as_ref()
     }
 
-    /// The index is about to be saved up to `end`. False if it is not known what was stored since.
+    /// Prepares for the index being saved up to `end`. Returns false if it is not known what was stored since.
     pub fn expect_saved(&mut self, end: u64) -> bool {
         self.newer = self.undo.reaches(end).then(|| self.undo.stored_since(end).collect());
         self.newer.is_some()
@@ -80,8 +80,8 @@ impl Index {
         self.newer = None;
     }
 
-    /// Uses these places from now on, if they were expected or equal the present ones. Returns the map that is no longer
-    /// needed.
+    /// Uses these saved offsets from now on, if they were expected or equal the present ones. Returns the map that is no
+    /// longer needed.
     pub fn rely_on(&mut self, saved: Arc<SavedPlaces>) -> Option<OidMap> {
         let mut map = OidMap::new();
         if self.saved.as_ref().is_none_or(|present| present.tip != saved.tip) {
@@ -120,7 +120,7 @@ impl Index {
             if let Some(before) = before {
                 self.garbage += len_of(before);
             } else if self.base.contains(record.oid.0) || self.saved_with(record.oid).is_some() {
-                // It cannot have been longer than all that was in use.
+                // The replaced record cannot have been longer than all the bytes that were in use.
                 self.garbage += (8 + record.len).min(offset.saturating_sub(self.garbage));
             }
         }
@@ -132,7 +132,7 @@ impl Index {
         self.undo.reaches(offset)
     }
 
-    /// `places_in` knows all states from this offset on.
+    /// The offset from which on `places_in` knows all states.
     pub fn remembered_from(&self) -> u64 {
         self.undo.first_offset()
     }
@@ -161,10 +161,15 @@ impl Index {
     ) -> Result<(), DiskError> {
         let mut newer = self.map.iter().map(|(oid, entry)| (oid, offset_of(entry))).peekable();
         self.for_each_saved(|oid, offset| {
-            while let Some((lower, offset)) = newer.next_if(|(it, _)| *it < oid) {
+            while let Some((lower, offset)) = newer.next_if(|(newer_oid, _)| *newer_oid < oid) {
                 visit(lower, offset)?;
             }
-            visit(oid, newer.next_if(|(it, _)| *it == oid).map_or(offset, |(_, offset)| offset))
+            visit(
+                oid,
+                newer
+                    .next_if(|(newer_oid, _)| *newer_oid == oid)
+                    .map_or(offset, |(_, offset)| offset),
+            )
         })?;
         newer.try_for_each(|(oid, offset)| visit(oid, offset))
     }
@@ -210,7 +215,7 @@ impl Index {
         self.map.last().max(self.saved.as_ref().and_then(|saved| saved.oids.max()).map(Oid))
     }
 
-    /// The place of an object, if that is in memory. Otherwise it is in `saved_with`, or else in the base.
+    /// The offset of an object, if that is in memory. Otherwise it is in `saved_with`, or else in the base.
     pub fn get(&self, oid: Oid) -> Option<u64> {
         self.map.get(oid).map(offset_of)
     }

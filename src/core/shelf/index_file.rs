@@ -43,7 +43,7 @@ use crate::types::{Chain, Tip};
 
 /// The name of the saved index in the data directory.
 pub const INDEX: &str = "index";
-/// Its name while it is written.
+/// The name of the index while it is written.
 pub(crate) const INDEX_UNFINISHED: &str = "index.new";
 /// A shorter data file gets no index: a start verifies all of it in less than 0.1 s.
 pub const INDEX_BYTES_MIN: u64 = 64 << 20;
@@ -58,16 +58,16 @@ const SPARED_BYTES: u64 = 64 << 20;
 pub struct SavedIndex {
     /// The end of the prefix that it covers.
     pub tip: Tip,
-    /// Its own length.
+    /// The length of the index file.
     pub bytes: u64,
 }
 
 /// An index that was just saved.
 #[derive(Serialize, Deserialize)]
 pub struct IndexSummary {
-    /// What it covers.
+    /// The prefix that the index covers, and its length.
     pub saved: SavedIndex,
-    /// A recording lacks it, like the index that takes it.
+    /// The saved offsets. A flight recording omits them, as it omits the in-memory index that takes them.
     #[serde(skip)]
     pub(super) places: Option<Arc<SavedPlaces>>,
 }
@@ -102,7 +102,7 @@ pub(super) fn write(
     let file = disk.create(INDEX_UNFINISHED)?;
     let written = encode(Sink::new(file.clone()), shelf, sums, &oids);
     if written.is_err() {
-        // The next start removes it otherwise.
+        // If this fails, the next start removes the file.
         let _ = disk.remove(INDEX_UNFINISHED);
     }
     let (start, directory, bytes) = written?;
@@ -162,7 +162,7 @@ fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], D
     Ok(bytes)
 }
 
-/// None unless there is an undamaged index of a prefix of `file` that ends at `end_max` or before.
+/// Reads the saved index. None unless it is undamaged and covers a prefix of `file` that ends at or before `end_max`.
 pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> Option<Prefix> {
     let index_file = disk.open(INDEX).ok()?;
     let mut from = Source::new(index_file.clone())?;

@@ -1,4 +1,4 @@
-//! Opens a file by its saved index (`index_file`), and brings that index forward. Both scan only what follows the
+//! Opens a file by its saved index (`index_file`), and updates that index. Both scan only what follows the
 //! prefix that the index covers.
 //!
 //! An index holds nothing but the results of scans that have verified every chain. It is never made from the index
@@ -34,12 +34,12 @@ impl Shelf {
 pub struct IndexWriter {
     name: String,
     until: Tip,
-    /// With the offset at which its scan has begun.
+    /// The loader, and the offset at which its scan has begun.
     opening: Option<(ShelfLoader, u64)>,
 }
 
 impl IndexWriter {
-    /// `until` is a transaction of the file `name` that is on the disk and will never be cut off.
+    /// Prepares to index the file `name` up to `until`, a transaction that is on the disk and will never be cut off.
     pub fn new(name: String, until: Tip) -> IndexWriter {
         IndexWriter { name, until, opening: None }
     }

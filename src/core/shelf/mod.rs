@@ -11,14 +11,14 @@
 //! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
 //! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
 //!   `end_tip`: where a damaged file ended
-//! * `damage_map`: what a pack must know to do without damaged blocks
+//! * `damage_map`: what a pack must know to skip damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses
 //! * `reconstruct`: puts a damaged file together again from copies that may be damaged too
 //! * `offset_map`, `oid_map`, `index`: where the objects are, on disk and in memory, and how much of the file is
 //!   garbage
 //! * `index_file`, `indexing`: save what a scan has found, and open a file without reading that part again;
-//!   `saved_places`: the part of that which is not read into memory
+//!   `saved_places`: the part of the saved index that is not read into memory
 //! * `undo`, `before`: take back the newest changes of the index; find earlier versions of objects
 //!
 //! Nothing here knows of clients, nodes or time. Only `create`, `cut_torn`, `adopt` and `repair` write to a data file.
@@ -111,7 +111,7 @@ pub enum ShelfError {
     ForeignTail {
         /// The file's name.
         name: String,
-        /// The place in the file, in bytes.
+        /// The offset of the first transaction without a chain, in bytes.
         offset: u64,
     },
     /// The last transaction is incomplete.
@@ -122,9 +122,9 @@ pub enum ShelfError {
     Torn {
         /// The file's name.
         name: String,
-        /// Where it begins, in bytes.
+        /// The offset at which the incomplete transaction begins, in bytes.
         offset: u64,
-        /// How many of its bytes are there.
+        /// How many bytes of that transaction are in the file.
         len: u64,
     },
     /// The file's structure or chain is wrong.
@@ -132,7 +132,7 @@ pub enum ShelfError {
     Corrupt {
         /// The file's name.
         name: String,
-        /// The place in the file, in bytes.
+        /// The offset in the file, in bytes.
         offset: u64,
         /// The transaction that was expected there.
         seq: Seq,
@@ -156,7 +156,7 @@ pub enum ShelfError {
     NotBoundary {
         /// The file's name.
         name: String,
-        /// The place in the file, in bytes.
+        /// The offset that was given, in bytes.
         offset: u64,
     },
     /// Reading or writing has failed.

@@ -8,7 +8,7 @@ use crate::types::Seq;
 pub enum Moment {
     /// Up to and including this transaction.
     Seq(Seq),
-    /// Microseconds since 1970-01-01 UTC.
+    /// Up to this time, in microseconds since 1970-01-01 UTC.
     Time(u64),
 }
 

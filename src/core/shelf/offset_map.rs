@@ -203,7 +203,7 @@ impl OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.finish() }
     }
 
-    /// The same with checksums that `sums` has returned.
+    /// Like `proved`, with checksums that `sums` has returned.
     pub(super) fn with_sums(
         file: &Arc<dyn DiskFile>,
         shape: MapShape,
@@ -235,7 +235,7 @@ impl OffsetMap {
         self.get_by(oid, |at, bytes| self.file.read_at(at, bytes))
     }
 
-    /// The same without waiting for the disk: `DiskError::NotCached`.
+    /// Like `get`, but fails with `DiskError::NotCached` instead of waiting for the disk.
     pub fn get_cached(&self, oid: Oid) -> Result<Option<u64>, DiskError> {
         self.get_by(oid, |at, bytes| self.file.read_cached(at, bytes))
     }
@@ -275,14 +275,14 @@ impl OffsetMap {
         Ok(Some(value).filter(|value| *value < self.shape.start))
     }
 
-    /// The oids whose slots share the checksum with this number. None after the last one.
+    /// The oids whose slots are in this block, and so share a checksum. None after the last block.
     pub(crate) fn oids_of_block(&self, block: u64) -> Option<Range<u64>> {
         let per_block = self.shape.slots_per_block();
         let oids = block * per_block..self.shape.slots.min((block + 1) * per_block);
         (!oids.is_empty()).then_some(oids)
     }
 
-    /// Reads the values of these slots from `file`, which need not check its reads. None if they have changed.
+    /// Reads the slot values of this block from `file`, which need not check its reads. None if they have changed.
     pub(crate) fn read_block(
         &self,
         file: &dyn DiskFile,

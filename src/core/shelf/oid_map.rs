@@ -18,7 +18,7 @@ use crate::types::Oid;
 const PAGE: usize = 256;
 /// A page with more objects than this is an array.
 const FEW_MAX: usize = 24;
-/// The array of pages may have this many, and one more for so many objects.
+/// The array of pages may hold `NEAR_PAGES` pages, plus one for every `OBJECTS_PER_NEAR_PAGE` objects.
 const NEAR_PAGES: u64 = 64;
 const OBJECTS_PER_NEAR_PAGE: u64 = 16;
 
@@ -27,11 +27,11 @@ const OBJECTS_PER_NEAR_PAGE: u64 = 16;
 pub struct OidMap {
     /// The first pages, by their number.
     near: Vec<Page>,
-    /// The pages after those.
+    /// The pages beyond `near`, by their number.
     far: BTreeMap<u64, Page>,
     /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
     arrays: Vec<[u64; PAGE]>,
-    /// Places in `arrays` that no page uses.
+    /// Indexes in `arrays` that no page uses.
     unused: Vec<usize>,
     len: u64,
 }
@@ -40,7 +40,7 @@ pub struct OidMap {
 enum Page {
     /// The low byte of each oid and its offset, ascending.
     Few(Vec<(u8, u64)>),
-    /// Its place in `arrays`.
+    /// The page's index in `arrays`.
     Full(usize),
 }
 
@@ -59,7 +59,7 @@ impl OidMap {
         self.len
     }
 
-    /// Whether it has no oid.
+    /// Whether the map has no oids.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -72,16 +72,18 @@ impl OidMap {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
             }
-            Page::Full(at) => Some(self.arrays[*at][oid.0 as u8 as usize]).filter(|it| *it != 0),
+            Page::Full(at) => {
+                Some(self.arrays[*at][oid.0 as u8 as usize]).filter(|offset| *offset != 0)
+            }
         }
     }
 
-    /// Whether it has this oid.
+    /// Whether the map has this oid.
     pub fn contains(&self, oid: Oid) -> bool {
         self.get(oid).is_some()
     }
 
-    /// Returns the previous offset.
+    /// Sets the offset of an oid. Returns the previous offset.
     pub fn insert(&mut self, oid: Oid, offset: u64) -> Option<u64> {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
@@ -116,7 +118,7 @@ impl OidMap {
         near.chain(self.far.iter().map(|(number, page)| (*number, page)))
     }
 
-    /// Returns the previous offset.
+    /// Removes an oid. Returns its offset.
     pub fn remove(&mut self, oid: Oid) -> Option<u64> {
         let low = oid.0 as u8;
         let number = oid.0 >> 8;

@@ -52,7 +52,7 @@ impl Shelf {
         Shelf::open_proved_by(disk, name, Box::new(Sha1::new()))
     }
 
-    /// The same, and `hashing` computes the hash of the base, which takes most of the time.
+    /// Like `open_proved`, but `hashing` computes the hash of the base, which takes most of the time.
     pub fn open_proved_by(
         disk: &dyn Disk,
         name: &str,
@@ -129,7 +129,7 @@ pub struct ShelfLoader {
     ends: Vec<u64>,
     recent: RecentChains,
     seal: Option<(TxMeta, Chain)>,
-    /// If the scan began after a prefix: its index, and what that says about the base.
+    /// If the scan skipped a prefix: the saved index of that prefix, and what it says about the base.
     skipped: Option<(SavedIndex, Base)>,
 }
 
@@ -137,7 +137,7 @@ pub struct ShelfLoader {
 pub(super) struct Base {
     pub map: OffsetMap,
     pub records: u64,
-    /// Oids below the end of the map; None if that could not be read.
+    /// The unused oids below the end of the map; None if the map could not be read.
     pub unused: Option<RoaringTreemap>,
 }
 
@@ -146,14 +146,14 @@ impl ShelfLoader {
         Ok(ShelfLoader::by(name, Scan::new(disk.open(name)?, None)?.vouching()))
     }
 
-    /// `scan` is at the beginning of the file.
+    /// Creates a loader from a scan that is at the beginning of the file.
     pub(super) fn by(name: &str, scan: Scan) -> ShelfLoader {
         let name = name.to_owned();
         let (index, ends, recent) = (Index::default(), Vec::new(), RecentChains::new());
         ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
     }
 
-    /// Continues after a prefix. `scan` gets its checksums, and returns a scan that is at its end.
+    /// Continues after a prefix. `scan` gets the prefix's checksums, and returns a scan that starts at the prefix's end.
     pub(super) fn after(
         name: &str,
         prefix: Prefix,
@@ -241,7 +241,7 @@ impl ShelfLoader {
         }
     }
 
-    /// The second half, when the scan has ended.
+    /// The second half of `step`, which builds the result when the scan has ended.
     pub(super) fn opened(&mut self, end: End) -> Result<Opened, ShelfError> {
         if let Some(offset) = end.foreign {
             return Err(ShelfError::ForeignTail { name: self.name.clone(), offset });

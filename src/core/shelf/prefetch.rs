@@ -1,4 +1,4 @@
-//! Reads what loads would have to wait for, on a thread that may wait.
+//! Reads the data that loads would have to wait for, on a thread that may block.
 //!
 //! A step of the core never waits for the disk: a load of data that is not in memory fails with `DiskError::NotCached`.
 //! Then `Shelf::prefetch` collects what is known about the places of the objects, and another thread runs the
@@ -30,7 +30,7 @@ const LOAD_READ: u64 = 1024;
 /// No more records are read after this many bytes. The first one is read whatever its length is.
 const BYTES_MAX: usize = 4 << 20;
 
-/// What to read.
+/// The description of what a prefetch must read.
 pub struct Prefetch {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
@@ -42,7 +42,7 @@ pub struct Prefetch {
     /// The file contains all bytes before this offset.
     pub(super) limit: u64,
     pub(super) indexed: Seq,
-    /// The objects and their places. None: only the saved index or the base's offset map can tell.
+    /// The objects and their offsets. None: the offset must be read from the saved index or the base's offset map.
     pub(super) wanted: Vec<(Oid, Option<u64>)>,
 }
 
@@ -63,7 +63,7 @@ impl Prefetch {
         let mut read = Prefetched { lineage: self.lineage.clone(), ..Prefetched::default() };
         if !self.range.is_empty() {
             turn();
-            // The read that needs the bytes meets the same error.
+            // An error is ignored here: the read that needs the bytes will get the same error.
             let _ = self.file.read_unchecked(
                 self.range.start,
                 &mut vec![0; (self.range.end - self.range.start) as usize],
@@ -145,12 +145,12 @@ pub(super) struct Place<'a> {
     pub offset: u64,
     /// The record ends before this offset.
     pub limit: u64,
-    /// For error messages.
+    /// The last indexed transaction, for error messages.
     pub indexed: Seq,
 }
 
 impl Place<'_> {
-    /// The record, which begins with its own oid. `read` returns at least the given number of bytes from `offset` on.
+    /// Reads the record, which begins with its own oid. `read` returns at least the given number of bytes from `offset` on.
     pub fn read_record(
         &self,
         read: impl Fn(u64) -> Result<Bytes, ShelfError>,

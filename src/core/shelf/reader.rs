@@ -16,7 +16,7 @@ const KEEP_MAX: usize = 8 << 20;
 pub struct Reader {
     file: Arc<dyn DiskFile>,
     end: u64,
-    /// Its first `filled` bytes are those of the file from `start` on. The rest is kept, so that it is not zeroed again.
+    /// The first `filled` bytes are those of the file from `start` on. The rest is kept, so that it is not zeroed again.
     buf: Vec<u8>,
     filled: usize,
     start: u64,
@@ -57,7 +57,7 @@ impl Reader {
         let kept = self.buffered(offset).len();
         self.buf.copy_within(self.filled - kept..self.filled, 0);
         (self.start, self.filled) = (offset, kept);
-        // A checked file needs further reads for one that ends inside a block.
+        // Ends on a block boundary: in a checked file, a read that ends inside a block needs further reads.
         let end = (offset + len.max(kept + READ) as u64).next_multiple_of(CHECK_BLOCK);
         let total = (end.min(self.end) - offset) as usize;
         if self.buf.len() < total || (self.buf.len() > KEEP_MAX && len < READ) {
@@ -75,7 +75,7 @@ pub fn hash_before(file: &Arc<dyn DiskFile>, end: u64) -> Result<Chain, DiskErro
     sum_before(file, end).map(|(hash, _)| hash)
 }
 
-/// The same, and the checksums of the hashed blocks.
+/// Like `hash_before`, but also returns the checksums of the hashed blocks.
 pub(super) fn sum_before(
     file: &Arc<dyn DiskFile>,
     end: u64,

@@ -1,4 +1,4 @@
-//! Restores a damaged file from copies that may be damaged too, shorter, or end with another history.
+//! Reconstructs a damaged file from copies that may be damaged too, shorter, or end with another history.
 //!
 //! Files of one generation have the same bytes at the same offsets, as far as they have the same history. So copies
 //! are compared block by block, without parsing them, and only blocks that differ are of interest (`compare`). Then the
@@ -30,24 +30,24 @@ use crate::storage::set_aside::{Piece, SetAsideFile};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Tip};
 
-/// Of one copy, at most this many bytes that differ are held in memory.
+/// At most this many differing bytes of each copy are held in memory.
 pub const DIFFERING_BYTES_MAX: usize = 64 << 20;
 
 /// Bytes that replace those of a file, by offset. No entry reaches into the next block of 4 KiB.
 pub type Patches = BTreeMap<u64, Bytes>;
 
-/// The file to restore.
+/// The file to reconstruct.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum DamagedFile {
-    /// A start has put it aside, or its end.
+    /// The file, or its end, was set aside when the node started.
     Kept(SetAsideFile),
-    /// A node has it open.
+    /// A node has the file open.
     InUse {
         /// Its name in the data directory.
         name: String,
         /// Its generation.
         generation: Generation,
-        /// How far it is to be restored.
+        /// The tip up to which the file is to be reconstructed.
         tip: Tip,
     },
 }
@@ -61,7 +61,7 @@ impl DamagedFile {
         }
     }
 
-    /// Its length in bytes.
+    /// The length of the file in bytes.
     pub fn end(&self) -> u64 {
         match self {
             DamagedFile::Kept(kept) => kept.end,
@@ -79,7 +79,7 @@ pub enum MergeOutcome {
     Lacks(u64),
 }
 
-/// The parts of a restoration that read or write files.
+/// The parts of a reconstruction that read or write files.
 pub enum ReconstructJob {
     /// Computes the checksums of the blocks in this range of the damaged file.
     Sums(DamagedFile, std::ops::Range<u64>),
@@ -87,7 +87,7 @@ pub enum ReconstructJob {
     Compare {
         /// The files that make up the copy.
         layers: Vec<Piece>,
-        /// The compared bytes. They begin with a block.
+        /// The range to compare. It begins at a block boundary.
         range: std::ops::Range<u64>,
         /// From [`ReconstructJob::Sums`].
         sums: Bytes,
@@ -98,11 +98,11 @@ pub enum ReconstructJob {
     Merging(Box<Merge>),
     /// Saves the result for the next start.
     Save {
-        /// The file that was restored.
+        /// The file that was reconstructed.
         kept: SetAsideFile,
         /// The result of its merge.
         restored: FilePatches,
-        /// Nothing is saved unless the restored file has this position.
+        /// Nothing is saved unless the reconstructed file has this position.
         continues: Option<Tip>,
     },
 }
@@ -112,11 +112,11 @@ pub enum ReconstructJob {
 pub enum ReconstructOutcome {
     /// The CRC32C of each block, in 4 big-endian bytes.
     Sums(Bytes),
-    /// Of [`ReconstructJob::Compare`].
+    /// The result of [`ReconstructJob::Compare`].
     Compared(Differences),
-    /// Of [`ReconstructJob::Merge`].
+    /// The result of [`ReconstructJob::Merge`].
     Merged(MergeOutcome),
-    /// Whether it was saved.
+    /// Whether the result was saved.
     Saved(bool),
 }
 
@@ -151,7 +151,7 @@ impl ReconstructJob {
     }
 }
 
-/// Restores what a stopped node has put aside, with the help of these copies. Its next start takes the result.
+/// Reconstructs a file that a stopped node has set aside, from these copies. The node's next start uses the result.
 pub fn from_copies(
     disk: &dyn Disk,
     kept: &SetAsideFile,

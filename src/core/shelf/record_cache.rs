@@ -23,16 +23,16 @@ const BUFFERS_MIN: usize = 4;
 /// Each record follows its length, as 8 bytes, big-endian. It begins with its oid.
 const LEN_BYTES: usize = 8;
 
-/// Keeps nothing by default.
+/// The cache of records. The default value keeps nothing.
 #[derive(Default)]
 pub(super) struct RecordCache {
     /// Where the record of an object begins, counted through all buffers that this cache has ever had.
     places: OidMap,
-    /// Oldest first.
+    /// The buffers, oldest first.
     buffers: VecDeque<Vec<u8>>,
-    /// How many older buffers there were.
+    /// The number of older buffers that were dropped.
     dropped: u64,
-    /// A power of two.
+    /// The size of each buffer, a power of two.
     buffer_bytes: usize,
     buffers_max: usize,
 }
@@ -54,7 +54,7 @@ impl RecordCache {
         Some(record_at(buffer, place as usize & (self.buffer_bytes - 1)))
     }
 
-    /// `record` begins with `oid`, like every record.
+    /// Adds a record to the cache. `record` begins with `oid`, like every record.
     pub fn put(&mut self, oid: Oid, record: &[u8]) {
         let bytes = LEN_BYTES + record.len();
         if record.len() > RECORD_BYTES_MAX || bytes > self.buffer_bytes {

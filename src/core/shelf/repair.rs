@@ -1,6 +1,6 @@
 //! Repairs a damaged file that no server uses.
 //!
-//! A hash can verify bytes, but not restore them. So the right bytes are searched for where they may be: in another
+//! A hash can verify bytes, but not recover them. So the right bytes are searched for where they may be: in another
 //! copy of the file, or in the damaged transaction itself with one bit flipped, since most disk damage is a single
 //! flipped bit. Only bytes that a chain verifies are written, and the old bytes are saved first. After an interruption,
 //! the repair can be started again.
@@ -62,7 +62,7 @@ pub fn repair(
     repair_with(disk, name, copy, true)
 }
 
-/// The same for the file of a stopped node. A torn end stays, because only the node can tell whether it was acknowledged.
+/// Like `repair`, for a stopped node's file. A torn end stays: only the node can tell whether it was acknowledged.
 pub fn repair_uncut(
     disk: &dyn Disk,
     name: &str,
@@ -157,7 +157,7 @@ fn transaction(
     Ok(None)
 }
 
-/// The transaction at `at`, with the bits `turned` of its length flipped. None if the file is not as long.
+/// The transaction at `at`, with the bits `turned` of its length flipped. None if the file is too short for it.
 fn transaction_at(
     file: &Arc<dyn DiskFile>,
     at: u64,

@@ -1,4 +1,4 @@
-//! The places of objects that the saved index has, which stay on the disk. So memory does not grow with the objects.
+//! The object offsets in the saved index. They stay on the disk, so memory does not grow with the number of objects.
 //!
 //! They are in pages of `PAGE` bytes, ascending by oid. A page has runs of consecutive oids, and then zeros. A run is the
 //! number of its objects (2 bytes), the first oid (8), and the offset of each record (8). Memory has the set of all these
@@ -19,7 +19,7 @@ const RUN_HEAD: usize = 10;
 
 type Page = [u8; PAGE];
 
-/// What memory has of each page.
+/// What is kept in memory for each page: its first oid and its checksum.
 #[derive(Default)]
 pub(super) struct Directory {
     firsts: Vec<u64>,
@@ -96,12 +96,12 @@ impl SavedPlaces {
     }
 }
 
-/// An error that raises no doubt about the data file.
+/// An error about the index file, which does not make the data file suspect.
 fn unreadable(why: &dyn std::fmt::Display) -> DiskError {
     DiskError::Io { verb: "read", name: INDEX.into(), source: io::Error::other(why.to_string()) }
 }
 
-/// Whether a page could not be read. The same places can be found again in the data file.
+/// Whether the error is that of an unreadable page. The same offsets can be found again in the data file.
 pub(crate) fn is_lost_page(error: &DiskError) -> bool {
     matches!(error, DiskError::Io { name, .. } if name == INDEX)
 }
@@ -133,7 +133,7 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> Pages<F> {
         Pages { full, page: [0; PAGE], used: 0, run: None, directory: Directory::default() }
     }
 
-    /// Oids must ascend.
+    /// Adds the offset of an object. Oids must ascend.
     pub fn push(&mut self, Oid(oid): Oid, offset: u64) -> Result<(), DiskError> {
         let run = match self.run {
             Some((run, last)) if oid - 1 == last && self.used + 8 <= PAGE => run,

@@ -112,11 +112,11 @@ enum Phase {
 /// What becomes of the checksums of verified blocks. They are made from the same bytes that were hashed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChecksumMode {
-    /// None are made.
+    /// No checksums are computed.
     Off,
-    /// The file is given them.
+    /// The checksums are passed to the file, which checks later reads with them.
     Vouched,
-    /// The scan keeps them.
+    /// The scan keeps the checksums.
     Kept,
 }
 
@@ -161,7 +161,7 @@ pub struct Scan {
     time_us: u64,
     /// The offset of the first unchained transaction after the seal.
     foreign: Option<u64>,
-    /// Whether the transactions from there on contain any records.
+    /// Whether the transactions from `foreign` on contain any records.
     foreign_records: bool,
     /// The offset of the last transaction before `at`, if it is empty.
     last_empty: Option<u64>,

@@ -5,8 +5,8 @@
 //! kept for the next loads, and if they move forward in the file, the next read is longer. Nothing is kept after the
 //! step, which takes some milliseconds, so that later reads are checked again. (`record_cache` keeps single records.)
 //!
-//! A step does not wait for the disk, if its loads can. Another thread reads what is not in memory (`prefetch`), and
-//! the result is provided here for the loads of one step.
+//! A step does not wait for the disk if its loads can be deferred. Another thread reads what is not in memory
+//! (`prefetch`), and the result is provided here for the loads of one step.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -29,14 +29,14 @@ pub(super) enum Wait {
     No,
 }
 
-/// None outside of a step.
+/// The data that the loads of the current step share. Holds None outside of a step.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StepReads(Mutex<Option<CachedRead>>);
 
 /// What is kept during one step.
 #[derive(Default, Serialize, Deserialize)]
 struct CachedRead {
-    /// The last read; empty if there was none.
+    /// The offset of the last read. `bytes` holds its data, and is empty if nothing was read yet.
     offset: u64,
     bytes: Bytes,
     prefetched: Option<Prefetched>,

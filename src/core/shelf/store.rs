@@ -63,7 +63,7 @@ pub enum OutOfOrder {
     Time { time_us: u64, seq: Seq, after: u64 },
 }
 
-/// An open data file with its index. `ends`, `index` and `records` are large, so every read of them goes through `replay_log`.
+/// An open data file with its index. `ends`, `index` and `records` are large, so reads of them go through `replay_log`.
 #[derive(Serialize, Deserialize)]
 pub struct Shelf {
     name: String,
@@ -91,16 +91,16 @@ pub struct Shelf {
     unindexed: VecDeque<UnindexedTx>,
     /// Appended bytes that may not be in the file yet.
     pending: VecDeque<UnwrittenBytes>,
-    /// Other nodes and clients mostly ask about these transactions. In memory, they are also available if their block
-    /// is damaged.
+    /// The chain records of the newest transactions, which other nodes and clients ask about most. In memory, they
+    /// stay available even if their block is damaged.
     recent: RecentChains,
     doubts: SuspectBlocks,
     step_reads: StepReads,
     #[serde(skip)]
     records: RefCell<RecordCache>,
-    /// Replaced at each cut, and with the saved places. While it is the same, what the disk has said still holds.
+    /// Replaced at each cut, and when a saved index is adopted. Prefetched data is valid only while this is unchanged.
     lineage: Arc<()>,
-    /// A page of the saved places could not be read.
+    /// A page of the saved index could not be read.
     has_lost_page: Cell<bool>,
     opened_by: Option<SavedIndex>,
 }
@@ -124,7 +124,7 @@ impl UnwrittenBytes {
     }
 }
 
-/// What `Opening` has found out about a file.
+/// What `ShelfLoader` has found out about a file.
 pub(super) struct Parts {
     pub name: String,
     pub file: Arc<dyn DiskFile>,
@@ -199,7 +199,7 @@ impl Shelf {
         self.base_records
     }
 
-    /// The file was renamed.
+    /// Records the new name after the file was renamed.
     pub fn set_name(&mut self, name: &str) {
         self.name = name.to_owned();
     }
@@ -234,7 +234,7 @@ impl Shelf {
         self.seal
     }
 
-    /// Whether a restore has made this file.
+    /// Whether a restore created this file.
     pub fn is_restored(&self) -> bool {
         self.seal_meta.is_restore()
     }
@@ -259,7 +259,7 @@ impl Shelf {
         self.indexed
     }
 
-    /// Time of the tip, in microseconds since 1970-01-01 UTC. That of the next transaction must not be less.
+    /// Time of the tip, in microseconds since 1970-01-01 UTC. The next transaction must not have an earlier time.
     pub fn last_time_us(&self) -> u64 {
         self.time_us
     }
@@ -271,7 +271,7 @@ impl Shelf {
             && self.unindexed.iter().all(|tx| tx.records.is_empty())
     }
 
-    /// The tip after any transaction from the seal to the present tip; None for others.
+    /// The tip as it was after transaction `seq`; None if `seq` is not between the seal and the present tip.
     pub fn tip_at(&self, seq: Seq) -> Result<Option<Tip>, ShelfError> {
         if seq == self.tip.seq {
             return Ok(Some(self.tip));
@@ -288,7 +288,7 @@ impl Shelf {
         }
     }
 
-    /// The meta data of any transaction from the seal to the tip; None for others.
+    /// The metadata of transaction `seq`; None if `seq` is not between the seal and the tip.
     pub fn meta_at(&self, seq: Seq) -> Result<Option<TxMeta>, ShelfError> {
         Ok(self.chain_record(seq)?.map(|(_, meta, _)| meta))
     }
@@ -351,7 +351,7 @@ impl Shelf {
         &self.ends
     }
 
-    /// Must be read through `replay_log`.
+    /// The index of the objects. It must be read through `replay_log`.
     pub(super) fn index(&self) -> &Index {
         &self.index
     }
@@ -364,7 +364,7 @@ impl Shelf {
         &self.doubts
     }
 
-    /// An error because the file is damaged at `offset`. It is also recorded as a doubt.
+    /// Returns an error that reports damage at `offset`, and records the block as suspect.
     fn corrupt(&self, offset: u64, seq: Seq, why: &str) -> ShelfError {
         let error = Err::<(), _>(corrupt(&self.name, offset, seq, why));
         self.doubts.noted(error).expect_err("just made")
@@ -406,8 +406,8 @@ impl Shelf {
         });
     }
 
-    /// The file contains all bytes before `offset`: they are read from there, and dropped from memory. The caller must
-    /// ignore writes from before the last `cut_to`.
+    /// Records that the file contains all bytes before `offset`, and drops them from memory. The caller must ignore
+    /// writes from before the last `cut_to`.
     pub fn written_to(&mut self, offset: u64) {
         while self.pending.front().is_some_and(|first| first.end() <= offset) {
             self.pending.pop_front();
@@ -434,8 +434,8 @@ impl Shelf {
         self.bytes_onward(offset, len_max.min(self.tip.offset - offset))
     }
 
-    /// The caller will probably continue at the end of this range, so the disk is asked to read the same amount in
-    /// advance.
+    /// Like `bytes`, but also asks the disk to read the same amount ahead, because the caller will probably continue at
+    /// the end of this range.
     fn bytes_onward(&self, offset: u64, len: u64) -> Result<Bytes, ShelfError> {
         let bytes = self.bytes(offset, len)?;
         let (end, written) = (offset + len, self.written());
@@ -458,8 +458,8 @@ impl Shelf {
         end.is_some_and(|end| end - offset <= len_max)
     }
 
-    /// Keeps what is needed to read all states from `oldest`, or from the present one, on (`load_before`). None: keeps
-    /// only the newest state.
+    /// Keeps what `load_before` needs to read every state from `oldest` on, or from the present state on if earlier
+    /// ones were not kept. With None, only the newest state is kept.
     pub fn keep_before(&mut self, oldest: Option<Seq>) {
         match oldest {
             Some(oldest) => {

@@ -1,9 +1,9 @@
 //! Records where a file is damaged, and finds the hashes that can verify a repair.
 //!
-//! If a read of an open shelf returns wrong bytes, it leaves a *doubt*: the offset of the 4 KiB block. Doubts are kept
-//! here until the repair takes them, whatever the reader does with the error.
+//! If a read of an open shelf returns wrong bytes, the offset of the 4 KiB block is recorded as a *suspect block*. It
+//! is kept here until the repair takes it, whatever the reader does with the error.
 //!
-//! A block can only be verified by hashes that are not in doubtful blocks themselves. A `Span` consists of the
+//! A block can only be verified by hashes that are not in suspect blocks themselves. A `Span` consists of the
 //! transactions that overlap some blocks, with the chain before the first one and the chain of the last one. Both
 //! chains are known from memory or from undamaged blocks. If the chain record of the last transaction is in the block
 //! itself, the span also includes the next transaction, and so on.
@@ -20,15 +20,15 @@ use crate::replay_log;
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Chain, Seq, Tip};
 
-/// If a longer read fails, only its first blocks become doubts.
+/// If a read of more blocks fails, only this many at its start become suspect.
 const BLOCKS_OF_A_READ_MAX: u64 = 256;
 
-/// Offsets of doubtful blocks.
+/// Offsets of suspect blocks.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
 
 impl SuspectBlocks {
-    /// Records a doubt if the result is an error, and returns the result.
+    /// Records the damaged blocks as suspect if `result` is an error, and returns `result`.
     pub fn noted<T, E: DamageInfo>(&self, result: Result<T, E>) -> Result<T, E> {
         if let Err(error) = &result {
             self.add(error.blocks());
@@ -116,23 +116,23 @@ impl DamageInfo for ShelfError {
 /// Consecutive transactions between two known chains.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Span {
-    /// Where the first one begins.
+    /// The offset at which the first transaction begins.
     pub from: u64,
-    /// The chain before it.
+    /// The chain before the first transaction.
     pub before: Chain,
-    /// Where each of them ends.
+    /// The end offset of each transaction.
     pub ends: Vec<u64>,
-    /// The tip after the last one.
+    /// The tip after the last transaction.
     pub after: Tip,
 }
 
 impl Shelf {
-    /// Whether `take_doubts` will return any.
+    /// Whether `take_doubts` would return any suspect blocks.
     pub fn has_doubts(&self) -> bool {
         self.doubts().are_some()
     }
 
-    /// Adds doubts that were not found by a read.
+    /// Adds suspect blocks that were not found by a read.
     pub(super) fn doubt(&self, blocks: Vec<u64>) {
         self.doubts().add(blocks);
     }
@@ -147,8 +147,8 @@ impl Shelf {
         self.base_end() - 8 - SEAL_RECORD_LEN as u64
     }
 
-    /// The smallest span whose chains verify the bytes `from..to`, as far as they are after the base. `bad`: offsets of
-    /// all doubtful blocks, with those of these bytes. None if all bytes are in the base or after the tip.
+    /// The smallest span whose chains verify the bytes `from..to`, as far as they are after the base. `bad` holds all
+    /// suspect blocks, including those of these bytes. None if all bytes are in the base or after the tip.
     pub fn span(&self, from: u64, to: u64, bad: &BTreeSet<u64>) -> Option<Span> {
         let (from, to) = (from.max(self.base_end()), to.min(self.tip().offset));
         if from >= to {
@@ -184,7 +184,7 @@ impl Shelf {
         (0..below).rev().find_map(|nth| self.anchor(Seq(cut.0 + nth as u64), bad))
     }
 
-    /// The tip after this transaction, if its chain is in memory or not in a doubtful block.
+    /// The tip after transaction `seq`, if its chain is in memory or outside the suspect blocks.
     pub(super) fn anchor(&self, seq: Seq, bad: &BTreeSet<u64>) -> Option<Tip> {
         let end = self.end_of(seq)?;
         let mut record = blocks_of(end - CHAIN_RECORD_LEN as u64, end);

@@ -72,11 +72,11 @@ pub struct TxMeta {
     pub commit_id: CommitId,
 }
 
-/// How the commit id of a restore's seal begins.
+/// The prefix of the commit id in the seal of a restore.
 const RESTORED: &[u8; 8] = b"restored";
 
 impl TxMeta {
-    /// The commit id for the seal of a base that has the state after `seq`; 0 if that is of another history.
+    /// The commit id for the seal of a restore to the state after `seq`. `seq` is 0 for a state of another history.
     pub fn restore_mark(seq: Seq) -> CommitId {
         let mut id = [0; 16];
         id[..8].copy_from_slice(RESTORED);
@@ -84,12 +84,12 @@ impl TxMeta {
         CommitId(id)
     }
 
-    /// Whether this is the seal of a restore. Its base is the state only from the first transaction of a later epoch on.
+    /// Whether this is the seal of a restore. Its base takes effect only with the first transaction of a later epoch.
     pub fn is_restore(&self) -> bool {
         matches!(self.kind, Kind::Seal(_)) && self.commit_id.0.starts_with(RESTORED)
     }
 
-    /// For the seal of a restore: the transaction whose state it has, or 0 if that is of another history.
+    /// For the seal of a restore, the transaction whose state was restored; 0 if that belongs to another history.
     pub fn restored_seq(&self) -> Option<Seq> {
         self.commit_id
             .0
@@ -228,8 +228,8 @@ impl TxBuilder {
         TxBuilder { prev: *prev, bytes, chain, next: (0, 0), tail }
     }
 
-    /// Adds at most about `bytes_max` bytes of `records`, which must be the same in each call. True: all records are
-    /// complete.
+    /// Adds at most about `bytes_max` bytes of `records`, which must be the same in each call. Returns true when all
+    /// records are complete.
     pub fn go_on(&mut self, records: &[(Oid, Bytes)], bytes_max: usize) -> bool {
         let begin = self.bytes.len();
         let upto = begin.saturating_add(bytes_max);
@@ -315,14 +315,14 @@ pub struct ChainSoFar {
 }
 
 impl ChainSoFar {
-    /// For a transaction of `len` bytes that follows `prev`.
+    /// Starts the hash for a transaction of `len` bytes that follows `prev`.
     pub fn new(prev: &Chain, len: u64) -> ChainSoFar {
         let mut hash = Sha1::new();
         hash.update(prev.0);
         ChainSoFar { hash, unhashed: 8..(len as usize).saturating_sub(Chain::LEN) }
     }
 
-    /// `tx`: all bytes of the transaction that have arrived so far.
+    /// Hashes the new part of `tx`, which holds all bytes of the transaction that have arrived so far.
     pub fn go_on(&mut self, tx: &[u8]) {
         let upto = self.unhashed.end.min(tx.len());
         if let Some(more) = tx.get(self.unhashed.start..upto) {
@@ -352,7 +352,7 @@ pub fn verify(prev: &Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     Ok(tx)
 }
 
-/// The same with a chain that was computed while the pieces arrived (`ChainSoFar`).
+/// Like `verify`, with a chain that was computed while the pieces arrived (`ChainSoFar`).
 pub fn verify_made(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     let tx = parse(bytes)?;
     if tx.chain == made {
@@ -362,7 +362,7 @@ pub fn verify_made(made: Chain, bytes: &[u8]) -> Result<ParsedTx, TxError> {
     }
 }
 
-/// Puts the complete transaction `tx` after another one.
+/// Copies the complete transaction `tx` and recomputes its chain so that it follows `prev`.
 pub fn rechain(prev: &Chain, tx: &[u8]) -> BuiltTx {
     assert!(tx.len() >= 8 + CHAIN_RECORD_LEN, "{} bytes are no chained transaction", tx.len());
     let end = tx.len() - Chain::LEN;
@@ -484,7 +484,7 @@ pub fn check_chain(prev: &Chain, tx: &[u8], found: &Chain) -> Result<(), TxError
     Ok(())
 }
 
-/// The length of a transaction according to its length field, which is included; None if the field is not complete.
+/// The length of a transaction according to its length field, including that field; None if the field is incomplete.
 pub fn announced_len(bytes: &[u8]) -> Option<u64> {
     u64_at(bytes, 0).map(|len| len.saturating_add(8))
 }
@@ -500,7 +500,7 @@ fn whole_len(bytes: &[u8]) -> Result<usize, TxError> {
     Ok(wanted as usize)
 }
 
-/// Lists all records of `tx` with the chain record. They must fill it exactly.
+/// Lists all records of `tx`, including the chain record. They must fill `tx` exactly.
 fn walk(tx: &[u8], records: &mut Vec<RecordAt>) -> Result<(), TxError> {
     records.clear();
     let mut at = 8;
@@ -580,7 +580,7 @@ impl Fields<'_> {
     }
 }
 
-/// The big-endian number at this place; None if the bytes end before it does.
+/// The big-endian number at offset `at`; None if `bytes` is too short.
 pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }

@@ -16,9 +16,9 @@ const NOTED_MAX: usize = 1 << 16;
 pub(super) struct Undo {
     /// The newest transactions, oldest first.
     transactions: VecDeque<IndexedTx>,
-    /// The stored objects and their places before, in the order of the records. None: not in memory.
+    /// The stored objects with their previous offsets, in the order of the records. None if not in the in-memory index.
     places: VecDeque<(Oid, Option<u64>)>,
-    /// All transactions are remembered that begin at this offset or later.
+    /// All transactions that begin at this offset or later are remembered.
     from: u64,
 }
 
@@ -41,12 +41,12 @@ impl Undo {
         Undo { from: u64::MAX, ..Undo::default() }
     }
 
-    /// The transaction that `indexed` will name next stores `oid`, which was at `place`.
+    /// Records that the next transaction passed to `indexed` stores `oid`, whose previous offset is `place`.
     pub fn stored(&mut self, oid: Oid, place: Option<u64>) {
         self.places.push_back((oid, place));
     }
 
-    /// All records of the transaction at `offset` were passed to `stored`.
+    /// Completes the entry for the transaction at `offset`, after all its records were passed to `stored`.
     pub fn indexed(&mut self, offset: u64, records: usize, garbage_before: u64) {
         self.transactions.push_back(IndexedTx { offset, records, garbage_before });
         while self.transactions.len() > 1
@@ -68,8 +68,8 @@ impl Undo {
 
     /// The oids that the remembered transactions from `offset` on have stored.
     pub fn stored_since(&self, offset: u64) -> impl Iterator<Item = u64> + '_ {
-        let since = self.transactions.iter().rev().take_while(|it| it.offset >= offset);
-        self.places.iter().rev().take(since.map(|it| it.records).sum()).map(|(oid, _)| oid.0)
+        let since = self.transactions.iter().rev().take_while(|tx| tx.offset >= offset);
+        self.places.iter().rev().take(since.map(|tx| tx.records).sum()).map(|(oid, _)| oid.0)
     }
 
     /// Whether all transactions from `offset` on are remembered.

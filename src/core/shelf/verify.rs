@@ -7,8 +7,8 @@ use super::scan::{Progress, Scan, ScanItem};
 use crate::storage::Disk;
 use crate::types::{Generation, Tip};
 
-/// Reads a file from its beginning up to a transaction that it contained at the start. Later transactions may be
-/// appended in the meantime.
+/// Verifies a file from its beginning up to a transaction that it contained when the verification started. Later
+/// transactions may be appended in the meantime.
 pub struct Verify {
     name: String,
     until: Tip,

@@ -16,9 +16,9 @@ use crate::mutants::{self, Mutant};
 /// Bytes read and written at a time.
 const PIECE: u64 = 1 << 20;
 
-/// Writes everything from `from` to `end`, which is the end of the file, and syncs. These bytes were read and verified
-/// by a chain before. The file is a checked one, so a read of other bytes is an error. Returns the number of written
-/// bytes.
+/// Rewrites everything from `from` to `end`, which is the end of the file, and syncs. These bytes must have been
+/// verified by a chain before. The file checks its reads, so reading different bytes is an error. Returns the number
+/// of written bytes.
 pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, DiskError> {
     let mut bytes = vec![0; PIECE.min(end.saturating_sub(from)) as usize];
     let mut at = from;
@@ -36,7 +36,7 @@ pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, Disk
     Ok(end.saturating_sub(from))
 }
 
-/// Writes all of a small file again, whose bytes the caller has read and checked.
+/// Rewrites a whole small file with `bytes`, which the caller has read from it and checked.
 pub fn write_whole(file: &dyn DiskFile, bytes: &[u8]) -> Result<(), DiskError> {
     file.write_at(0, bytes)?;
     file.truncate(bytes.len() as u64)?;

@@ -39,7 +39,7 @@ pub enum RepairOutcome {
     },
 }
 
-/// The repair is durable when this returns `Done`.
+/// Saves the old blocks and writes the verified ones. The repair is durable when this returns `Done`.
 pub(super) fn perform(disk: &dyn Disk, mend: &BlockPatch) -> Result<RepairOutcome, DiskError> {
     let BlockPatch { file, blocks, keep_as, header } = mend;
     let len = file.len()?;
@@ -83,7 +83,7 @@ fn keep(
     disk.sync_dir()
 }
 
-/// The present bytes of the file without checking them; zeros after its end.
+/// Reads the present bytes of the file without checking them. Bytes beyond its end are returned as zeros.
 pub fn read_unchecked(file: &dyn DiskFile, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
     let mut bytes = vec![0; len];
     let there = file.len()?.saturating_sub(offset).min(len as u64) as usize;

@@ -27,7 +27,7 @@ pub struct BlockSums {
 }
 
 impl BlockSums {
-    /// No bytes yet; the first one will be at `start`.
+    /// Creates an empty set of checksums for bytes that will begin at offset `start`.
     pub fn new(start: u64) -> BlockSums {
         BlockSums { start, end: start, done: Vec::new(), open: 0 }
     }
@@ -95,7 +95,7 @@ pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64,
     })
 }
 
-/// A range within one block, and the checksum of its bytes; None: spoilt.
+/// A range within one block, and the checksum of its bytes. A piece without a checksum is spoilt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Piece {
     pub from: u64,
@@ -104,7 +104,7 @@ pub(super) struct Piece {
 }
 
 impl Piece {
-    /// Where the block begins that contains it.
+    /// The offset of the block that contains this piece.
     pub fn block_start(&self) -> u64 {
         self.from / CHECK_BLOCK * CHECK_BLOCK
     }
@@ -126,7 +126,7 @@ pub(super) struct BlockTable {
     sums: Vec<u32>,
     /// One bit for each completely known block.
     whole: Vec<u64>,
-    /// Pieces of all other blocks, by offset. None crosses the end of a block.
+    /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
     pieces: BTreeMap<u64, Piece>,
 }
 
@@ -144,7 +144,9 @@ impl BlockTable {
                 None if self.pieces.is_empty() => {}
                 None => {
                     let pieces = self.pieces.range(from..to.min(range.end));
-                    out.extend(pieces.map(|(_, piece)| *piece).filter(|it| it.to > range.start));
+                    out.extend(
+                        pieces.map(|(_, piece)| *piece).filter(|piece| piece.to > range.start),
+                    );
                 }
             }
         }
@@ -185,7 +187,7 @@ impl BlockTable {
         }
     }
 
-    /// `bytes` were written at `offset`. `rests` are the remaining parts of pieces that were there.
+    /// Records that `bytes` were written at `offset`. `rests` are the remaining parts of the overwritten pieces.
     pub fn write(&mut self, offset: u64, bytes: &[u8], rests: &[Piece]) {
         self.forget(offset..offset + bytes.len() as u64, rests);
         for (at, part) in in_blocks(offset, bytes) {
@@ -203,7 +205,7 @@ impl BlockTable {
         }
     }
 
-    /// These bytes were verified. Known checksums are kept, and spoilt pieces are replaced.
+    /// Adds the checksums of verified bytes. Known checksums are kept, and spoilt pieces are replaced.
     pub fn vouch(&mut self, sums: &BlockSums) {
         let mut known = Vec::new();
         for (Range { start: from, end: to }, sum) in sums.pieces() {
@@ -215,9 +217,9 @@ impl BlockTable {
             known.clear();
             self.known(from..to, &mut known);
             let inside = |piece: &Piece| from <= piece.from && piece.to <= to;
-            let stays = known
-                .iter()
-                .any(|it| it.sum.is_some() && (!inside(it) || (it.from, it.to) == (from, to)));
+            let stays = known.iter().any(|piece| {
+                piece.sum.is_some() && (!inside(piece) || (piece.from, piece.to) == (from, to))
+            });
             if stays {
                 continue;
             }

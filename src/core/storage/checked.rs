@@ -22,8 +22,8 @@
 //! Tables are saved beside their files (`table_file`), so that a start can locate damaged blocks. `list` does not
 //! return them, and they are removed with their files.
 //!
-//! Bytes without an entry are read unchecked. They are in files that are not verified yet, which only the code reads
-//! that verifies them.
+//! Bytes without an entry are read unchecked. They occur in files that are not verified yet, and only the verifying
+//! code reads such files.
 
 mod file;
 mod table;
@@ -39,7 +39,7 @@ use super::{Disk, DiskError, DiskFile, table_file};
 
 /// Name of the copy of a Durus file while it is imported.
 pub const IMPORTED: &str = "import.partial";
-/// Ends of the names of data files, and of those that are being written.
+/// Name suffixes of complete data files, and of data files that are being written.
 const DATA: [&str; 2] = [".durus", ".durus.new"];
 /// Whether this is the name of a data file, complete or not.
 pub fn is_data(name: &str) -> bool {

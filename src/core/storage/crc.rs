@@ -10,7 +10,7 @@ pub fn of(bytes: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(bytes)
 }
 
-/// The checksum of the bytes that have `sum`, followed by `bytes`. That of no bytes is 0.
+/// Extends the checksum `sum` by `bytes`. The checksum of no bytes is 0.
 pub fn append(sum: u32, bytes: &[u8]) -> u32 {
     if bytes.is_empty() {
         return sum;

@@ -42,7 +42,7 @@ pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
     }
     let needed = bytes.saturating_add(START_BYTES);
     let free = disk.free_bytes().unwrap_or(0);
-    // If this fails as well, the process still ends with the first error.
+    // If this fails as well, the process still exits with the first error.
     let noted = disk.open(NAME).and_then(|file| {
         file.write_at(0, &encode(needed))?;
         file.sync()

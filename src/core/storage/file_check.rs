@@ -1,9 +1,9 @@
-//! Restores files that have lost their names while a process has them open: another process has removed, renamed or
+//! Re-creates files that have lost their names while a process has them open: another process has removed, renamed or
 //! replaced them.
 //!
 //! A handle outlives its name. The next process will not find what is written through it, so nothing may be
 //! acknowledged on such a file. Therefore a node checks a few times per second, on the disk's thread, whether all files
-//! it relies on still have their names ([`ExpectedFiles`]), and restores them:
+//! it relies on still have their names ([`ExpectedFiles`]), and re-creates those that do not:
 //!
 //! * The current data file is copied from its open handle to a new file. This is synced, compared with the handle, and
 //!   renamed to the old name. Then all handles use it (`DiskFile::lead_to`). Only the same thread writes data files, so
@@ -11,16 +11,16 @@
 //!   and it is repaired as usual. The handle may be the last copy in the cluster, so it is kept until the copy is on
 //!   the medium.
 //! * The link to the data file is set again.
-//! * The promise, the marks, the `synced` record and the identity are small and known to the process. They are written
-//!   again.
+//! * The promise, the marker files, the `synced` record and the identity are small and known to the process. They are
+//!   written again.
 //!
 //! A data file that is in the place of one of these is moved aside. The file is copied and not linked to a new name
 //! (`linkat`), because Linux does not permit that for a file without any name. And a process that has renamed the file
 //! may change it.
 //!
-//! If the data file cannot be restored, for example because the disk is full, the handle stays as it is, and
-//! [`FileCheck::nameless`] says why. Until a later check has restored it, the core takes nothing as durable that is
-//! written to it.
+//! If the data file cannot be re-created, for example because the disk is full, the handle stays as it is, and
+//! [`FileCheck::nameless`] says why. Until a later check succeeds, the core does not count anything that is written
+//! to the file as durable.
 
 use std::sync::Arc;
 
@@ -41,17 +41,17 @@ pub type ConstantFile = (String, Vec<u8>);
 
 /// The files that must exist.
 pub struct ExpectedFiles {
-    /// The current data file, and its name in the directory.
+    /// The current data file.
     pub file: Arc<dyn DiskFile>,
     /// The name of `file` in the directory.
     pub name: String,
     /// The generation of this file, and the offset up to which it is durable. None while a cut will lower it.
     pub synced: Option<(Generation, u64)>,
-    /// None: this disk has lost its promise.
+    /// The promised epoch; None if this disk has lost its promise.
     pub promised: Option<Epoch>,
-    /// What this disk has lost and not restored yet.
+    /// What this disk has lost and not recovered yet.
     pub loss: Option<LossBound>,
-    /// Empty files that say something by their names.
+    /// The names of the marker files, which are empty.
     pub marks: Vec<&'static str>,
     /// Small files that never change, with their contents.
     pub kept: Arc<[ConstantFile]>,
@@ -62,9 +62,9 @@ pub struct ExpectedFiles {
 /// The result of a check.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FileCheck {
-    /// Names that were missing or led to another file, and are restored.
+    /// Names that were missing or led to another file, and have been re-created.
     pub restored: Vec<String>,
-    /// Why other names are not restored yet.
+    /// The errors for the names that could not be re-created yet.
     pub failed: Vec<String>,
     /// Why the current file has no name. Everything that is written to it would be lost.
     pub nameless: Option<String>,
@@ -80,7 +80,7 @@ impl FileCheck {
     }
 }
 
-/// Checks all names and restores missing ones. Must be called by the thread that writes data files.
+/// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
 pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheck {
     let mut looked = FileCheck::default();
     // The tables of the data files belong to the handles and must not change with the names.
@@ -136,7 +136,7 @@ fn unless_there(
     make().map(|()| true)
 }
 
-/// True if the file had lost its name.
+/// Re-creates the file under `name` from its handle if it has lost that name. Returns true if it had.
 fn put_back(
     disk: &dyn Disk,
     file: &dyn DiskFile,
@@ -147,7 +147,7 @@ fn put_back(
         return Ok(false);
     }
     let again = format!("{name}{AGAIN}");
-    // An earlier check may have led the handles to the copy, and failed after that.
+    // An earlier check may have redirected the handles to the copy, and failed after that.
     if !file.is_named(&again)? {
         make_room(disk, &again, file.len()?)?;
         copy(disk, file, &again)?;
@@ -161,7 +161,8 @@ fn put_back(
     Ok(true)
 }
 
-/// A copy that does not fit must not be begun. It would fill the disk, and the next append would stop the process that has the last handle.
+/// Removes an old copy, and fails unless `bytes` are free. A copy that does not fit would fill the disk, and the next
+/// append would stop the process that has the last handle.
 fn make_room(disk: &dyn Disk, copy: &str, bytes: u64) -> Result<(), DiskError> {
     if disk.exists(copy)? {
         disk.remove(copy)?;
@@ -204,7 +205,7 @@ fn read(file: &dyn DiskFile, at: u64, bytes: usize) -> Result<Vec<u8>, DiskError
     Ok(piece)
 }
 
-/// True if the link was missing or led to another file.
+/// Points the link to the current file at `name`. Returns true if it was missing or led to another file.
 fn link_back(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError> {
     let link = disk.read_link(CURRENT)?;
     if link.as_deref() == Some(name) {

@@ -1,4 +1,4 @@
-//! For tests and the simulator: a disk or a file that passes every call on to another one, except where a hook says otherwise.
+//! For tests and the simulator: a disk or file that forwards every call to another one, unless a hook overrides it.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::table_file::{BadBlocks, Identity};
 use super::{BlockSums, Disk, DiskError, DiskFile};
 
-/// A use of a disk's names.
+/// An operation on the directory of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call<'a> {
     /// `open`, `exists`, `list` or `read_link`.
@@ -23,15 +23,15 @@ pub enum Call<'a> {
     SyncDir,
 }
 
-/// Every implementation is a `Disk`.
+/// Hooks around another disk. Every implementation is a `Disk`.
 pub trait DiskLayer: Send + Sync {
     /// The disk below this layer.
     fn disk(&self) -> &dyn Disk;
-    /// After an error, the call is not made.
+    /// Runs before each call. If it returns an error, the call is not forwarded.
     fn before(&self, _call: Call<'_>) -> Result<(), DiskError> {
         Ok(())
     }
-    /// Gets each file that is opened or created.
+    /// May wrap each file that is opened or created.
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         file
     }
@@ -41,7 +41,7 @@ pub trait DiskLayer: Send + Sync {
     }
 }
 
-/// Every implementation is a `DiskFile`. As in that trait, special reads and writes are ordinary ones by default.
+/// Hooks around another file; each is a `DiskFile`. As in that trait, special reads and writes default to ordinary ones.
 pub trait FileLayer: Send + Sync {
     /// The file below this layer.
     fn file(&self) -> &dyn DiskFile;

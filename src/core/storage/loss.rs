@@ -1,8 +1,8 @@
-//! Records what a damaged file may have contained, until all of it is restored.
+//! Records what a damaged file may have contained, until all of it is recovered.
 //!
 //! If the disk has lost the end of the data file, this node may have acknowledged the missing transactions. The
 //! acknowledgement may still be on its way, or count at a master that waits for its own disk. So it is not enough to
-//! restore what the master calls committed: in the epoch and generation of the loss, the file must be as long as
+//! recover what the master calls committed: in the epoch and generation of the loss, the file must be as long as
 //! before. Masters of later epochs and generations do not count the old acknowledgements.
 //!
 //! If the last transaction of the damaged file is complete, its end is the *bound*: the greatest position that this
@@ -42,7 +42,7 @@ pub struct LossBound {
 }
 
 impl LossBound {
-    /// Whether everything is restored that may have been acknowledged. `epoch` and `generation` are those of the
+    /// Whether everything that may have been acknowledged is recovered. `epoch` and `generation` are those of the
     /// present master, and `durable` is the durable tip of the file. `announced`: the file has all that the master
     /// calls committed. `has`: whether the durable file contains a position, compared by its chain.
     pub fn is_made_good(
@@ -53,15 +53,15 @@ impl LossBound {
         announced: bool,
         has: impl Fn(&Tip) -> bool,
     ) -> bool {
-        // A later epoch begins with everything that was committed before. So its epoch start is enough, committed or
-        // not. It must be: if most nodes recover, nothing is committed before they count.
+        // A later epoch begins with everything that was committed before, so its epoch start is enough, committed or
+        // not. Requiring a commit would block: if most nodes are recovering, nothing is committed until they count.
         let began = epoch > self.epoch && durable.epoch == epoch;
         let grown = generation > self.generation || durable.offset >= self.end;
         began || (announced && grown) || self.bound.is_some_and(|bound| has(&bound))
     }
 }
 
-/// The loss that is not restored yet. If the file is unreadable, anything may have been lost up to now.
+/// Reads the loss that is not recovered yet. If its record cannot be decoded, anything up to now counts as lost.
 pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(None);
@@ -74,19 +74,19 @@ pub fn read(disk: &dyn Disk, promised: Epoch) -> Result<Option<LossBound>, DiskE
     Ok(Some(decode(&bytes).unwrap_or(unknown)))
 }
 
-/// Makes `loss` durable, and combines it with an earlier one. While an earlier loss is not restored, nothing is
+/// Makes `loss` durable, and combines it with an earlier one. While an earlier loss is not recovered, nothing is
 /// acknowledged. So new damage does not increase what this node may have acknowledged: the earlier bound stays, even if
 /// it is unknown.
 pub fn write(disk: &dyn Disk, loss: LossBound) -> Result<(), DiskError> {
     put(disk, loss, &appendix(disk)?)
 }
 
-/// The same, and records where the damaged file is kept.
+/// Like `write`, and also records where the damaged file is kept.
 pub fn write_with(disk: &dyn Disk, loss: LossBound, kept: &SetAsideFile) -> Result<(), DiskError> {
     put(disk, loss, &kept.encode())
 }
 
-/// The bytes after the loss in its file.
+/// The bytes that follow the loss record in the file `recovering`.
 pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
     if !disk.exists(RECOVERING)? {
         return Ok(Vec::new());
@@ -97,9 +97,9 @@ pub(super) fn appendix(disk: &dyn Disk) -> Result<Vec<u8>, DiskError> {
 
 fn put(disk: &dyn Disk, loss: LossBound, appendix: &[u8]) -> Result<(), DiskError> {
     let earlier = read(disk, loss.epoch)?;
-    let same = earlier.filter(|it| (it.epoch, it.generation) == (loss.epoch, loss.generation));
-    let end = same.map_or(loss.end, |it| it.end.max(loss.end));
-    let bound = earlier.map_or(loss.bound, |it| it.bound);
+    let same = earlier.filter(|old| (old.epoch, old.generation) == (loss.epoch, loss.generation));
+    let end = same.map_or(loss.end, |old| old.end.max(loss.end));
+    let bound = earlier.map_or(loss.bound, |old| old.bound);
     whole::write(disk, RECOVERING, &[&encode(LossBound { end, bound, ..loss }), appendix].concat())
 }
 

@@ -30,7 +30,7 @@ impl MirrorDisk {
         file.write_at(offset, &[byte[0] ^ 0x10]).unwrap();
     }
 
-    /// Makes the remembered bytes wrong, and not the file.
+    /// Flips one bit of the remembered bytes, and leaves the file unchanged.
     pub fn flip_table(&self, name: &str, offset: u64) {
         self.written.lock().unwrap()[name].lock().unwrap()[offset as usize] ^= 0x10;
     }

@@ -12,7 +12,7 @@
 //!   succeed without writing them. Only bytes that are written again become durable (see `again`).
 //! * After a failed write, nothing is known about its bytes.
 //!
-//! All calls block. The shell makes them from threads of their own.
+//! All calls block. The shell makes them from dedicated threads.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ pub enum DiskError {
 }
 
 impl DiskError {
-    /// After a failed sync, it is not known what is on the medium.
+    /// Whether a sync has failed. After that, it is not known what is on the medium.
     pub fn is_failed_sync(&self) -> bool {
         matches!(self, DiskError::Io { verb, .. } if verb.starts_with("sync"))
     }
@@ -155,8 +155,8 @@ pub trait DiskFile: Send + Sync {
     fn name(&self) -> &str;
     /// Whether `name` leads to this file. It does not if the file was removed, renamed or replaced since it was opened.
     fn is_named(&self, name: &str) -> Result<bool, DiskError>;
-    /// From now on, all handles of this file use the file `name` instead. The caller has made its content equal to this
-    /// one. No other handle of it may be open, and nothing may be written in the meantime.
+    /// Redirects all handles of this file to the file `name`, which the caller has given the same content. No other
+    /// handle of `name` may be open, and nothing may be written in the meantime.
     fn lead_to(&self, name: &str) -> Result<(), DiskError>;
     /// Present length of the file in bytes.
     fn len(&self) -> Result<u64, DiskError>;
@@ -172,23 +172,23 @@ pub trait DiskFile: Send + Sync {
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.read_at(offset, buf)
     }
-    /// These bytes will be read soon. A caller that reads many places should name all of them first, so that the disk
-    /// can work on several at a time.
+    /// Hints that these bytes will be read soon. A caller that reads many places should name all of them first, so that
+    /// the disk can work on several at a time.
     fn will_read(&self, _offset: u64, _len: u64) {}
-    /// A hint that bytes written there may go to the disk now, so that a later `sync` takes less time.
+    /// Hints that the bytes written in this range may go to the disk now, so that a later `sync` takes less time.
     fn start_writing(&self, _offset: u64, _len: u64) {}
     /// Like `read_at`, but without the checksums: to save or to examine damaged bytes.
     fn read_unchecked(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.read_at(offset, buf)
     }
-    /// `bytes`, which were read at `offset`, were verified by a chain or an agreed hash. From now on, reads of these
-    /// blocks are checked against them.
+    /// Declares that `bytes`, which were read at `offset`, were verified by a chain or an agreed hash. From now on,
+    /// reads of these blocks are checked against them.
     fn vouch(&self, _offset: u64, _bytes: &[u8]) {}
-    /// The same with the checksums of the bytes, for callers that verify more than they keep in memory.
+    /// Like `vouch`, with the checksums of the bytes, for callers that verify more than they keep in memory.
     fn vouch_sums(&self, _sums: &BlockSums) {}
-    /// All checksums of this file are void, for all its handles. It must be verified again before it is used.
+    /// Discards all checksums of this file, for all its handles. The file must be verified again before it is used.
     fn forget_sums(&self) {}
-    /// The verified bytes show that this file has this generation and base. The base ends at `base_end`.
+    /// Records the generation and base that verification has shown this file to have. The base ends at `base_end`.
     fn identify(&self, _of: Identity, _base_end: u64) {}
     /// Finds damage in a file whose chain is wrong: the blocks that have other bytes than when the file's table was
     /// last saved (`table_file`). None if there is no table. Reads the whole file.
@@ -230,11 +230,11 @@ pub trait Disk: Send + Sync {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
     /// Creates an empty file, or empties an existing one. The name is not durable before `sync_dir`.
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError>;
-    /// A missing file is `Ok(false)`, not an error.
+    /// Whether the name exists. A missing file is `Ok(false)`, not an error.
     fn exists(&self, name: &str) -> Result<bool, DiskError>;
     /// Replaces `to` atomically. Not durable before `sync_dir`.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
-    /// Fails if there is no such file. Not durable before `sync_dir`.
+    /// Removes a file, or fails if there is none. Not durable before `sync_dir`.
     fn remove(&self, name: &str) -> Result<(), DiskError>;
     /// All names, sorted.
     fn list(&self) -> Result<Vec<String>, DiskError>;

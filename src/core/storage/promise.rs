@@ -49,7 +49,7 @@ pub fn read(disk: &dyn Disk) -> Result<Option<Epoch>, PromiseError> {
     Ok(Some(promised))
 }
 
-/// The promise of a node that is stopped, without changing anything. `None` also if it is damaged.
+/// Reads the promise of a stopped node without changing anything. `None` if it is missing or damaged.
 pub fn look(disk: &dyn Disk) -> Result<Option<Epoch>, DiskError> {
     if disk.exists(NAME)? { whole_copies(&*disk.open(NAME)?) } else { Ok(None) }
 }
@@ -66,7 +66,8 @@ pub fn write(disk: &dyn Disk, epoch: Epoch) -> Result<(), DiskError> {
 
 /// Makes sure that the promise of a running process is still on the disk. True if it was missing or less than `epoch`.
 pub fn keep(disk: &dyn Disk, epoch: Epoch) -> Result<bool, DiskError> {
-    if disk.exists(NAME)? && whole_copies(&*disk.open(NAME)?)?.is_some_and(|it| it >= epoch) {
+    if disk.exists(NAME)? && whole_copies(&*disk.open(NAME)?)?.is_some_and(|stored| stored >= epoch)
+    {
         return Ok(false);
     }
     write_new(disk, epoch)?;

@@ -2,7 +2,7 @@
 //!
 //! A start uses a damaged file up to the damage, and moves the rest into `orphans/`; if the base is damaged, the whole
 //! file. Nearly all of these bytes are right, and no other node may have them. So the file can be put together again as
-//! it was, to restore it (`shelf::restore`) or to help other nodes with theirs.
+//! it was, to reconstruct it (`shelf::reconstruct`) or to help other nodes with theirs.
 //!
 //! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
 //! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,
@@ -34,9 +34,9 @@ pub struct SetAsideFile {
     pub epoch: Epoch,
     /// The file's length in bytes.
     pub end: u64,
-    /// How far it was noted as synced. Only after this offset may an append have been interrupted.
+    /// The offset up to which the file was recorded as synced. An append can only have been interrupted after it.
     pub synced: u64,
-    /// It has everything that this node may have acknowledged: it was not too short, and nothing was lost before.
+    /// Whether the file has all that this node may have acknowledged: it was not too short, and nothing was lost before.
     pub is_all: bool,
     /// The file's name. The part before the pieces is still there.
     pub file: String,
@@ -98,7 +98,7 @@ pub fn read(disk: &dyn Disk) -> Result<Option<SetAsideFile>, DiskError> {
     }
 }
 
-/// Without a record, as after a start of version 0.2.0: the orphan that ends with the bound of the loss.
+/// Finds the orphan that ends at the bound of the loss. Needed if there is no record, as after a start of 0.2.0.
 fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskError> {
     let Some(bound) = loss.bound else { return Ok(None) };
     for name in disk.list()? {
@@ -127,7 +127,7 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskE
     Ok(None)
 }
 
-/// The data file from which a start has made this orphan, and the orphan's place in it.
+/// Parses an orphan's name into the data file that it was split from, and its offset in that file.
 fn origin(orphan: &str) -> Option<(&str, u64)> {
     let (name, _time) = orphan.strip_prefix("orphans/")?.rsplit_once('-')?;
     if let Some(file) = name.strip_suffix("-damaged") {

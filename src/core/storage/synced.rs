@@ -1,4 +1,4 @@
-//! Records how far the current data file is durable, and whether the last process ended cleanly.
+//! Records how far the current data file is durable, and whether the last process exited cleanly.
 //!
 //! **Why it is needed.** After a failed write-back, Linux keeps the new bytes in the page cache and marks them as
 //! clean. The next process reads and verifies them, its fsync writes nothing, and they are lost at the next power
@@ -40,7 +40,7 @@ pub struct Note {
     pub generation: Generation,
     /// The file of `generation` is durable up to this offset.
     pub offset: u64,
-    /// The process ended with everything durable. Then the file is `offset` bytes long.
+    /// The process exited with everything durable. Then the file is `offset` bytes long.
     pub clean: bool,
 }
 
@@ -61,7 +61,7 @@ impl Note {
 /// The slots to overwrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Slots {
-    /// The older one.
+    /// Only the slot with the older record.
     One,
     Both,
 }
@@ -82,12 +82,12 @@ pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(),
     put(disk, Note { generation, offset, clean: false }, slots)
 }
 
-/// The same at a start: earlier records do not count any more.
+/// Like `write`, for a start: overwrites both slots, so that earlier records no longer count.
 pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
     put(disk, Note { generation, offset, clean: false }, Slots::Both)
 }
 
-/// The current file will be cut at `offset`, and other bytes will be written from there on.
+/// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
 pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutants::broken(Mutant::NoteOutlivesCut) => Ok(()),
@@ -95,18 +95,18 @@ pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
             put(disk, Note { offset, clean: false, ..note }, Slots::Both)
         }
         Some(_) => Ok(()),
-        // It may be readable later.
+        // The record is unreadable now, but may be readable later.
         None if disk.exists(SYNCED)? => forget(disk),
         None => Ok(()),
     }
 }
 
-/// Everything is durable, and this process writes nothing more. `len`: length of the current file in bytes.
+/// Records a clean exit: all `len` bytes of the current file are durable, and this process writes nothing more.
 pub fn end(disk: &dyn Disk, generation: Generation, len: u64) -> Result<(), DiskError> {
     put(disk, Note { generation, offset: len, clean: true }, Slots::One)
 }
 
-/// This process is about to write, so the clean end of the process before it does not count any more.
+/// Clears the previous process's record of a clean exit, because this process is about to write.
 pub fn not_clean(disk: &dyn Disk) -> Result<(), DiskError> {
     match read(disk)? {
         Some(note) if note.clean => put(disk, Note { clean: false, ..note }, Slots::Both),
@@ -114,7 +114,7 @@ pub fn not_clean(disk: &dyn Disk) -> Result<(), DiskError> {
     }
 }
 
-/// Another file becomes the current one, and nothing is known about it.
+/// Resets the record, because another file becomes the current one and nothing is known about that file.
 pub fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
     begin(disk, Generation(0), 0)
 }

@@ -32,7 +32,7 @@ use crate::types::{Chain, Generation};
 const MAGIC: &[u8; 8] = b"PMSUMS1\n";
 const HEAD: usize = 48;
 const CHUNK: usize = 1024;
-/// The end of a table's name, after that of its data file.
+/// The suffix that a table's name adds to the name of its data file.
 const END: &str = ".crc";
 /// Blocks of a data file that are compared at a time.
 const READ_BLOCKS: usize = 256;
@@ -114,7 +114,7 @@ fn chunk_sum(number: u64, sums: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&number.to_be_bytes()), sums)
 }
 
-/// None if this is not a table, or if its head is damaged.
+/// Parses a table. None if the bytes are not a table, or if its header is damaged.
 fn decode(bytes: &[u8]) -> Option<SavedTable> {
     let (head, rest) = bytes.split_at_checked(HEAD)?;
     let (said, sum) = head.split_at(HEAD - 4);
@@ -151,7 +151,7 @@ pub(super) fn write(
     whole::write(disk, &name_of(data), &encode(of, sums))
 }
 
-/// None if there is no readable table.
+/// Reads the saved table of the data file `data`. None if there is no readable table.
 pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedTable>, DiskError> {
     let file = match disk.open(&name_of(data)) {
         Ok(file) => file,

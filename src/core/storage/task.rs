@@ -37,23 +37,23 @@ pub fn upload_name(id: u64) -> String {
     format!("upload-{id:016x}")
 }
 
-/// The name of the file that says what this node has lost of what it may have acknowledged (see `loss`). While it
+/// The name of the file that records a loss of data that this node may have acknowledged (see `loss`). While it
 /// exists, the node neither votes nor acknowledges. It is written before the damaged bytes are cut off.
 pub const RECOVERING: &str = "recovering";
 
-/// The name of the file that marks a disk as an older copy of itself. Its later promises and acknowledgements are lost. With
-/// `REJOINING` beside it, the next process begins with an empty Raft log.
+/// The name of the file that marks a disk as rolled back to an older copy, so that its later promises and
+/// acknowledgements are lost. With `REJOINING` beside it, the next process begins with an empty Raft log.
 pub const AMNESIAC: &str = "amnesiac";
 
-/// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could be wrong about a disk that had replaced
-/// another one.
+/// The name of the file that confirms `AMNESIAC`. Version 0.2.0 did not write it, and could mistake a replacement
+/// disk for a rolled-back one.
 pub const CONFIRMED: &str = "amnesiac-confirmed";
 
 /// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no part in
 /// Raft.
 pub const REJOINING: &str = "rejoining";
 
-/// One change. It is done when it is durable.
+/// One change to the data directory. It counts as done when it is durable.
 pub enum DiskTask {
     /// Writes `bytes` at `offset` and syncs. Adjacent tasks share one sync. The bytes are verified: the core has
     /// checked or built their chain, or compared them with an agreed hash.
@@ -62,12 +62,12 @@ pub enum DiskTask {
         file: Arc<dyn DiskFile>,
         /// In bytes from the start of the file.
         offset: u64,
-        /// Written as they are.
+        /// The bytes to write, unchanged.
         bytes: Bytes,
     },
-    /// Stores the promise not to take appends of epochs below `epoch`.
+    /// Stores the promise not to accept appends of epochs below `epoch`.
     Promise {
-        /// The oldest epoch whose appends are still taken.
+        /// The oldest epoch whose appends are still accepted.
         epoch: Epoch,
     },
     /// Saves everything from `offset` on in the file `keep_as`, after `header`, and then cuts the file there.
@@ -83,17 +83,17 @@ pub enum DiskTask {
     },
     /// Writes verified bytes over damaged blocks, and saves the old ones.
     Mend(BlockPatch),
-    /// Records what this disk has lost, before it is cut off; see `loss`.
+    /// Records what this disk has lost, before the damaged bytes are cut off; see `loss`.
     NoteLoss(LossBound),
     /// Records how far the file of `generation` is durable; see `synced`.
     NoteSynced {
-        /// Says which data file is meant.
+        /// The generation of the data file.
         generation: Generation,
-        /// All bytes before this one are synced.
+        /// All bytes before this offset are synced.
         offset: u64,
     },
-    /// Restores files that have lost their names under this process; see `file_check`. Never fails: the result says what
-    /// could not be restored.
+    /// Re-creates files that have lost their names while this process runs; see `file_check`. Never fails: the result
+    /// says what could not be re-created.
     LookAtNames(file_check::ExpectedFiles),
     /// Makes `target` the current file.
     Flip {
@@ -124,11 +124,11 @@ pub enum DiskTask {
 pub enum TaskDone {
     /// The task has no result other than being durable.
     Nothing,
-    /// Of [`DiskTask::Create`]: the empty file, open.
+    /// The result of [`DiskTask::Create`]: the empty file, open.
     Created(Arc<dyn DiskFile>),
     /// Of [`DiskTask::BlockPatch`].
     Mended(RepairOutcome),
-    /// Of [`DiskTask::LookAtNames`].
+    /// The result of [`DiskTask::LookAtNames`].
     Looked(file_check::FileCheck),
 }
 

@@ -7,7 +7,7 @@ use super::{Disk, DiskError, DiskFile};
 
 /// The operations that are needed to read something like a file.
 pub trait View: Send + Sync {
-    /// For messages.
+    /// The name to use in messages.
     fn name(&self) -> &str;
     /// Present length in bytes.
     fn size(&self) -> Result<u64, DiskError>;
@@ -83,7 +83,7 @@ impl View for FilePrefix {
 
 /// A disk with one additional file for reading, so that a job can read in one place and write in another.
 pub struct WithFile<'a> {
-    /// Has all other files, and takes the writes.
+    /// The disk that has all other files and receives the writes.
     pub disk: &'a dyn Disk,
     /// The name under which `file` appears.
     pub name: &'a str,

@@ -1,6 +1,6 @@
 //! Writes small files atomically: under another name first, so that a crash leaves either the old or the new content.
 //!
-//! Another process may be removing the files of the directory at the same time (see `names`). Then the write is
+//! Another process may be removing the files of the directory at the same time (see `file_check`). Then the write is
 //! repeated. A process that removes a directory reaches each name only once or twice, so a few attempts are enough.
 
 use super::{Disk, DiskError};
@@ -16,7 +16,7 @@ pub fn write(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError>
     })
 }
 
-/// The same, but the name is durable only after `sync_dir`.
+/// Like `write`, but the name is durable only after `sync_dir`.
 pub fn write_unnamed(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     while_removed(|| put(disk, name, bytes))
 }
@@ -56,12 +56,12 @@ pub(crate) mod testing {
     }
 
     impl RemovedDisk {
-        /// `uses` 1: before the next use. 0: never.
+        /// Schedules the removal before the use of a name with this number: 1 is the next use, and 0 means never.
         pub fn remove_before(&self, uses: u32) {
             self.left.store(uses, Ordering::Relaxed);
         }
 
-        /// Whether it has not happened yet.
+        /// Whether the scheduled removal has not happened yet.
         pub fn is_to_come(&self) -> bool {
             self.left.load(Ordering::Relaxed) > 0
         }

@@ -1,4 +1,4 @@
-//! Advice for a cluster with its own certificate authority (CA), whose certificates are not made by hand.
+//! Advice for a cluster with its own certificate authority (CA), whose certificates are not issued by hand.
 
 use super::{Advice, NodeLocation};
 use crate::admin::authority::{AuthorityStatus, lacks_ledger, report, running_holders};
@@ -6,13 +6,13 @@ use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
 use crate::types::NodeId;
 
-/// How a node reports that another one has ended the handshake.
+/// The text with which a node reports that the other side has aborted the handshake.
 const REFUSED: &str = "it refuses this side's certificate";
 
-/// How it reports that it has ended the handshake itself.
+/// The text with which a node reports that it has aborted the handshake itself.
 const REVOKED: &str = "its certificate was revoked";
 
-/// Replaces the advice that assumes certificates made by hand, and adds what only such a cluster needs.
+/// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
 pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Advice>) {
     let Some(authority) = &status.authority else { return };
     *given = given.drain(..).filter_map(|advice| adapted(view, status, advice)).collect();
@@ -41,7 +41,7 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
     }
 }
 
-/// None if the problem ends by itself.
+/// Adapts one piece of advice to a cluster with its own CA. `None` if the problem resolves itself.
 fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice> {
     let is_enrolled = |node: &&NodeStatus| report(view, NodeId(node.id)).is_some();
     let enrolled = |at: &NodeLocation| status.node(&at.name).filter(is_enrolled);
@@ -54,13 +54,13 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
             if certificate.revoked {
                 Advice::InviteAgain { at, why }
             } else if node.answering {
-                // It is renewed as soon as a member with the key answers, also after it has expired.
+                // The certificate is renewed as soon as a member with the key answers, even after it has expired.
                 return None;
             } else {
                 Advice::Start { at }
             }
         }
-        // A proxy of an invitation renews its certificate too, and the summary says if no member has the key.
+        // An invited proxy renews its certificate too, and the summary says if no member has the key.
         Advice::RenewProxyCertificate { .. } if running_holders(status).next().is_none() => {
             return None;
         }
@@ -77,11 +77,11 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
         {
             Advice::InviteAgain { at, why: "was revoked".to_owned() }
         }
-        // An invited node is admitted as soon as a member can connect to it, and says why not.
+        // An invited node is admitted as soon as a member can connect to it, and otherwise reports the reason itself.
         Advice::AddMember { .. } if status.nodes.iter().all(|node| is_enrolled(&node)) => {
             return None;
         }
-        // Its peer port takes no request without a certificate.
+        // The node's peer port accepts no request without a certificate.
         Advice::AskIt { at } if at.process.is_none() => Advice::Start { at },
         other => other,
     })

@@ -27,7 +27,8 @@ impl NodeLocation {
     pub(super) fn new(view: &ClusterView, member: &Member) -> NodeLocation {
         let host = member.peer.rsplit_once(':').map_or("its host", |(host, _)| host);
         let beat = view.beat(NodeId(member.id));
-        let process = beat.and_then(|beat| beat.report().process.as_ref()).filter(|it| it.pid != 0);
+        let process =
+            beat.and_then(|beat| beat.report().process.as_ref()).filter(|process| process.pid != 0);
         NodeLocation {
             name: member.name.clone(),
             host: host.to_owned(),
@@ -41,7 +42,7 @@ impl NodeLocation {
         dir.filter(|dir| dir != "''")
     }
 
-    /// The command that checks its configuration and the files named there.
+    /// The command that checks the node's configuration and the files named there.
     pub(super) fn check(&self) -> String {
         let Some(process) = &self.process else {
             return "packmaster config check --help".to_owned();
@@ -68,7 +69,7 @@ impl NodeLocation {
             .then(|| format!("systemctl{scope} {verb} {}", quoted(&process.unit)))
     }
 
-    /// Whether `serve` or `join` has written its configuration.
+    /// Whether `serve` or `join` has written the node's configuration.
     pub(super) fn is_enrolled(&self) -> bool {
         self.process.as_ref().is_some_and(has_own_configuration)
     }
@@ -100,7 +101,7 @@ impl NodeLocation {
         self.supervised("start").unwrap_or_else(|| match &self.process {
             _ if self.is_restarted_by_playground() => "packmaster ctl status --watch".to_owned(),
             Some(process) => node_command(process),
-            // Beside a stopped node, this prints the command that starts it.
+            // Run in the directory of a stopped node, this prints the command that starts the node.
             None => "packmaster status".to_owned(),
         })
     }
@@ -112,7 +113,7 @@ impl NodeLocation {
         })
     }
 
-    /// Never by the reported process id, which belongs to another program after a reboot.
+    /// The command that stops the node. It never uses the reported pid, which another program may have after a reboot.
     pub(super) fn stop(&self) -> String {
         self.supervised("stop").unwrap_or_else(|| match self.data_dir() {
             Some(directory) => format!("packmaster serve --stop --data {directory}"),
@@ -130,7 +131,7 @@ fn node_command(process: &Process) -> String {
     format!("packmaster node --config {}{}", quoted(&process.config), overrides(process))
 }
 
-/// Viewers read the advice, and nodes of 0.2.0 report all values.
+/// The node's `--set` options, with secrets left out: viewers read the advice, and nodes of 0.2.0 report all values.
 fn overrides(process: &Process) -> String {
     process
         .overrides
@@ -139,7 +140,7 @@ fn overrides(process: &Process) -> String {
         .collect()
 }
 
-/// For a stopped node: starts a new cluster with the node's present file, and keeps its old directory.
+/// The command that creates a new cluster from a stopped node's present file, and keeps the node's old directory.
 pub fn begin_anew(process: &Process) -> String {
     let old = format!("{}.old", process.data_dir);
     if has_own_configuration(process) {

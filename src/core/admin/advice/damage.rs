@@ -8,7 +8,7 @@ use crate::admin::view::ClusterView;
 use crate::policy::eligible::damage;
 use crate::types::NodeId;
 
-/// Adds the way out to the advice for the nodes. What loses nothing comes first.
+/// Adds the remedies for such damage to the advice. Remedies that lose no data come first.
 pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
     let first_with = |content: DamageContent| {
         let has_it =

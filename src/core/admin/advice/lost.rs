@@ -11,25 +11,29 @@ use crate::policy::eligible;
 use crate::policy::quorums::{self, Voters};
 use crate::types::NodeId;
 
-/// Whether `ctl rescue` has begun a new cluster from the one that the answering node knows.
+/// Whether `ctl rescue` has created a new cluster from the one that the answering node knows.
 pub fn has_successor(view: &ClusterView) -> bool {
-    let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    let mut beats =
+        view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
     beats.any(|beat| is_successor(&beat.rescues, &view.state.rescues) && beat.raft_leader != 0)
 }
 
 /// Whether no node that answers shows a sign of an earlier cluster.
 pub(super) fn is_first_start(view: &ClusterView) -> bool {
-    let mut beats = view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id)));
+    let mut beats =
+        view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id)));
     view.state.epoch == 0
         && beats.all(|beat| beat.promised == 0 && (beat.raft_blank || !beat.rejoins))
 }
 
-/// Whether a majority can elect a Raft leader without this member, which has lost its memory.
+/// Whether a majority can elect a Raft leader without this member, which has lost its votes or promises.
 pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     let remembers = |id: &NodeId| {
         let forgotten = |beat: &Beat| {
             let quarantined = beat.quarantined.as_ref();
-            beat.rejoins || quarantined.is_some_and(|it| it.cause() == QuarantineCause::Forgotten)
+            beat.rejoins
+                || quarantined
+                    .is_some_and(|quarantine| quarantine.cause() == QuarantineCause::Forgotten)
         };
         id.0 != member.id && view.fresh_beat(*id).is_some_and(|beat| !forgotten(beat))
     };
@@ -37,14 +41,14 @@ pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
 }
 
-/// Whether the member runs, and nothing is known against its disk: it is frozen, or TLS or the versions keep the two nodes apart.
+/// Whether the member runs but is not heard, and its disk is not in doubt: it is frozen, or TLS or versions mismatch.
 fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
     (view.accepting.contains(&id) || view.is_starting(id))
         && view.fresh_beat(id).is_none()
         && !view.other_disks.contains_key(&id)
 }
 
-/// The last resort, if the nodes that answer cannot elect a Raft leader or a master, and the other voters do not run.
+/// Advises a rescue, the last resort, if the nodes that answer can elect no Raft leader or master, and no others run.
 pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
     if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {
         return None;
@@ -58,7 +62,9 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
         // There was a cluster, but no Raft log remembers it.
         None => {
             view.raft_leader.is_none()
-                && view.beat(view.own).is_some_and(|it| it.rejoins && !it.raft_blank)
+                && view
+                    .beat(view.own)
+                    .is_some_and(|heartbeat| heartbeat.rejoins && !heartbeat.raft_blank)
         }
     };
     let peer = view.member(view.own)?.peer.clone();
@@ -69,13 +75,14 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
 pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
     let dropped = status.nodes.iter().find(|node| node.is(NodeRole::Dropped))?;
     let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
-    let has_more =
-        |it: &NodeStatus| it.answering && (it.tip_epoch, it.seq) > (dropped.tip_epoch, dropped.seq);
+    let has_more = |node: &NodeStatus| {
+        node.answering && (node.tip_epoch, node.seq) > (dropped.tip_epoch, dropped.seq)
+    };
     (is_possible && !status.nodes.iter().any(has_more))
         .then(|| Advice::AcceptLoss { name: dropped.name.clone() })
 }
 
-/// For a node whose file was damaged or lost. Only a master with an undamaged file is certain to end that.
+/// Advice for a node whose file was damaged or lost. Its recovery is certain only if the master's file is undamaged.
 pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> {
     let is_stuck = |member: &&Member| view.is_unrestored(NodeId(member.id));
     if is_stuck(&member) {
@@ -96,10 +103,10 @@ pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> 
     Some(Advice::ReadLog { name, why })
 }
 
-/// Prefers a node that is stopped already, and then a slave.
+/// Advises a repair from a backup if all nodes share the damage. Prefers a node that is stopped already, then a slave.
 pub(super) fn repair_from_backup(view: &ClusterView) -> Option<Advice> {
     view.common_damage()?;
     let cost = |id| (view.fresh_beat(id).is_some(), view.open_master() == Some(id));
-    let member = view.data_members().min_by_key(|it| cost(NodeId(it.id)))?;
+    let member = view.data_members().min_by_key(|member| cost(NodeId(member.id)))?;
     Some(Advice::RepairFromBackup { at: NodeLocation::new(view, member) })
 }

@@ -35,17 +35,19 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         return Some(Advice::AskHowFar { at });
     }
     if !node.answering {
-        // The others refuse it.
-        if let Some(expired) = node.certificate.as_ref().filter(|it| it.days_left < 0) {
+        // The other nodes refuse a node whose certificate has expired.
+        if let Some(expired) =
+            node.certificate.as_ref().filter(|certificate| certificate.days_left < 0)
+        {
             return Some(certificate_advice(at, expired));
         }
         if let Some(peer) = view.moved.get(&NodeId(member.id)).cloned() {
             return Some(Advice::SetAddress { at, peer });
         }
         let refused = view.refused.iter().any(|id| view.name(*id) == node.name);
-        let odd = node.disbelieved.iter().find(|it| it.is(OddityKind::TurnsAway));
-        if let Some(it) = odd.filter(|_| !refused && at.process.is_some()) {
-            let why = format!("{} cannot connect to it: {}", it.seen_by, it.what);
+        let odd = node.disbelieved.iter().find(|oddity| oddity.is(OddityKind::TurnsAway));
+        if let Some(oddity) = odd.filter(|_| !refused && at.process.is_some()) {
+            let why = format!("{} cannot connect to it: {}", oddity.seen_by, oddity.what);
             return Some(Advice::CheckConfiguration { at, why });
         }
         return Some(match at.process {
@@ -56,15 +58,15 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         });
     }
     let beat = view.beat(NodeId(member.id));
-    if let Some(it) = beat.and_then(|beat| beat.quarantined.as_ref()) {
-        return Some(match it.cause() {
+    if let Some(quarantine) = beat.and_then(|beat| beat.quarantined.as_ref()) {
+        return Some(match quarantine.cause() {
             QuarantineCause::Recovering => return lost::recovering(view, member),
             QuarantineCause::AwaitsEpoch => Advice::Watch { at },
-            // The others let it come back, if they can go on without it.
+            // The other nodes readmit it, if they can continue without it.
             QuarantineCause::Forgotten if others_suffice(view, member) => Advice::Watch { at },
             QuarantineCause::Forgotten => Advice::PutDirectoryBack { at },
             QuarantineCause::Contradicted | QuarantineCause::NoCause => {
-                Advice::VerifyFile { at, why: format!("is quarantined: {}", it.why) }
+                Advice::VerifyFile { at, why: format!("is quarantined: {}", quarantine.why) }
             }
         });
     }
@@ -102,9 +104,12 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         // Nodes that the repair waits for have their own advice if they do not answer.
         return Some(Advice::LookAtKernelLog { at, why: bad.text() });
     }
-    if let Some(it) = node.certificate.as_ref().filter(|it| it.wrong.is_some() || it.expires_soon())
+    if let Some(certificate) = node
+        .certificate
+        .as_ref()
+        .filter(|certificate| certificate.wrong.is_some() || certificate.expires_soon())
     {
-        return Some(certificate_advice(at, it));
+        return Some(certificate_advice(at, certificate));
     }
     let disk = &node.disk;
     // Both are 0 if the node has not reported them.
@@ -117,12 +122,16 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     short.map(|why| Advice::FreeSpaceToPack { at, why: why.to_string() })
 }
 
-fn certificate_advice(at: NodeLocation, it: &CertificateStatus) -> Advice {
-    let why =
-        it.wrong.clone().unwrap_or_else(|| expiry_text(it.days_left, it.limited_by.as_deref()));
-    match it.unused {
-        None if it.limited_by.is_some() && it.expires_soon() => Advice::RenewAuthority { at, why },
-        None => Advice::RenewCertificate { at, directory: it.directory().to_owned(), why },
+fn certificate_advice(at: NodeLocation, certificate: &CertificateStatus) -> Advice {
+    let why = certificate
+        .wrong
+        .clone()
+        .unwrap_or_else(|| expiry_text(certificate.days_left, certificate.limited_by.as_deref()));
+    match certificate.unused {
+        None if certificate.limited_by.is_some() && certificate.expires_soon() => {
+            Advice::RenewAuthority { at, why }
+        }
+        None => Advice::RenewCertificate { at, directory: certificate.directory().to_owned(), why },
         Some(_) => Advice::CheckConfiguration { at, why: format!("its certificate {why}") },
     }
 }

@@ -9,9 +9,9 @@ use crate::admin::view::ClusterView;
 use crate::policy::patience::INTERRUPTIONS_ALARMING;
 use crate::types::NodeId;
 
-/// A heartbeat may have waited for some seconds, which looks like a clock that is behind.
+/// Tolerated clock difference. A heartbeat may have waited for some seconds, which looks like a clock that is behind.
 const CLOCKS_APART_S_MAX: u64 = 30;
-/// A second process of a member that still runs connects more often than this.
+/// A duplicate process of a member counts as running if it was seen this recently, since it connects more often.
 const TWIN_SEEN_S_MAX: f64 = 10.0;
 /// For how long a failed pack is mentioned.
 const FAILED_PACK_US: u64 = 3_600_000_000;
@@ -30,20 +30,20 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
         );
         given.push(Advice::ReadLog { name, why });
     }
-    for node in status.nodes.iter().filter(|it| it.answering) {
-        if let Some(it) = node
+    for node in status.nodes.iter().filter(|node| node.answering) {
+        if let Some(oddity) = node
             .disbelieved
             .iter()
-            .find(|it| it.is(OddityKind::Stranger) && it.seconds_ago < TWIN_SEEN_S_MAX)
+            .find(|oddity| oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX)
         {
             let why =
                 format!("shows where a second process claims to be {}: stop that one", node.name);
-            given.push(Advice::ReadLog { name: it.seen_by.clone(), why });
+            given.push(Advice::ReadLog { name: oddity.seen_by.clone(), why });
         }
     }
     given.extend(
         view.slow_disks()
-            .map(|(it, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, it), ms }),
+            .map(|(member, ms)| Advice::MeasureDisk { at: NodeLocation::new(view, member), ms }),
     );
     given.extend(many_conflicts(view));
     given.extend(wrong_clocks(view));
@@ -52,7 +52,7 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
     given
 }
 
-/// The node with the most stalled links is the likely cause.
+/// Advice about the node with the most stalled links, which is their likely cause.
 fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
     let links_of = |id: NodeId| stalled.iter().filter(move |ends| ends.contains(&id));
     let ends = stalled.iter().flatten().copied();
@@ -80,7 +80,7 @@ fn endless_pack(view: &ClusterView) -> Option<Advice> {
 
 fn many_conflicts(view: &ClusterView) -> Option<Advice> {
     let (mut commits, mut conflicts) = (0, 0);
-    for beat in view.state.members.iter().filter_map(|it| view.fresh_beat(NodeId(it.id))) {
+    for beat in view.state.members.iter().filter_map(|member| view.fresh_beat(NodeId(member.id))) {
         commits += u128::from(beat.report().recent_commits);
         conflicts += u128::from(beat.report().recent_conflicts);
     }
@@ -89,7 +89,7 @@ fn many_conflicts(view: &ClusterView) -> Option<Advice> {
         .then_some(Advice::FindConflicts { percent })
 }
 
-/// The median of the clocks counts as right, since the answering node's may be the wrong one.
+/// Advice for clocks that differ from the median of all clocks, since the answering node's may be the wrong one.
 fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
     let ahead_s = |id: NodeId| {
         let report = view.fresh_beat(id)?.report();
@@ -97,22 +97,26 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
             [report.wall_us, report.received_wall_us].map(|us| (us / 1_000_000) as i64);
         (sent != 0 || id == view.own).then_some(sent - received)
     };
-    let mut clocks: Vec<_> =
-        view.state.members.iter().filter_map(|it| Some((ahead_s(NodeId(it.id))?, it))).collect();
+    let mut clocks: Vec<_> = view
+        .state
+        .members
+        .iter()
+        .filter_map(|member| Some((ahead_s(NodeId(member.id))?, member)))
+        .collect();
     clocks.sort_by_key(|(ahead, _)| *ahead);
     let median = clocks.get(clocks.len() / 2).map_or(0, |(ahead, _)| *ahead);
     clocks.retain(|(ahead, _)| ahead.abs_diff(median) > CLOCKS_APART_S_MAX);
     clocks
         .into_iter()
-        .map(|(ahead, it)| Advice::CheckClock {
-            at: NodeLocation::new(view, it),
+        .map(|(ahead, member)| Advice::CheckClock {
+            at: NodeLocation::new(view, member),
             ahead_s: ahead - median,
         })
         .collect()
 }
 
 fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
-    let last = view.state.history.iter().rfind(|it| it.what.starts_with("pack "))?;
+    let last = view.state.history.iter().rfind(|decision| decision.what.starts_with("pack "))?;
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
     let has_failed =
         last.what == "pack cancel" && last.asked_by == "automatic" && status.pack_again.is_none();

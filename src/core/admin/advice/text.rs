@@ -8,8 +8,8 @@ use crate::admin::secrets::LEFT_OUT;
 use crate::admin::shell::{printable, quoted};
 
 impl Advice {
-    /// If it concerns a node, for a shell on that node's host; otherwise for any host that reaches the cluster.
-    /// Certificates are made where the authority's directory is.
+    /// The command to run: on the node's host if the advice concerns a node, otherwise on any host that reaches the
+    /// cluster. Commands that issue certificates are run where the CA's directory is.
     pub fn command(&self) -> String {
         match self {
             Advice::FreeSpaceToStart { at, .. }

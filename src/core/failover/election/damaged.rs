@@ -31,7 +31,7 @@ pub(super) fn enough(
         .collect();
     bounds.sort_by_key(|(id, bound)| (order(&bound.tip), *id));
     let bounded = bounds.get(..needed - counted.len())?;
-    // Without nodes that have unrepaired damage, since no other node may fetch from them.
+    // Leaves out nodes that have unrepaired damage, since no other node may fetch from them.
     let voters = state.voters().len();
     let sound: CountedReports<'_> = counted
         .iter()
@@ -140,8 +140,8 @@ fn reported_by(
         Some(Report { recovering: true, .. }) => {
             format!("it is unknown how far {name}'s lost file went")
         }
-        Some(Report { quarantined: Some(it), .. }) => {
-            format!("{name} does not vote ({})", it.in_short())
+        Some(Report { quarantined: Some(quarantine), .. }) => {
+            format!("{name} does not vote ({})", quarantine.in_short())
         }
         Some(_) => format!("{name} does not have the current generation yet"),
     }

@@ -1,4 +1,4 @@
-//! Requests of administrators. Any node answers them. What only the Raft leader can decide is passed on to it.
+//! Requests of administrators. Any node answers them, and forwards to the Raft leader what only the leader can decide.
 
 use std::collections::BTreeMap;
 
@@ -49,10 +49,10 @@ const OPEN_MAX: usize = 1000;
 ///
 /// A change counts as done when it is applied, and not earlier: a leader may die with its proposals, and a command that
 /// was decided in an older epoch is refused. The log contains the `Asked` of the request. So the node that took the
-/// request learns the result, whichever leader has proposed it. If a request was given to the leader of one term, and
-/// is not applied when the first entry of a later term is, then it never will be. Only then it is given to the next
+/// request learns the result, whichever leader has proposed it. A request that was given to the leader of one term,
+/// and is not applied before the first entry of a later term, will never be applied. Only then is it given to the next
 /// leader, so that it is carried out only once. Within a term it is repeated under the same number, since the request
-/// or its answer is lost if a connection is not up. The leader recognises it (`forwarded`).
+/// or its answer is lost if a connection is not up. The leader recognises the repetition (`forwarded`).
 ///
 /// A request also contains what it acts on (`Seen`), as this node knew it when it took the request. If the request is
 /// delayed, or another leader must be found, it must not be applied to something newer: to another pack, to a setting
@@ -109,8 +109,8 @@ fn is_status(request: &AdminRequest) -> bool {
     matches!(request.verb, Some(Verb::Status(_)))
 }
 
-/// For a node that has lost its Raft log: why it knows nothing of the cluster's decisions, and cannot pass on
-/// requests.
+/// For a node that has lost its Raft log: the refusal that explains why it knows none of the cluster's decisions, and
+/// cannot forward requests.
 fn knows_no_decision(cx: &Context) -> Option<String> {
     if cx.control.applied() > 0 {
         return None;
@@ -126,7 +126,7 @@ fn knows_no_decision(cx: &Context) -> Option<String> {
     Some(format!("ask another node; this one takes no part: {why}"))
 }
 
-/// What a request acts on if it is taken now.
+/// The state that a request acts on, as this node knows it now.
 pub fn seen(request: &AdminRequest, cx: &Context) -> Seen {
     let state = &cx.control;
     let setting = match &request.verb {
@@ -242,8 +242,8 @@ impl Admin {
         }
     }
 
-    /// The leader's snapshot has replaced a part of the log. So this node cannot learn the results of requests that
-    /// were given to leaders.
+    /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
+    /// part of the log, so this node cannot learn their results.
     pub fn on_log_skipped(&mut self, cx: &mut Context) {
         let given = self.open.iter().filter(|(_, open)| open.given.is_some());
         let numbers: Vec<u64> = given.map(|(number, _)| *number).collect();
@@ -326,7 +326,11 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
     };
     let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
     view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
-    let asking = cx.members.newcomers().values().filter(|it| cx.now.since_ms(it.1) < NEWCOMER_MS);
+    let asking = cx
+        .members
+        .newcomers()
+        .values()
+        .filter(|newcomer| cx.now.since_ms(newcomer.1) < NEWCOMER_MS);
     view.newcomers = asking.map(|(member, _)| member.clone()).collect();
     let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
     view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
@@ -368,7 +372,7 @@ fn answer_as_leader(
     }
 }
 
-/// Requests that need a command, and do not change the members.
+/// Plans the requests that need a Raft command and do not change the members.
 fn ask_other(
     verb: Option<Verb>,
     asked: &Asked,
@@ -378,12 +382,14 @@ fn ask_other(
     cx: &Context,
 ) -> Result<Plan, Refusal> {
     match verb {
-        Some(Verb::Promote(it)) if it.accept_loss => ask_accept_loss(&it, asked_by, seen, own, cx),
+        Some(Verb::Promote(promote)) if promote.accept_loss => {
+            ask_accept_loss(&promote, asked_by, seen, own, cx)
+        }
         Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
         Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
-        Some(Verb::NoteHook(it)) => {
-            let ran = HookRan { node: asked.node, failed: it.failed, text: it.text, asked_by };
+        Some(Verb::NoteHook(hook)) => {
+            let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
             Ok(Plan::For(CommandKind::HookRan(ran)))
         }
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
@@ -430,7 +436,7 @@ fn ask_promote(
 }
 
 fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> {
-    let names = || cx.control.members().map(|it| it.name.as_str()).collect::<Vec<_>>();
+    let names = || cx.control.members().map(|member| member.name.as_str()).collect::<Vec<_>>();
     let unknown = || format!("there is no member {name:?}; members are {}", names().join(", "));
     cx.control.member_by_name(name).ok_or_else(|| unknown().into())
 }
@@ -476,7 +482,7 @@ fn ask_pack(
 }
 
 impl Admin {
-    /// An administrator's request. If this node cannot answer it alone, it waits for the Raft leader.
+    /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
         if let Some(why) = knows_no_decision(cx).filter(|_| !is_status(&message)) {
             let outcome = Outcome::Elsewhere.into();
@@ -560,8 +566,8 @@ impl Admin {
         let asked = asked.ok_or("a request without a sender")?;
         let seen = seen.ok_or("a request that does not say what it acts on")?;
         let request = AdminRequest::decode(request)?;
-        // Otherwise there is a later term, or will be soon, and the asking node gives the request to the leader of that
-        // term.
+        // If this node does not lead in that term, there is a later term or will be soon, and the asking node gives the
+        // request to the leader of that term.
         if !cx.raft.driver().is_leader() || cx.raft.driver().term() != term {
             return Ok(());
         }
@@ -577,7 +583,7 @@ impl Admin {
     }
 }
 
-/// What a request requires.
+/// What must be done to fulfil a request.
 enum Plan {
     /// Nothing, since the state is as requested already.
     Already(String),

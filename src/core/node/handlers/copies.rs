@@ -33,7 +33,7 @@ mod list;
 use confirm::Confirmation;
 pub use confirm::is_own_id;
 
-/// Number of reads for all tools that run at once, and of the lists that wait for their confirmation.
+/// Greatest number of concurrent reads for all tools, and of lists that wait for their confirmation.
 const READS_MAX: usize = 64;
 const LISTS_MAX: usize = 64;
 /// Prefix of the names of files that were kept aside, and how many of them are listed.
@@ -46,7 +46,7 @@ pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<ServedFile>, Ref
 /// The requests of tools that are not answered yet.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Copies {
-    /// By job: the shell's number of the request, and the tool's.
+    /// The reads in progress, by job: the shell's number of the request, and the tool's.
     reads: BTreeMap<u64, (u64, u64)>,
     lists: Vec<OpenList>,
     /// Number of confirmations that this process has begun.
@@ -78,8 +78,8 @@ fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
 }
 
 impl Copies {
-    /// Returns None if the request is not about copying. A list is answered when it is confirmed, and a read when its
-    /// job has ended.
+    /// Handles a request of a copying tool; None if the request is of another kind. A list is answered when it is
+    /// confirmed, and a read when its job has ended.
     pub fn on_copying(
         &mut self,
         request: u64,
@@ -111,8 +111,8 @@ impl Copies {
                 }
                 Err(why) => elsewhere(id, why.0),
             },
-            // These are not needed for a node's files, and get an empty answer: their chains prove them without a hash,
-            // and tools ask for changes themselves.
+            // These verbs are not needed for a node's files, and get an empty answer: the chains verify the files
+            // without a hash, and tools poll for changes themselves.
             Some(Verb::HashFile(_) | Verb::WaitFiles(_)) => {
                 done_reply(id, String::new(), Vec::new())
             }
@@ -147,7 +147,7 @@ impl Copies {
         });
     }
 
-    /// A node has said where its file ends.
+    /// A node has reported where its file ends.
     pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
         self.confirmations().for_each(|confirmation| confirmation.on_probe_reply(from, reply));
     }
@@ -252,7 +252,7 @@ fn too_many(cx: &Context) -> Refusal {
     format!("too many copies are being made of the files of {}: ask again", cx.setup.me.name).into()
 }
 
-/// Refuses a request that another node could answer, or this one later.
+/// Refuses a request that another node could answer, or that this node could answer later.
 fn elsewhere(id: u64, why: String) -> AdminReply {
     AdminReply { outcome: Outcome::Elsewhere.into(), ..refusal(id, why) }
 }

@@ -1,10 +1,10 @@
 //! Checks that this node's files still exist under their names while it runs.
 //!
 //! Twice a second, the disk's thread checks the data files (`storage::file_check`), and the Raft log's thread checks its
-//! log. They restore whatever was removed, renamed or replaced, from the open file or from memory. Between two checks,
-//! this node may acknowledge transactions that only a file without a name has, but no longer than that: if the data
-//! file cannot be restored, nothing that is written from then on counts as durable until a later check has restored it.
-//! The other nodes continue without this one, which reports the reason, and hands over if it is master. It does not
+//! log. They recreate whatever was removed, renamed or replaced, from the open file or from memory. Between two checks,
+//! this node may acknowledge transactions that are only in an unlinked file, but no longer than that: if the data file
+//! cannot be recreated, nothing that is written from then on counts as durable until a later check has recreated it.
+//! The other nodes continue without this node, which reports the reason, and hands over if it is master. It does not
 //! stop by itself, since its open file may be the last copy.
 
 use packmaster_proto::control::FilesReport;
@@ -23,9 +23,9 @@ pub(in crate::node) struct FileChecker {
     due_us: u64,
     checking: bool,
     checking_raft_log: bool,
-    /// How many names this process has restored.
+    /// How many files this process has put back under their names.
     restored: u64,
-    /// What cannot be restored, for the status.
+    /// The files that cannot be put back, for the status.
     failed: Vec<String>,
     said: Retry,
 }
@@ -44,7 +44,7 @@ impl FileChecker {
 fn expected(cx: &Context) -> ExpectedFiles {
     // A lost promise must not be replaced by a smaller one.
     let trusted = cx.voter.quarantined().is_none() && cx.voter.lost_promise().is_none();
-    // The mark is being removed.
+    // A marker file that is being removed must not be expected.
     let recovered = cx.tasks.has(|purpose| matches!(purpose, Purpose::Recovered));
     let rejoined = cx.tasks.has(|purpose| matches!(purpose, Purpose::Rejoined));
     let rejoins = cx.voter.rejoins() && !cx.voter.is_new() && !rejoined;
@@ -59,7 +59,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
         synced: (!cx.file.cutting()).then(|| (cx.file.generation(), cx.file.durable().offset)),
         promised: trusted.then_some(cx.voter.promised()),
         loss: cx.voter.recovering().filter(|_| !recovered),
-        marks: marks.into_iter().filter(|it| it.1).map(|it| it.0).collect(),
+        marks: marks.into_iter().filter(|mark| mark.1).map(|mark| mark.0).collect(),
         kept: cx.setup.kept.clone(),
         aside: cx.now.wall_us.to_string(),
     }
@@ -112,7 +112,7 @@ impl FileChecker {
         }
     }
 
-    /// For this node's report.
+    /// The results of the file checks, for this node's report; None if there is nothing to report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
         let FileChecker { restored, failed, .. } = self;
         let report = FilesReport {
@@ -150,7 +150,7 @@ impl FileChecker {
         }
         self.note_failed(failed, cx);
         on_nameless(nameless, cx);
-        // After the last append before a pause, only this notes how far the file is synced.
+        // When appends pause, nothing else records how far the file is synced.
         local_file::note_synced(cx);
     }
 }

@@ -1,4 +1,4 @@
-//! Heartbeats: what this node says about itself, and how often.
+//! Heartbeats: what this node reports about itself, and how often.
 
 mod lag;
 
@@ -33,7 +33,7 @@ pub struct Heartbeats {
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct ReportSent {
     report: Retry,
-    /// The part of a report that says where and how this process runs.
+    /// When the peer last got the part of a report that says where and how this process runs.
     process: Retry,
 }
 
@@ -52,7 +52,7 @@ impl Heartbeats {
     }
 
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
-        // An election may wait for this news, so it does not wait for `BEAT_SOON_US`. It comes once for each process.
+        // An election may wait for this news, so it is sent without the delay `BEAT_SOON_US`, once for each process.
         if self.told.remove(&peer).is_some() && refused {
             self.sent = None;
         }
@@ -67,9 +67,9 @@ impl Heartbeats {
     }
 }
 
-/// Remembers what the sender has promised and acknowledged, and reminds it if its disk should forget that. A wrong
-/// number would accuse a sound disk. So it is only remembered when this node's own log or file confirms that it is
-/// possible.
+/// Remembers what the sender has promised and acknowledged, to remind the sender if its disk is rolled back. A wrong
+/// number would accuse a sound disk. So a number is only remembered when this node's own log or file confirms that it
+/// is possible.
 fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     let fenced = beat.promise_durable <= cx.control.epoch().0;
     if fenced || mutants::broken(Mutant::ViewBelieved) {
@@ -80,16 +80,16 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     if let Some(tip) = tip.filter(|tip| cx.file.shelf().find(tip).unwrap_or(false)) {
         cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
-    // A witness has no file to compare, and takes the master's word. Nobody else can tell a data node that is elected alone.
+    // A witness has no file to compare, and trusts the master. Nobody else can remind a data node elected alone.
     let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
         && beat.promised == cx.control.epoch().0;
     if let Some(tip) = tip.filter(|_| is_master && members::is_witness(cx)) {
         let slaves = beat
             .views
             .iter()
-            .filter(|it| it.acked_epoch == beat.promised && it.acked_seq <= beat.written_seq);
+            .filter(|view| view.acked_epoch == beat.promised && view.acked_seq <= beat.written_seq);
         for (node, seq) in
-            slaves.map(|it| (NodeId(it.node), it.acked_seq)).chain([(from, tip.seq.0)])
+            slaves.map(|view| (NodeId(view.node), view.acked_seq)).chain([(from, tip.seq.0)])
         {
             cx.peers.health_mut().on_acked(node, beat.promised, seq);
         }
@@ -97,12 +97,12 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
 }
 
 fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
-    let told = cx.peers.disbelieved().iter().map(|(node, kind, it)| Disbelief {
+    let told = cx.peers.disbelieved().iter().map(|(node, kind, claim)| Disbelief {
         node: node.0,
         kind: kind.into(),
-        what: it.text.clone(),
-        age_ms: cx.now.since_ms(it.last),
-        times: it.times,
+        what: claim.text.clone(),
+        age_ms: cx.now.since_ms(claim.last),
+        times: claim.times,
     });
     told.collect()
 }
@@ -167,7 +167,7 @@ impl Heartbeats {
         due
     }
 
-    /// For this node's report.
+    /// The oldest transactions that other nodes are missing, for this node's report.
     pub fn lacking(&self) -> Vec<Lacking> {
         self.lacking.report()
     }
@@ -187,7 +187,7 @@ impl Heartbeats {
         cx.heartbeat_sent();
         for peer in other_members(cx) {
             let mut beat = beat.clone();
-            // A connection may be open before this core is told of it. So whatever comes first on it has a full report.
+            // A connection may be open before the core learns of it. So the first heartbeat on it has a full report.
             if let Some(told) = self.told.get_mut(&peer) {
                 if !told.report.take(REPORT_EVERY_MS, cx.now) && !soon {
                     beat.report = None;
@@ -212,7 +212,7 @@ fn other_members(cx: &Context) -> Vec<NodeId> {
     others.filter(|id| *id != cx.setup.id).collect()
 }
 
-/// This node's heartbeat, without the fields that the machines fill in.
+/// This node's heartbeat, without the fields that the handlers fill in.
 pub fn beat(cx: &Context) -> Beat {
     let (shelf, voter) = (cx.file.shelf(), &cx.voter);
     let awaits_epoch = voter.awaits_epoch().filter(|epoch| *epoch == voter.promised());
@@ -250,7 +250,7 @@ pub fn beat(cx: &Context) -> Beat {
     }
 }
 
-/// This node's report, without the fields that the machines fill in.
+/// This node's report, without the fields that the handlers fill in.
 pub fn report(cx: &Context) -> NodeReport {
     NodeReport {
         tip_wall_us: cx.file.shelf().last_time_us(),

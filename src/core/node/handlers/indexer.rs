@@ -1,21 +1,21 @@
 //! Keeps the saved index of a large data file up to date, and withdraws it if the file is damaged.
 //!
 //! A job indexes what is committed and durable (`shelf::indexing`). The next start then reads only what follows
-//! (`start::by_index`), and the open file drops those places from memory. If it cannot read them later, loads wait while
-//! the same index is saved again. If that fails, the node starts again.
+//! (`start::by_index`), and the open file drops the indexed offsets from memory. If the file cannot read them from the
+//! index later, loads wait while the same index is saved again. If that fails, the node restarts.
 //!
-//! **A node that has started by an index votes, acknowledges and serves before its whole file is verified.** It is in
-//! the position of a node whose file rots while it runs:
+//! **A node that has started from an index votes, acknowledges and serves before its whole file is verified.** It is in
+//! the same situation as a node whose file is corrupted while it runs:
 //!
 //! * Its position is true. The chain at the end of the prefix was compared, and all that follows was verified.
 //! * It serves and sends no damaged byte, since the index has the checksums of all blocks of the prefix.
 //! * Damage is found by a read, or by the scrub, which begins as soon as the prefix is known to be committed. Until then
 //!   the node can be elected. The damaged blocks are repaired from the other nodes, of which a majority had them.
 //!
-//! A start that verifies everything can do more than that repair: it fetches the file anew, or restores it from the
-//! damaged files of all nodes. So if a repair does not succeed, the index is removed. If the file was not verified since
-//! the start, the node then starts again, as if there had been no index. A node alone gains nothing by that, and
-//! continues.
+//! A start that verifies everything can do more than that repair: it fetches the file anew, or reconstructs it from the
+//! damaged files of all nodes. So if a repair does not succeed, the index is removed. If the file was not verified
+//! since the start, the node then restarts, as if there had been no index. A single node gains nothing from a restart,
+//! and continues.
 
 use serde::{Deserialize, Serialize};
 
@@ -40,16 +40,16 @@ pub(in crate::node) struct Indexer {
     written: Option<Box<IndexSummary>>,
     /// No job begins before this time, in microseconds of the monotonic clock.
     due_us: u64,
-    /// The same for a removal.
+    /// No removal of the index begins before this time, in microseconds of the monotonic clock.
     withdraw_us: u64,
 }
 
 /// What the scrub knows of the file.
 #[derive(Clone, Copy)]
 pub(in crate::node) struct ScrubFindings<'a> {
-    /// The start has not read a prefix of the file, and no pass has verified it since.
+    /// The start has skipped a prefix of the file, and no scrub pass has verified that prefix since.
     is_owed: bool,
-    /// Why this process must end, for a start that examines the whole file.
+    /// Why this process must exit, so that the next start examines the whole file.
     fatal: Option<&'a str>,
 }
 
@@ -101,7 +101,8 @@ impl Indexer {
     }
 
     fn hand_over(&mut self, cx: &mut Context) {
-        if let Some(written) = self.written.take_if(|it| cx.file.shelf().may_rely_on(it)) {
+        if let Some(written) = self.written.take_if(|summary| cx.file.shelf().may_rely_on(summary))
+        {
             let freed = cx.file.shelf_mut().rely_on(*written);
             cx.free(freed);
         }
@@ -119,7 +120,7 @@ impl Indexer {
         }
     }
 
-    /// Returns whether there may be an index on the disk.
+    /// Cancels the job and forgets the saved index. Returns whether there may be an index on the disk.
     fn cancel(&mut self, cx: &mut Context) -> bool {
         let (job, saved) = (self.job.take(), self.saved.take());
         (self.is_replacing, self.written) = (false, None);
@@ -130,7 +131,7 @@ impl Indexer {
         job.is_some() || saved.is_some()
     }
 
-    /// The removal is repeated, since a cancelled job may still give its index the name.
+    /// Removes the index. The removal is repeated, since a cancelled job may still rename its file to the index's name.
     fn withdraw(&mut self, scrub: ScrubFindings<'_>, cx: &mut Context) {
         if cx.now.mono_us < self.withdraw_us {
             return;
@@ -151,7 +152,7 @@ impl Indexer {
     fn begin_if_grown(&mut self, cx: &mut Context) {
         let (shelf, bytes_min) = (cx.file.shelf(), cx.setup.index_bytes_min);
         let seq = cx.file.committed().min(cx.file.durable().seq);
-        // A cut can go below an index after commits were given up.
+        // After commits were discarded, the file may have been truncated below the end of the index.
         let saved =
             self.saved.filter(|saved| shelf.end_of(saved.tip.seq) == Some(saved.tip.offset));
         // A start scans a part that is shorter than the index about as fast as it reads the index.

@@ -1,5 +1,5 @@
-//! The state machines of a node. Each has its own state, and none calls another one. If something concerns another
-//! machine, it emits an `Event`, which the router delivers.
+//! The handlers of a node. Each is a state machine with its own state, and none calls another one. To notify another
+//! handler, a handler emits an `Event`, which the router delivers.
 //!
 //! * `role`: master, slave or neither, and the master's answers to other nodes.
 //! * `clients`: the Durus clients of this node, and what they ask of the master.

@@ -1,8 +1,8 @@
-//! Restores this node's file from the files of the other nodes, when these are damaged too.
+//! Reconstructs this node's file from the files of the other nodes, when these are damaged too.
 //!
-//! The usual ways need an undamaged source. A node that has started with a damaged file gets the rest from a master, and
-//! `block_repair` gets a committed block from a node that has all of it intact. If neither has helped after a while, this
-//! machine makes an *attempt*, which needs no master, no Raft leader and no commit position:
+//! The usual repairs need an undamaged source. A node that has started with a damaged file gets the rest from a master,
+//! and `repair` gets a committed block from a node that has all of it intact. If neither has helped after a while, this
+//! handler makes an *attempt*, which needs no master, no Raft leader and no commit position:
 //!
 //! 1. It sends the checksums of the damaged file's blocks to one node after the other. Each answers with those of its
 //!    own blocks that differ, whatever state they are in (`compare_server`).
@@ -11,7 +11,7 @@
 //!    (`storage::set_aside`), they are saved, and the node starts again with its whole file.
 //!
 //! The node is then like one whose file was never damaged, so elections need no rule for it. An attempt that fails
-//! changes nothing, and the status names the place. It is repeated after a pause, and at once when another node appears.
+//! changes nothing, and the status names the offset. It is repeated after a pause, or as soon as another node appears.
 
 mod compare_server;
 
@@ -40,9 +40,9 @@ use crate::storage::set_aside::SetAsideFile;
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{NodeId, Now};
 
-/// An attempt reads the whole file on every node. So the pause after it is a millisecond longer for so many bytes.
+/// An attempt reads the whole file on every node, so the pause after it grows by 1 ms for each this many bytes.
 const BYTES_PER_PAUSE_MS: u64 = 10_000;
-/// How often a question is repeated. The first one to a node is not, since version 0.2.0 never answers.
+/// How often a request is repeated. The first request to a node is not repeated, since version 0.2.0 never answers.
 const REPEATS_MAX: u32 = 3;
 
 /// The present attempt, and the comparisons for other nodes.
@@ -50,7 +50,7 @@ const REPEATS_MAX: u32 = 3;
 pub(in crate::node) struct Reconstruction {
     /// The file that a start has put aside, while this node recovers.
     kept: Option<SetAsideFile>,
-    /// None while nothing is to be restored.
+    /// None while nothing needs to be reconstructed.
     pause: Option<Pause>,
     attempt: Option<Attempt>,
     lending: compare_server::CompareServer,
@@ -63,16 +63,16 @@ struct Pause {
     ms: u64,
     /// How many attempts have ended without success.
     failures: u32,
-    /// The processes that ran when the last of them began.
+    /// The processes of other nodes that were running when the last attempt began.
     asked: BTreeSet<(NodeId, u64)>,
-    /// A checksum of the blocks with which a merge has failed. With the same ones it would fail again.
+    /// A checksum of the blocks with which a merge has failed. A merge of the same blocks would fail again.
     useless: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Attempt {
     damaged: DamagedFile,
-    /// The nodes that are still to be compared. The last one is compared now, and has got as far as `offset`.
+    /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached `offset`.
     peers: Vec<NodeId>,
     offset: u64,
     /// The blocks of each node that differ.
@@ -130,7 +130,7 @@ fn others(cx: &Context) -> BTreeSet<(NodeId, u64)> {
     running.filter_map(|id| Some((id, cx.peers.health().beat(id)?.boot))).collect()
 }
 
-/// Whether a master with an undamaged file sends this node what it lacks.
+/// Whether there is an open master with an undamaged file, which sends this node the missing data.
 fn has_sound_master(cx: &Context) -> bool {
     let master = cx.control.master().map(|(id, _)| id).filter(|id| peers::is_heard(*id, cx));
     let beat = master.and_then(|id| cx.peers.health().beat(id));
@@ -175,7 +175,7 @@ impl Reconstruction {
         self.continue_comparison(cx);
     }
 
-    /// Whether a rebase must wait for the first attempt. It would leave out the transactions that were put aside.
+    /// Whether a rebase must wait for the first attempt. A rebase would leave out the transactions that were set aside.
     pub(in crate::node) fn needs_old_file(&self, cx: &Context) -> bool {
         self.kept.is_some()
             && !cx.file.shelf().is_placeholder()
@@ -183,7 +183,7 @@ impl Reconstruction {
             && matches!(self.damaged(cx), Some(DamagedFile::Kept(_)))
     }
 
-    /// The file to restore, if the usual ways do not work at present.
+    /// The file to reconstruct, if the usual repairs do not work at present.
     fn damaged(&self, cx: &Context) -> Option<DamagedFile> {
         if cx.voter.quarantined().is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
             return None;
@@ -253,7 +253,7 @@ impl Reconstruction {
             Stage::Merging { job: start(ReconstructJob::Merge(damaged, copies), cx), checksum };
     }
 
-    /// A node has sent its blocks that differ.
+    /// Handles another node's answer: those of its blocks that differ from this node's.
     pub(in crate::node) fn on_compare_reply(
         &mut self,
         from: NodeId,
@@ -346,7 +346,7 @@ impl Reconstruction {
         let (shelf, tip) = (cx.file.shelf(), restored.tip);
         let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
-            // If others have heard of more, the file was too short before it was damaged.
+            // If other nodes know of later transactions, the file was already too short before it was damaged.
             DamagedFile::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
@@ -368,7 +368,7 @@ impl Reconstruction {
         }
     }
 
-    /// The disk has written the restored blocks of the current file, or could not.
+    /// The disk has written the reconstructed blocks of the current file, or has failed to.
     pub(in crate::node) fn on_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
         let Some(Attempt { damaged, stage: Stage::Writing { task, blocks }, .. }) = &self.attempt
         else {
@@ -390,7 +390,7 @@ impl Reconstruction {
     }
 }
 
-/// Gives the disk verified blocks of the current file. None if there are none, or no space for the old ones.
+/// Starts to write verified blocks to the current file. None if there are no blocks, or no space to keep the old ones.
 fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
     let first = *blocks.first_key_value()?.0;
     let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);

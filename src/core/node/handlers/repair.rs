@@ -1,12 +1,12 @@
 //! Repairs damaged blocks while the node runs.
 //!
-//! If a read of a data file returns other bytes than were written, a block of 4 KiB becomes doubtful. The core's own
-//! reads note that in the shelf, and jobs report it in their error. All doubts are collected in `local_file::damage`.
+//! If a read of a data file returns other bytes than were written, a block of 4 KiB becomes suspect. The core's own
+//! reads note that in the shelf, and jobs report it in their error. `local_file::damage` collects all suspect blocks.
 //! Whatever needs the block waits: a session keeps its command, a job starts again after the repair, and another node
 //! is refused and asks elsewhere.
 //!
-//! One block is repaired after the other. Together with all other doubtful blocks that the same hashes cover, it forms
-//! a *case* (`task`):
+//! Blocks are repaired one after the other. A block and all other suspect blocks that the same hashes cover form one
+//! *repair task* (`task`):
 //!
 //! 1. A job checks this node's own bytes. If they are right, the table of checksums was wrong, and is corrected.
 //! 2. Otherwise a peer that has the same transactions is asked for the bytes at this place. This is only done up to a
@@ -58,7 +58,7 @@ impl BlockRepair {
         }
     }
 
-    /// A connection to a peer was opened or lost. A new peer may have what no other one had.
+    /// A connection to a peer was opened or lost. A new peer may have blocks that no other peer had.
     pub(in crate::node) fn repair_connection(&mut self, peer: NodeId, up: bool, cx: &mut Context) {
         if up {
             cx.damage.retry_now(cx.now);
@@ -68,13 +68,13 @@ impl BlockRepair {
     }
 }
 
-/// Continues everything that waited for the repair, and also what waits for a repair that is impossible.
+/// Resumes everything that waits for a repair, whether the repair has succeeded or is impossible.
 fn after_repair(cx: &mut Context) {
     cx.emit(Event::Repaired);
 }
 
 impl BlockRepair {
-    /// Begins a case with the block that is due first. Returns whether there is a case.
+    /// Begins a repair task with the block that is due first. Returns whether there is a task now.
     fn begin_case(&mut self, cx: &mut Context) -> bool {
         let first = cx.damage.first_due(cx.file.committed());
         let Some(((generation, block), _)) = first.filter(|(_, due_us)| *due_us <= cx.now.mono_us)

@@ -1,15 +1,15 @@
 //! The scrub verifies this node's whole file by its chain, regularly and when an administrator asks (`ctl verify`).
 //!
 //! A job reads what was committed and durable when it began, at a limited rate, so that clients are not slowed down.
-//! The status shows the last result, with seq and time. If a block is damaged, it is repaired (`mend`), and then the
+//! The status shows the last result, with seq and time. If a block is damaged, it is repaired (`repair`), and then the
 //! pass begins again. If every block has the right checksum, but the chain is wrong, this process has nothing to check
-//! its own reads with, and stops. The next start examines the file and repairs it from the other nodes. A node alone
+//! its own reads with, and exits. The next start examines the file and repairs it from the other nodes. A single node
 //! has no others, so it continues, and reports what it has found.
 //!
 //! A pass also begins again when the next generation's file becomes the current one.
 //!
-//! After a start by the saved index, a pass is *owed*. It begins as soon as it can cover the prefix that the start has
-//! not read, whatever `scrub.every` says. Until it ends, the status shows no verification.
+//! After a start from the saved index, a pass is *owed*. It begins as soon as it can cover the prefix that the start
+//! has not read, whatever `scrub.every` says. Until it ends, the status shows no verification.
 
 use packmaster_proto::control::Scrubbing;
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ pub(in crate::node) struct Scrub {
     rates: Option<Rates>,
     /// This process has not verified the file up to this transaction.
     owed: Option<Seq>,
-    /// Why this process ends as soon as the saved index is removed.
+    /// Why this process exits as soon as the saved index is removed.
     fatal: Option<String>,
 }
 
@@ -50,17 +50,17 @@ struct ScrubRun {
     /// A regular pass, at the rate of scrubs.
     paced: bool,
     permille: u32,
-    /// It covers all that the start has not read.
+    /// This pass verifies the whole prefix that the start took from the saved index.
     is_owed: bool,
 }
 
 impl Scrub {
-    /// The start has read and verified the whole file.
+    /// The state after a start that has read and verified the whole file.
     pub(in crate::node) fn verified_at(now: Now) -> Scrub {
         Scrub { last: Some(now), ..Scrub::default() }
     }
 
-    /// The start has not read the file up to `seq`.
+    /// The state after a start that has not read the file up to `seq`: a pass is owed.
     pub(in crate::node) fn owing(seq: Seq) -> Scrub {
         Scrub { owed: Some(seq), ..Scrub::default() }
     }
@@ -73,13 +73,13 @@ impl Scrub {
         self.fatal.as_deref()
     }
 
-    /// Whether a pass is owed, and one that begins now would be it. A cut may have removed the end of the prefix.
+    /// Whether a pass is owed, and would cover the unread prefix if it began now. A cut may have shortened the prefix.
     fn can_begin_owed(&self, cx: &Context) -> bool {
         let until = cx.file.committed().min(cx.file.durable().seq);
         self.owed.is_some_and(|owed| until >= owed.min(cx.file.tip().seq))
     }
 
-    /// The start has found damaged blocks. A pass begins when they are repaired.
+    /// The state after a start that has found damaged blocks. A pass begins when they are repaired.
     pub(in crate::node) fn waiting() -> Scrub {
         let waits = "blocks of the base were damaged at the start".to_string();
         Scrub { waits: Some(waits), ..Scrub::default() }
@@ -87,7 +87,7 @@ impl Scrub {
 }
 
 impl Scrub {
-    /// Another file has become current. It was verified when it was opened.
+    /// Notes that another file has become current. That file was verified when it was opened.
     pub(in crate::node) fn scrubbed(&mut self, cx: &mut Context) {
         cx.file.note_verified(cx.file.durable().seq, cx.now);
         self.last = Some(cx.now);
@@ -118,7 +118,7 @@ impl Scrub {
 
     pub(in crate::node) fn on_job(&mut self, done: JobDone, cx: &mut Context) {
         let JobDone { job, result, damaged } = done;
-        let Some(running) = self.running.take_if(|it| it.job == job) else { return };
+        let Some(running) = self.running.take_if(|run| run.job == job) else { return };
         self.last = Some(cx.now);
         cx.heartbeat_soon();
         match result {
@@ -160,13 +160,13 @@ impl Scrub {
         }
     }
 
-    /// The file was restored under its name. A pass must verify that it has not changed.
+    /// Requests a pass after the file was put back under its name, to verify that it has not changed.
     pub(in crate::node) fn verify_again(&mut self) {
         self.found = None;
         self.asked = true;
     }
 
-    /// For this node's report.
+    /// The state of the scrub, for this node's report.
     pub(in crate::node) fn scrubbing(&self, cx: &Context) -> Scrubbing {
         let running = self.running.as_ref();
         let waits = self.waits.as_ref().filter(|_| local_file::nobody_repairs(cx));

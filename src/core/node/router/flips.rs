@@ -1,4 +1,4 @@
-//! The order in which the machines learn of committed transactions, and of the flip to the next generation.
+//! The order in which the handlers learn of committed transactions, and of the flip to the next generation.
 
 use roaring::RoaringTreemap;
 
@@ -9,13 +9,13 @@ use crate::shelf::Shelf;
 use crate::types::Tip;
 
 impl Core {
-    /// Shows everything that is committed, and tells the sessions.
+    /// Makes everything that is committed visible, and notifies the sessions.
     pub(in crate::node) fn apply_committed(&mut self) {
         let visible = self.role.visible(&self.cx);
         self.clients.show(visible, self.proxies.reads_before(), &mut self.cx);
     }
 
-    /// If the new generation was elected and its file is complete, that becomes the current file.
+    /// Makes the next generation's file current, if that generation was elected and the file is complete.
     pub(super) fn flip_if_ready(&mut self) {
         local_file::follow_at_once(&mut self.cx);
         self.flip_if_complete();
@@ -31,7 +31,7 @@ impl Core {
         true
     }
 
-    /// Makes `shelf` the current file. It `continues` the old one unless that had another history.
+    /// Makes `shelf` the current file. `continues` is false if the old file had another history.
     fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
         let is_restored = shelf.is_restored();
         // The build of a restore does not know what was created after the earlier state.
@@ -68,7 +68,7 @@ impl Core {
         let removed = if shares_cut {
             // The sessions must learn what is committed before the new file shows it.
             self.apply_committed();
-            // This node's clients must be told what the pack has removed.
+            // This node's clients must be notified of the objects that the pack has removed.
             removed.unwrap_or_else(|| self.cx.file.shelf().oids() - shelf.oids())
         } else {
             self.clients.drop_shown(self.cx.file.committed(), end, &mut self.cx);
@@ -83,7 +83,7 @@ impl Core {
         self.after_flip(built);
     }
 
-    /// The new generation was elected before this node was ready. Now it is.
+    /// Flips to a generation that was elected before this node was ready, now that its file is complete.
     pub(super) fn on_next_complete(&mut self) {
         let built = self.cx.file.next().is_some_and(|next| next.removed.is_some());
         if self.flip_if_complete() {

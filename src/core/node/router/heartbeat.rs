@@ -1,4 +1,4 @@
-//! Collects this node's heartbeat and report from the machines. `status::heartbeats` decides when they are sent.
+//! Collects this node's heartbeat and report from the handlers. `status::heartbeats` decides when they are sent.
 
 use packmaster_proto::control::Beat;
 
@@ -6,7 +6,7 @@ use super::Core;
 use crate::node::handlers::heartbeats;
 use crate::node::state::{archive, time, way_back};
 
-/// The heartbeat that elections and packs need. Each machine fills in its own fields.
+/// The heartbeat that elections and packs need. Each handler fills in its own fields.
 pub(super) fn own_heartbeat(core: &Core) -> Beat {
     let cx = &core.cx;
     let mut beat = heartbeats::beat(cx);

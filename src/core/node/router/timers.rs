@@ -3,11 +3,11 @@
 use super::Core;
 use crate::node::state::{local_file, voter};
 
-/// In microseconds of the monotonic clock. None if there is nothing to wait for.
+/// Returns when a timer is due, in microseconds of the monotonic clock. None if there is nothing to wait for.
 type Deadline = fn(&Core) -> Option<u64>;
 
-/// All timers. The number is the shortest time until the next call, in microseconds: what is due but cannot be done yet
-/// is not tried again at once.
+/// All timers, each with the shortest time until the next call, in microseconds. That pause keeps work that is due but
+/// cannot be done yet from being retried at once.
 const TIMERS: [(Deadline, u64); 18] = [
     (|core| core.has_more_work.then_some(0), 0),
     (|core| Some(core.cx.raft.tick_due_us()), 0),
@@ -29,7 +29,7 @@ const TIMERS: [(Deadline, u64); 18] = [
     (|core| Some(core.file_checker.names_due_us()), 0),
 ];
 
-/// This is never in the past, because the run loop takes a late call for a sign that the process was suspended.
+/// The next deadline. It is never in the past, because the run loop takes a late call as a sign of a suspended process.
 pub(super) fn next_due_us(core: &Core) -> u64 {
     let now_us = core.cx.now.mono_us;
     let due = |(due_us, pause_us): &(Deadline, u64)| Some(due_us(core)?.max(now_us + pause_us));

@@ -1,8 +1,8 @@
-//! Opens the current file by its saved index, so that a start takes no longer for a large file.
+//! Opens the current file from its saved index, so that a start takes no longer for a large file.
 //!
 //! This is only for the plain case: nothing was lost before, and everything after the indexed prefix verifies, except
 //! for an append that a crash has interrupted. In all other cases the index is removed, and `data_file` reads the whole
-//! file and decides. `machines::indexer` says what holds for a node that has started with an unverified prefix.
+//! file and decides. `handlers::indexer` says what holds for a node that has started with an unverified prefix.
 
 use slog::Logger;
 
@@ -17,8 +17,8 @@ use crate::types::Now;
 /// Bytes that are checked at a time.
 const PIECE: u64 = 1 << 20;
 
-/// The current file, and the checker that knows its newest transactions. None if the whole file must be verified. Then
-/// there is no index any more, which is durable with the next sync of the directory.
+/// Opens the current file, with a checker that knows its newest transactions. None if the whole file must be verified.
+/// Then the index is removed, which becomes durable with the next sync of the directory.
 pub(super) fn open(
     setup: &Setup,
     now: Now,
@@ -79,7 +79,8 @@ enum IndexRejection {
     Disk(#[from] DiskError),
 }
 
-/// Reads all that the rest of the start needs of the prefix, so that damage there cannot stop it. Writes nothing.
+/// Opens the file from its index, and writes nothing. Reads every part of the prefix that the rest of the start needs,
+/// so that damage in the prefix cannot stop the start later.
 fn try_open(disk: &dyn Disk, name: &str) -> Result<(Opened, CommitChecker), IndexRejection> {
     let opened = Shelf::open_by_index(disk, name)?.ok_or(IndexRejection::Unfit)?;
     let shelf = &opened.shelf;

@@ -15,7 +15,7 @@ use crate::types::{Epoch, Generation, Now, Tip};
 
 /// The blank file that is current while the data is fetched from other nodes.
 const BLANK: &str = "g00000001-blank.durus";
-/// The same if that file is damaged itself.
+/// The name of the blank file if `BLANK` itself is damaged.
 const BLANK_AGAIN: &str = "g00000001-blank-again.durus";
 
 /// The smallest unit that a disk writes, in bytes.
@@ -29,7 +29,7 @@ pub(super) fn is_current(disk: &dyn Disk, shelf: &Shelf) -> Result<bool, StartEr
         && disk.open(name)?.len()? == shelf.tip().offset)
 }
 
-/// For a directory that was never used: makes the first file current if it is there. That needs no proof (`links`).
+/// For a directory that was never used: makes the first file current if it exists. This needs no proof (`links`).
 pub(super) fn link_imported(disk: &dyn Disk) -> Result<(), DiskError> {
     let is_unlinked = disk.read_link(CURRENT)?.is_none() && !disk.exists(CURRENT)?;
     if is_unlinked && disk.exists(FIRST)? { link_first(disk) } else { Ok(()) }
@@ -139,8 +139,8 @@ pub(super) fn open_current(
     }
 }
 
-/// What is wrong after the verified part of the file, if acknowledged transactions may be there. `found` is what the
-/// scan has reported, and the file was noted as synced up to `noted`.
+/// Returns the damage after the verified part of the file, if it may affect acknowledged transactions. `found` is what
+/// the scan has reported, and the file was noted as synced up to `noted`.
 fn check_file_end(
     shelf: &Shelf,
     found: Option<ShelfError>,
@@ -159,7 +159,7 @@ fn check_file_end(
         return Ok(None);
     }
     // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too
-    // short, a node alone has nothing to restore it from, and an administrator may have put an older copy there.
+    // short, a single node has no source to fetch it from, and an administrator may have put an older copy there.
     if found.is_none() && tip.offset < noted && (others || file.len()? >= noted) {
         let why = format!("{noted} bytes were on the disk, and not all of them are there");
         let name = shelf.name().to_owned();
@@ -168,8 +168,8 @@ fn check_file_end(
     Ok(found)
 }
 
-/// Whether an unfinished write explains what is wrong with the transaction after `tip`: its part of a sector reads as
-/// zeros. The note of what is synced is up to a second behind, so other damage may be in an acknowledged commit.
+/// Whether an unfinished write explains the damage in the transaction after `tip`: its part of a sector reads as zeros.
+/// The sync marker is up to a second behind, so other damage may be in an acknowledged commit.
 fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
     let len = shelf::u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
     let end = file.len()?.min(len.saturating_add(tip.offset + 8));
@@ -193,7 +193,7 @@ struct DamagedStart<'a> {
     name: &'a str,
     generation: Generation,
     len: u64,
-    /// How far it was noted as synced.
+    /// The offset up to which the file was noted as synced.
     noted: u64,
 }
 
@@ -220,7 +220,7 @@ fn note_loss(
     loss::write_with(disk, loss, &kept)
 }
 
-/// The name that an interrupted start has recorded for this whole file, but not yet given to it.
+/// The orphan name that an interrupted start has recorded for this whole file, if the file was not yet renamed to it.
 fn unused_name(disk: &dyn Disk, name: &str) -> Result<Option<String>, DiskError> {
     let Some(SetAsideFile { file, mut pieces, end, .. }) = set_aside::read(disk)? else {
         return Ok(None);
@@ -293,7 +293,7 @@ fn begin_anew(
         LossBound { epoch: promised, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
     let mut keep_as = None;
     if let Some(name) = damaged {
-        // An imported file has the name of the first generation, whichever it is of.
+        // An imported file has the name of the first generation, whatever its generation is.
         let noted = synced::read(disk)?.map(|note| note.generation).filter(|noted| noted.0 > 0);
         let generation = generation_of(name).filter(|_| name != FIRST).or(noted);
         let generation = generation.unwrap_or(Generation(1));

@@ -1,8 +1,8 @@
-//! Restores the link to the current file if it is missing.
+//! Recreates the link to the current file if it is missing.
 //!
 //! The file of every generation is a complete database, and only the link says which one is current. An older file,
-//! which is kept for nodes that are behind, lacks what was acknowledged since. So the link is only restored if there is
-//! proof:
+//! which is kept for nodes that are behind, is missing what was acknowledged since. So the link is only recreated if
+//! there is proof:
 //!
 //! * The directory was copied with its links followed. Then the file in the place of the link is equal to one of the
 //!   generations' files, byte by byte, and that one is current.
@@ -23,7 +23,7 @@ use crate::types::Epoch;
 /// Bytes that are compared at once.
 const PIECE: usize = 1 << 20;
 
-/// Finds the file that the link pointed to, and restores the link durably. None if it is not certain which file that
+/// Finds the file that the link pointed to, and recreates the link durably. None if it is not certain which file that
 /// was.
 pub(super) fn find(
     disk: &dyn Disk,
@@ -97,7 +97,7 @@ fn the_only_one(
     Ok(proved.then(|| name.clone()))
 }
 
-/// A name that no other file has, for the file in the place of the link.
+/// An unused name for the plain file that is in the place of the link.
 fn name_for_current(disk: &dyn Disk, names: &[String]) -> String {
     let generation = Shelf::open(disk, CURRENT).map_or(1, |opened| opened.shelf.generation().0);
     let plain = format!("g{generation:08}.durus");

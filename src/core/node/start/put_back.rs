@@ -1,4 +1,4 @@
-//! Takes a damaged file back after the previous process, or `packmaster shelf repair`, has restored it.
+//! Puts a damaged file back into use after the previous process, or `packmaster shelf repair`, has reconstructed it.
 //!
 //! The pieces in `orphans/` and the saved result stay as they are until the loss has ended. So after a crash the next
 //! start does the same again.
@@ -10,8 +10,8 @@ use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, set_aside, synced};
 use crate::types::Tip;
 
-/// The current file, and the end of the restored one. If the file has that position, nothing is lost any more.
-/// `open` opens and verifies the current file again.
+/// Returns the current file, and the end of the reconstructed one. If the current file has that position, nothing is
+/// lost any more. `open` opens and verifies the current file again.
 pub(super) fn put_back(
     disk: &dyn Disk,
     shelf: Shelf,
@@ -51,7 +51,7 @@ pub(super) fn put_back(
     Ok((open()?, Some(tip)))
 }
 
-/// The saved result was used, or is of no use. This is durable with the next sync of the directory.
+/// Removes the saved reconstruction, which was used or is useless. This is durable with the next sync of the directory.
 pub(super) fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
     if disk.exists(RESTORED)? {
         disk.remove(RESTORED)?;

@@ -1,5 +1,5 @@
-//! What this node knows of the archive and of backups. The shell does the work: it reports with `ArchiveTurn`, and the answer says
-//! whether it is the archiver.
+//! What this node knows of the archive and of backups. The shell does the work: it reports with `ArchiveTurn`, and the
+//! answer says whether this node is the archiver.
 
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, ArchiveOrders, BackupNoted};
@@ -37,7 +37,7 @@ fn own_report(cx: &Context) -> Option<&ArchiveReport> {
     cx.archive.report.as_ref().map(|(report, _)| report).filter(|report| is_present(report, cx))
 }
 
-/// Of the node that has brought the present archive furthest.
+/// The report of the node that has advanced the present archive furthest.
 pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
     let others = peers(cx)
         .filter_map(|report| report.archive.as_ref())
@@ -47,7 +47,7 @@ pub fn newest_report(cx: &Context) -> Option<&ArchiveReport> {
         .max_by_key(|report| (report.generation, report.seq, report.wall_us))
 }
 
-/// Whether another node should rather be the archiver.
+/// Whether this node has recently failed to archive, so that another node should be the archiver.
 pub fn has_failed(cx: &Context) -> bool {
     let is_recent =
         cx.archive.report.as_ref().is_some_and(|(_, at)| cx.now.since_ms(*at) < ARCHIVE_FAILED_MS);
@@ -61,7 +61,7 @@ pub fn put_report(report: &mut NodeReport, cx: &Context) {
         cx.archive.is_unseen && cx.control.data_members().any(|member| member.id == cx.setup.id);
 }
 
-/// None if the request is about something else.
+/// Answers `ArchiveTurn` and `NoteBackup`. None for any other request.
 pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     let done = done_reply(request.id, String::new(), Vec::new());
     let turn = match &request.verb {
@@ -88,7 +88,7 @@ pub fn answer(request: &AdminRequest, cx: &mut Context) -> Option<AdminReply> {
     if let Some(report) = turn.report.clone() {
         cx.archive.report = Some((ArchiveReport { wall_us: cx.now.wall_us, ..report }, cx.now));
     }
-    // A time that has not come yet would hide all later backups.
+    // A time in the future would hide all later backups.
     let known = peers(cx)
         .map(|report| report.backup_wall_us)
         .chain([turn.backup_wall_us, cx.archive.backup_wall_us]);

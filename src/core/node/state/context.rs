@@ -1,5 +1,5 @@
-//! What all machines of the core share during a step: the setup, the time, the parts of the node's state, and the list of
-//! actions. Its own methods only queue what leaves a machine: messages, disk tasks, events and the end of the process.
+//! What all handlers of the core share during a step: the setup, the time, the parts of the node's state, and the list
+//! of actions. The methods of `Context` only queue a handler's output: messages, disk tasks, events and the exit.
 
 use std::collections::VecDeque;
 
@@ -25,7 +25,7 @@ use crate::types::{NodeId, Now};
 #[derive(Debug)]
 pub struct BadMessage(String);
 
-/// The message is not acted upon.
+/// Returns the error that refuses a message for the reason `why`.
 pub fn bad<T>(why: impl ToString) -> HandlerResult<T> {
     Err(BadMessage(why.to_string()))
 }
@@ -36,7 +36,7 @@ impl BadMessage {
     }
 }
 
-/// What a handler of messages returns. What it did before the error stays done.
+/// The result of handling a message. What the handler did before an error is not undone.
 pub type HandlerResult<T = ()> = Result<T, BadMessage>;
 
 impl<E: ToString> From<E> for BadMessage {
@@ -50,7 +50,7 @@ pub struct Context {
     pub setup: Setup,
     #[serde(skip, default = "crate::replay_log::no_log")]
     pub log: Logger,
-    /// Its wall time is that of the majority's clocks.
+    /// The time of this step. Its wall time is that of the majority's clocks.
     pub now: Now,
     pub clock: Clock,
     /// The actions for the shell, in order.
@@ -99,7 +99,7 @@ pub enum Loopback {
 }
 
 struct End {
-    /// The number of actions before the end.
+    /// The number of actions that were queued before the exit.
     after: usize,
     action: Action,
 }
@@ -169,7 +169,7 @@ impl Context {
         self.own.decide_soon = true;
     }
 
-    /// Whether the controller must run, once.
+    /// Whether the controller must run. Clears the flag.
     pub fn take_decide_soon(&mut self) -> bool {
         std::mem::take(&mut self.own.decide_soon)
     }
@@ -178,7 +178,7 @@ impl Context {
         self.own.heartbeat_soon = false;
     }
 
-    /// Emits an event for other machines (see `events`).
+    /// Emits an event for other handlers (see `events`).
     pub fn emit(&mut self, event: Event) {
         self.own.events.push_back(event);
     }
@@ -187,12 +187,12 @@ impl Context {
         self.own.events.pop_front()
     }
 
-    /// Ends this process. The shell logs the reason. Whatever the step requests after this is dropped.
+    /// Makes this process exit. The shell logs the reason. Whatever the step requests after this is dropped.
     pub fn exit(&mut self, reason: &str, failed: bool) {
         self.end_with(Action::Exit { reason: reason.to_string(), failed });
     }
 
-    /// Ends this process, and starts the node again.
+    /// Makes this process exit, and restarts the node.
     pub fn start_again(&mut self, reason: &str) {
         self.end_with(Action::StartAgain { reason: reason.to_string() });
     }
@@ -208,14 +208,14 @@ impl Context {
         self.own.exited
     }
 
-    /// Drops the actions after `exit`, and returns the action that ends the process. None if it does not end.
+    /// Drops the actions queued after `exit`, and returns the action that ends the process; None without an exit.
     pub fn ends(&mut self) -> Option<Action> {
         let End { after, action } = self.own.end.take()?;
         self.out.truncate(after);
         Some(action)
     }
 
-    /// Drops a value that grows with the database, outside of this step.
+    /// Has a value that grows with the database dropped outside of this step, since freeing it takes long.
     pub fn free(&mut self, large: impl Send + 'static) {
         self.out.push(Action::Free(Box::new(large)));
     }

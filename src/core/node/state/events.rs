@@ -1,4 +1,4 @@
-//! Events, by which one machine of the core informs others. The router (`Core::on_events`) delivers them in the order
+//! Events, by which one handler of the core informs others. The router (`Core::on_events`) delivers them in the order
 //! in which they were emitted, before anything else happens.
 
 use roaring::RoaringTreemap;
@@ -12,19 +12,19 @@ use crate::types::{Epoch, NodeId, Seq, Tip};
 
 #[derive(Serialize, Deserialize)]
 pub enum Event {
-    /// The node has heard enough of the others after its start, and takes part now.
+    /// The node has heard from enough other nodes since its start, and takes part now.
     TakesPart,
     /// A newer promise has ended this node's role.
     Fenced,
     /// More of the current file is durable.
     Durable,
-    /// More is committed or acknowledged, or it must be checked again what this node shows.
+    /// More is committed or acknowledged, or the visible position must be checked again.
     Committed,
     /// The current file has grown by the master's transactions, committed or not.
     Grown,
     /// The epoch start of this master is committed.
     Open,
-    /// The elected master lacks this position, and that node has it.
+    /// The elected master is missing this position, which the given node has.
     LacksFloor(Position, NodeId),
     /// The current file was cut back to this transaction in memory.
     Cut(Seq),
@@ -36,13 +36,13 @@ pub enum Event {
     NextComplete,
     /// Damaged blocks were repaired, or cannot be repaired.
     Repaired,
-    /// The current file was restored under its name, and must be verified.
+    /// The current file was put back under its name, and must be verified.
     VerifyAgain,
     /// On the Raft leader: a voter has reported its position.
     Reported(NodeId, Box<Report>),
     /// On the Raft leader: an administrator wants another master, and knew of this epoch.
     PromoteAsked(PromoteRequest, Epoch),
-    /// On the master: commits must wait until that node has everything and is elected.
+    /// On the master: commits must wait until the given node has all transactions and is elected.
     HoldCommits(NodeId),
     /// The pack for which commits were held has ended.
     EndHold,
@@ -54,7 +54,7 @@ pub enum Event {
 pub struct RebasedFile {
     pub shelf: Shelf,
     pub durable: Tip,
-    /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not contain that.
+    /// Objects that the pack has removed. None if the base was fetched, since a fetched base does not record them.
     pub removed: Option<RoaringTreemap>,
     /// The base was built here instead of fetched.
     pub built: bool,
@@ -63,7 +63,7 @@ pub struct RebasedFile {
     pub shares_cut: bool,
 }
 
-/// What other machines need to know of this node's mastership.
+/// What other handlers need to know of this node's mastership.
 #[derive(Clone, Copy)]
 pub struct MastershipInfo {
     pub epoch: Epoch,

@@ -20,7 +20,7 @@ use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{ConnId, LinkId, NodeId};
 
-/// A node answers no further load while this many bytes of records are on their way.
+/// A node answers no further load while this many bytes of records are in flight.
 pub const LOADED_WINDOW_BYTES: u64 = 8 << 20;
 /// Greatest number of unanswered loads at a node.
 pub const LOADS_MAX: usize = 256;
@@ -30,9 +30,9 @@ pub const LOADS_MAX: usize = 256;
 pub enum Input {
     /// The deadline has passed.
     Tick,
-    /// A message. `from_disk` is the disk's uuid from the hello of the connection that the message came by.
+    /// A message from a peer. `from_disk` is the disk's uuid from the hello of the connection on which it arrived.
     Peer {
-        /// The member that sent it.
+        /// The member that sent the message.
         from: NodeId,
         /// Shows whether the sender still has the disk that the cluster knows.
         from_disk: [u8; 16],
@@ -56,7 +56,7 @@ pub enum Input {
         /// The member at the other end.
         peer: NodeId,
     },
-    /// Something unusual about a peer that administrators should know. If the text is empty, it is over.
+    /// Something unusual about a peer that administrators should know. An empty text means that it has ended.
     PeerOdd {
         /// The member that this is about.
         peer: NodeId,
@@ -85,9 +85,9 @@ pub enum Input {
         /// Its certificate proves that it is this member.
         certified: bool,
     },
-    /// The members that a peer knows.
+    /// A peer has reported the members that it knows.
     MembersTold {
-        /// With their addresses.
+        /// The members, with their addresses.
         members: Vec<Member>,
         /// The greatest id that a member ever had; 0 if the peer has no state of a cluster.
         last_node: u64,
@@ -96,7 +96,7 @@ pub enum Input {
     ClientOpened {
         /// The shell's number for the connection, which all further inputs and actions use.
         conn: ConnId,
-        /// What its listener allows.
+        /// The access that the client's listener allows.
         access: Access,
     },
     /// Bytes have arrived from a client.
@@ -128,9 +128,9 @@ pub enum Input {
         /// What the other thread has read.
         read: Prefetched,
     },
-    /// `request` is the shell's number for the answer.
+    /// A request of an administrator or a tool.
     Admin {
-        /// Comes back in `Action::AdminReply`.
+        /// The shell's number for the request, which comes back in `Action::AdminReply`.
         request: u64,
         /// What is asked, and by whom.
         message: AdminRequest,
@@ -149,16 +149,16 @@ pub enum Input {
         /// `Ok` means that the record is durable.
         result: Result<(), DiskError>,
     },
-    /// Answers `Action::RaftLook`: whether the Raft log had to be restored.
+    /// Answers `Action::RaftLook`: whether the Raft log's files had to be put back under their names.
     RaftLooked {
-        /// True if it was restored.
+        /// True if they were put back.
         result: Result<bool, DiskError>,
     },
     /// A job has done some steps and continues.
     JobProgress {
         /// The number from the action.
         job: u64,
-        /// An estimate, for the status.
+        /// The estimated progress, for the status.
         permille: u32,
         /// Bytes read and written so far.
         moved: u64,
@@ -167,7 +167,7 @@ pub enum Input {
     JobDone {
         /// The number from the action.
         job: u64,
-        /// A job that has failed has removed what it wrote.
+        /// The job's outcome. A job that has failed has removed what it wrote.
         result: Result<pack::JobOutcome, pack::JobError>,
     },
     /// Hand over the mastership if this node is master, and then exit.
@@ -178,24 +178,24 @@ pub enum Input {
         link: LinkId,
         /// The other side: for a proxy, an address from its list; for a node, what the connection proves about the proxy.
         peer: String,
-        /// Both are on the same host.
+        /// The proxy and the node are on the same host.
         is_local: bool,
     },
     /// A message from the other side of a link.
     Link {
-        /// From `LinkOpened`.
+        /// The link, from `LinkOpened`.
         link: LinkId,
         /// Decoded, but its content is not checked yet.
         message: Box<LinkMessage>,
     },
-    /// Only for a proxy: brings the sessions to rest for a handover, or lets them continue. `Action::StartAgain` answers `true`.
+    /// Proxy only: `true` pauses the sessions for a handover (answered by `Action::StartAgain`), `false` resumes them.
     Hold(bool),
     /// A link is gone.
     LinkClosed {
-        /// From `LinkOpened`.
+        /// The link, from `LinkOpened`.
         link: LinkId,
     },
-    /// What this node knows of the cluster's own authority.
+    /// What this node knows of the cluster's own certificate authority (CA).
     Enrolment(EnrolmentReport),
 }
 
@@ -203,16 +203,16 @@ pub enum Input {
 pub enum Action {
     /// Send a message to a peer. It may be lost.
     Send {
-        /// The member that gets it.
+        /// The member that receives the message.
         to: NodeId,
         /// Its content decides which connection carries it ([`lane`]).
         message: PeerMessage,
     },
     /// From now on, keep connections to these members, and accept theirs.
     Connect {
-        /// With their addresses.
+        /// The members, with their addresses.
         members: Vec<Member>,
-        /// Tells this cluster from others with the same name; empty before its first election.
+        /// Distinguishes this cluster from others with the same name; empty before its first election.
         origin: Bytes,
         /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
         last_node: u64,
@@ -255,14 +255,14 @@ pub enum Action {
     },
     /// Send a message between a proxy and a node. It is lost only together with the link.
     LinkSend {
-        /// From `LinkOpened`.
+        /// The link, from `LinkOpened`.
         link: LinkId,
-        /// Follows all earlier ones.
+        /// The message, which arrives after all earlier ones on the link.
         message: Box<LinkMessage>,
     },
     /// End a link.
     LinkClose {
-        /// From `LinkOpened`.
+        /// The link, from `LinkOpened`.
         link: LinkId,
         /// For the log.
         reason: String,
@@ -274,26 +274,26 @@ pub enum Action {
         /// To be sent to the administrator as it is.
         reply: AdminReply,
     },
-    /// One thread does these, in this order. Answered by `DiskDone`.
+    /// Run a disk task. One thread runs all of them, in order. Answered by `DiskDone`.
     Disk {
-        /// The core's number for it, which the answer repeats.
+        /// The core's number for the task, which the answer repeats.
         task: u64,
         /// The change to make durable.
         work: DiskTask,
     },
-    /// Another thread does these, in this order. Answered by `RaftDone`.
+    /// Write a Raft record. Another thread writes all of them, in order. Answered by `RaftDone`.
     RaftPersist {
-        /// The core's number for it, which the answer repeats.
+        /// The core's number for the record, which the answer repeats.
         number: u64,
         /// To be appended to the Raft log and synced.
         record: RaftRecord,
     },
-    /// Check that the Raft log still exists under its names. The same thread does this. Answered by `RaftLooked`.
+    /// Check that the Raft log still exists under its names, on the thread that writes it. Answered by `RaftLooked`.
     RaftLook,
     /// Run the job on a thread of its own. Answered by `JobDone`, unless it is cancelled. A job that fails or is
     /// cancelled removes what it has written.
     Job {
-        /// The core's number for it, which the answer repeats.
+        /// The core's number for the job, which the answer repeats.
         job: u64,
         /// To be called in steps until it is done.
         work: pack::Job,
@@ -305,23 +305,23 @@ pub enum Action {
     },
     /// From now on, all jobs keep to these rates for reading and writing (`pack::Pace`).
     JobRates(pack::Rates),
-    /// Drop this on another thread. To free an index of millions of objects takes longer than a step may.
+    /// Drop this value on another thread. Freeing an index of millions of objects takes longer than a step may.
     Free(Box<dyn Send>),
-    /// End the process, and log the reason.
+    /// Exit the process, and log the reason.
     Exit {
         /// For the log.
         reason: String,
         /// The exit status is 1 instead of 0.
         failed: bool,
     },
-    /// The same, but then start the node again.
+    /// Like `Exit`, but then start the node again.
     StartAgain {
         /// For the log.
         reason: String,
     },
 }
 
-/// When the core lets its machines continue after an input.
+/// When the core polls its handlers after an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Poll {
     /// At the end of this step.
@@ -333,7 +333,7 @@ pub enum Poll {
 
 impl Input {
     /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a poll.
-    /// Every other input finds the machines up to date, and has its effects at once.
+    /// Every other input finds the handlers up to date, and has its effects at once.
     pub fn poll_before(&self, next: Option<&Input>) -> Poll {
         if self.is_traffic() && next.is_some_and(Input::is_traffic) {
             Poll::Later
@@ -362,7 +362,7 @@ impl Input {
 }
 
 impl Action {
-    /// Gives the session's action back unless it is for the client's socket.
+    /// Converts a session's action for the client's socket. Any other action is returned as the error.
     pub(crate) fn for_client(action: SessionAction) -> Result<Action, SessionAction> {
         Ok(match action {
             SessionAction::Send { conn, bytes } => Action::ClientSend { conn, bytes },
@@ -444,7 +444,7 @@ pub fn lane(message: &PeerMessage, small_max: u64) -> Lane {
     }
 }
 
-/// Whether a master sends this because clients are at work.
+/// Whether this is a message that a master sends because of client activity.
 pub fn is_for_clients(message: &PeerMessage) -> bool {
     matches!(message.kind, Some(Kind::Append(_) | Kind::Confirm(_) | Kind::ClientReply(_)))
 }

@@ -1,4 +1,4 @@
-//! The jobs that the core has started. The result of a job goes to the machine that its purpose names.
+//! The jobs that the core has started. The result of a job goes to the handler that its purpose names.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub enum JobPurpose {
     Copy,
 }
 
-/// The jobs of the machine `generations`.
+/// The jobs of the handler `generations`.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub enum GenerationJob {
     Mark,
@@ -51,7 +51,7 @@ impl From<GenerationJob> for JobPurpose {
 pub struct JobDone {
     pub job: u64,
     pub result: Result<JobOutcome, JobError>,
-    /// It has failed because a block of the file is damaged. It can start again after the repair.
+    /// The job has failed because a block of the file is damaged. It can start again after the repair.
     pub damaged: bool,
 }
 
@@ -73,7 +73,7 @@ impl Jobs {
         self.begun
     }
 
-    /// Returns why the job was started; None if it was cancelled.
+    /// Forgets a job that has ended, and returns why it was started; None if it was cancelled.
     pub fn end_job(&mut self, job: u64) -> Option<JobPurpose> {
         self.running.remove(&job)
     }
@@ -86,19 +86,19 @@ pub fn start_job(purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) ->
     job
 }
 
-/// The same with a number from `next_job`, for work that contains the number.
+/// Like `start_job`, but with a number from `next_job`, for work that contains its own number.
 pub fn start_job_as(job: u64, purpose: impl Into<JobPurpose>, work: Job, cx: &mut Context) {
     cx.jobs.running.insert(job, purpose.into());
     cx.out.push(Action::Job { job, work });
 }
 
-/// The job stops and removes its file. If it has just ended, its result still arrives.
+/// Cancels a job, which stops and removes its file. If the job has just ended, its result still arrives.
 pub fn cancel_job(job: u64, cx: &mut Context) {
     cx.jobs.running.remove(&job);
     cx.out.push(Action::CancelJob { job });
 }
 
-/// Handles the errors that mean the same for every job. None if this process ends.
+/// Handles the errors that mean the same for every job. None if this process exits.
 pub fn check_job(
     job: u64,
     result: Result<JobOutcome, JobError>,

@@ -18,15 +18,15 @@ use crate::policy::quorums;
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
-/// Why the process of a removed node ends.
+/// Why the process of a removed node exits.
 pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data directory still has its \
     data. To join, it needs an empty directory, and an id that no node ever had";
 
-/// Why no machine gets a message.
+/// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {
     NoMember,
     OtherDisk,
-    /// It belongs to the cluster that a rescue has begun from this one.
+    /// The sender belongs to the cluster that a rescue has created from this one.
     InSuccessor,
 }
 
@@ -35,15 +35,15 @@ pub enum IgnoreReason {
 pub struct Members {
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
     other_disks: BTreeMap<NodeId, OtherDisk>,
-    /// Members whose last heartbeat came from the cluster that a rescue has begun from this one. They may have kept their disks.
+    /// Members whose last heartbeat came from this cluster's successor after a rescue. They may have kept their disks.
     in_successor: BTreeSet<NodeId>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
     newcomers: BTreeMap<NodeId, (MemberMessage, Now)>,
-    /// Members that have reported another address than the cluster knows, and are not let in there yet.
+    /// Members that have reported another address than the cluster knows, and are not admitted at that address yet.
     moved: BTreeMap<NodeId, NewAddress>,
-    /// Where a second process of a member ran while the member answered. Only an administrator can move the member there.
+    /// The address of a second process that ran while the member answered. Only an administrator can move it there.
     twins: BTreeMap<NodeId, String>,
-    /// Newer members of which other nodes have told.
+    /// Newer members that other nodes have reported.
     hinted: BTreeMap<NodeId, MemberMessage>,
     /// The shell has been told whom to connect to.
     connected: bool,
@@ -55,20 +55,20 @@ const NEWCOMERS_MAX: usize = 16;
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct OtherDisk {
     pub uuid: [u8; 16],
-    /// The node has no memory of what was said under its id, so the disk can replace the known one.
+    /// The node remembers nothing that was promised under its id, so the disk can replace the known one.
     pub can_replace: bool,
-    /// It has formed a cluster of its own.
+    /// The node has formed a cluster of its own.
     pub is_alone: bool,
-    /// When it last said so.
+    /// When the last heartbeat from this disk arrived.
     pub heard: Now,
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct NewAddress {
     pub peer: String,
-    /// Its certificate proves that it is this member.
+    /// The certificate of the process at this address proves that it is the member.
     pub certified: bool,
-    /// When it last said so.
+    /// When the process last reported this address.
     pub heard: Now,
 }
 
@@ -85,7 +85,7 @@ impl Members {
         }
     }
 
-    /// A member has sent this from another disk than the cluster knows.
+    /// Notes a message that a member has sent from another disk than the cluster knows.
     fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], said: PeerMessage, now: Now) {
         if let Some(MessageKind::Beat(beat)) = said.kind {
             let disk = OtherDisk {
@@ -107,7 +107,7 @@ pub fn admit(
     cx: &mut Context,
 ) -> Result<PeerMessage, IgnoreReason> {
     let Some(member) = cx.control.member(from) else {
-        // If this node is behind, a newer member may be the Raft leader, who sends what it lacks.
+        // If this node is behind, a newer member may be the Raft leader, which sends this node the missing entries.
         let may_lead = cx.control.may_be_newer(from)
             && matches!(message.kind, Some(MessageKind::Raft(_) | MessageKind::Rejoined(_)));
         return if may_lead { Ok(message) } else { Err(IgnoreReason::NoMember) };
@@ -141,15 +141,15 @@ pub fn admit(
     Ok(message)
 }
 
-/// A change of the members was applied, or a state with other members than before.
+/// A change of the members was applied, or a state with other members has replaced the previous one.
 pub fn on_members_changed(cx: &mut Context) {
     let (voters, learners) = (cx.control.raft_voters(), cx.control.raft_learners());
     cx.raft.driver_mut().set_members(&voters, &learners, cx.control.last_node());
     let me = cx.setup.id;
     let others = cx.control.members().map(|member| member.id).filter(|id| *id != me);
     cx.peers.health_mut().set_peers(others, cx.now);
-    cx.members.newcomers.retain(|id, (it, _)| {
-        *id > cx.control.last_node() && cx.control.member_by_name(&it.name).is_none()
+    cx.members.newcomers.retain(|id, (newcomer, _)| {
+        *id > cx.control.last_node() && cx.control.member_by_name(&newcomer.name).is_none()
     });
     connect(cx);
     cx.heartbeat_soon();
@@ -168,7 +168,8 @@ fn connect(cx: &mut Context) {
     cx.members.connected = true;
 }
 
-/// A process at another address says that it is this member, and has moved. One that still answers at its known address has not.
+/// A process at another address claims to be this member, and to have moved. This is not accepted while the member
+/// still answers at its known address.
 pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx: &mut Context) {
     let Some(member) = cx.control.member(node) else { return };
     if peers::is_heard(node, cx) {
@@ -194,14 +195,14 @@ pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &NewAdd
     })
 }
 
-/// On the Raft leader: agrees on the new address of a member whose certificate proves that it is there. Without TLS, an administrator
-/// has to say so.
+/// On the Raft leader: proposes the new address of a member whose certificate proves that it has moved there. Without
+/// TLS, an administrator has to set the address.
 pub fn let_moved_in(cx: &mut Context) {
     let found = waiting_elsewhere(cx).find(|(_, moved)| moved.certified);
     let Some((id, peer)) = found.map(|(member, moved)| (member.id, moved.peer.clone())) else {
         return;
     };
-    // It says so again if this is refused.
+    // The member reports its address again if this is refused.
     cx.members.moved.remove(&id);
     let change = Some(MemberChange { peer: Some(peer), ..MemberChange::default() });
     let reason = "it reports that it has moved, and has its certificate".to_owned();
@@ -212,7 +213,7 @@ pub fn let_moved_in(cx: &mut Context) {
     );
 }
 
-/// Sessions may have been told of commits that are given up, or wait for them. They end with their process.
+/// Restarts this node if the accepted loss names it: its sessions may have seen discarded commits, or wait for them.
 pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
     let is_mine = (accepted.node, accepted.boot) == (cx.setup.id.0, cx.setup.boot.0);
     if is_mine && !mutants::broken(Mutant::SessionsOutliveLoss) {
@@ -233,17 +234,18 @@ fn is_alone(beat: &Beat) -> bool {
     beat.views.is_empty() && !beat.rejoins && beat.promised > 0
 }
 
-/// Whether this other member takes itself for the only one. It never learns better by itself.
+/// Whether this other member considers itself the only member. It never corrects that by itself.
 pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
     let same_disk = || cx.peers.health().beat(id).is_some_and(is_alone) && peers::is_heard(id, cx);
     other_disk(id, cx).map_or_else(same_disk, |disk| disk.is_alone)
 }
 
-/// The other data voters that are not in step. While there is one, this member's disk may have commits that only one other has.
+/// The other data voters that are not in sync. While there are any, this member's disk may have commits that only one
+/// other voter has.
 pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
     let view = consensus::view(own, cx);
     let voters = cx.control.voters();
-    // Each of two voters has every commit, and without the other one there may be no master to be in step with.
+    // Each of two voters has every commit, and without the other one there may be no master to be in sync with.
     let is_sound = |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();
     let has_all = |id: NodeId| {
         view.is_alive(id)
@@ -252,8 +254,8 @@ pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
     voters.iter().copied().filter(|id| *id != member && !has_all(*id)).collect()
 }
 
-/// On the Raft leader, with `repair.replaced_disk = automatic`: lets a new disk in, if `ctl member replace` would do so without
-/// force, and no majority has heard from the old one for `repair.replace_after`.
+/// On the Raft leader, with `repair.replaced_disk = automatic`: admits a new disk, if `ctl member replace` would do so
+/// without force, and no majority has heard from the old one for `repair.replace_after`.
 pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
     let Some(after_ms) = cx.settings.replace_after_ms else { return };
     let (me, voters) = (cx.setup.id, cx.control.raft_voters());
@@ -271,14 +273,14 @@ pub fn let_new_disk_in(own: &Beat, cx: &mut Context) {
         })
     });
     if let Some(replaced) = replaced.filter(|_| !cx.control.paused()) {
-        // It reports again if this is refused.
+        // The node reports its new disk again if this is refused.
         cx.members.other_disks.remove(&NodeId(replaced.node));
         consensus::propose(Kind::DiskReplaced(replaced), cx);
     }
 }
 
-/// A node that this one does not know wants to connect. It may wait to be added. But without a Raft leader, this node may be
-/// behind, and the other one a newer member that knows more.
+/// An unknown node wants to connect. It may be waiting to be added. But without a Raft leader, this node may be behind,
+/// and the unknown node may be a newer member that knows more.
 pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
     if last_node > 0 {
         voter::on_cluster_found(&member.name, cx);
@@ -295,7 +297,7 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
         return cx.start_again("its directory is a copy from before the cluster grew");
     }
     let is_provisional = member.id >= PROVISIONAL_ID_MIN;
-    if is_provisional && cx.control.members().any(|it| it.answers_to(&member.name)) {
+    if is_provisional && cx.control.members().any(|known| known.answers_to(&member.name)) {
         return; // the answer to its hello has told it its id
     }
     if present_leader(cx).is_none() && !is_provisional {
@@ -326,8 +328,8 @@ fn present_leader(cx: &Context) -> Option<NodeId> {
         .filter(|id| *id == cx.setup.id || (peers::is_heard(*id, cx) && leads(*id)))
 }
 
-/// Another node has told which members it knows. Ids are never given twice. So if it has none with this node's id, although later ones
-/// were given, this node was removed.
+/// Another node has reported the members that it knows. Ids are never reused. So if this node's id is not among them,
+/// although later ids were assigned, this node was removed.
 pub fn on_members_told(members: Vec<MemberMessage>, last_node: u64, cx: &mut Context) {
     let me = cx.setup.id.0;
     if last_node >= me && members.iter().all(|member| member.id != me) && !cx.is_exited() {
@@ -336,7 +338,7 @@ pub fn on_members_told(members: Vec<MemberMessage>, last_node: u64, cx: &mut Con
     on_hints(members, cx);
 }
 
-/// These nodes may be members that this node does not know yet. This is only used to connect.
+/// Notes nodes that may be members which this node does not know yet. The hints are only used to connect.
 fn on_hints(members: Vec<MemberMessage>, cx: &mut Context) {
     let has_changed = |member: &MemberMessage| {
         let id = NodeId(member.id);
@@ -360,7 +362,7 @@ fn is_removal_known(cx: &Context) -> bool {
     quorums::have_stored(beats, cx.control.members_changed())
 }
 
-/// Ends the process if this node was removed from the cluster.
+/// Exits if this node was removed from the cluster.
 pub fn poll_removed(cx: &mut Context) {
     let me = cx.setup.id;
     let is_gone = cx.control.applied() > 0

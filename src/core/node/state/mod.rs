@@ -1,8 +1,9 @@
-//! What all machines share. Nothing here knows a machine.
+//! The state that all handlers share. Nothing here depends on a handler.
 //!
-//! The `Context` holds the parts: the current file (`local_file`), Raft (`consensus`), this node's promises (`voter`), what is known
-//! of the other nodes (`peers`, `members`), running `jobs`, and why the process ends (`stop`). The fields of a part are private. What
-//! concerns one part is a method of it. What needs more is a function in that part's module, which takes the context last.
+//! The `Context` holds the parts: the current file (`local_file`), Raft (`consensus`), this node's promises (`voter`),
+//! what is known of the other nodes (`peers`, `members`), running `jobs`, and why the process exits (`stop`). The
+//! fields of a part are private. An operation on one part is a method of that part. An operation that needs more is a
+//! function in the part's module, which takes the context last.
 
 /// Lets others read private fields, by methods of the same names: as a `copy`, by `ref`, or the content of an option `as_ref`.
 macro_rules! getters {

@@ -34,11 +34,11 @@ pub struct Peers {
     early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
     awaited: BTreeMap<NodeId, Seq>,
-    /// The time of the first step. Opening the files comes before it, and nobody can connect meanwhile.
+    /// The time of the first step. Before it the files are opened, and no other node can connect.
     listens_since: Option<Now>,
-    /// What the others are told of this node's certificate. None without TLS.
+    /// What this node reports about its certificate. None without TLS.
     certificate: Option<CertificateReport>,
-    /// None unless `serve` or `join` has begun this node.
+    /// What this node knows of the cluster's own CA. None unless `serve` or `join` has created this node.
     enrolment: Option<EnrolmentReport>,
 }
 
@@ -101,9 +101,9 @@ impl Peers {
     }
 }
 
-/// Notes the sign of life that each message is, and answers the question for one.
+/// Notes a message as a sign that its sender is alive, and answers a pulse that asks for such a sign.
 pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
-    // It does not count as heard, so a peer whose heartbeats do not arrive is still silent.
+    // A keepalive does not count as hearing from the peer, so a peer whose heartbeats do not arrive is still silent.
     if let Some(Kind::Keepalive(keepalive)) = &message.kind {
         return cx.peers.flow.on_keepalive(from, keepalive, cx.now);
     }
@@ -120,7 +120,7 @@ pub fn on_message(from: NodeId, message: &PeerMessage, cx: &mut Context) {
     }
 }
 
-/// Asks a silent master, and tells the others if it is overdue.
+/// Sends a silent master a pulse that asks for an answer, and reports to the other nodes if the master is overdue.
 pub fn watch_master(cx: &mut Context) {
     let master = cx
         .control
@@ -145,9 +145,9 @@ fn tell_overdue(peer: NodeId, limit_ms: u64, cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-/// Finds out which peers have become overdue, and tells the others. `late_ms`: how late the timer for this is.
+/// Finds the peers that have become overdue, and reports them to the others. `late_ms`: how late the timer for this is.
 pub fn look_for_overdue(late_ms: u64, cx: &mut Context) {
-    // With this setting, a needless election would lose what the master has acknowledged alone in the meantime.
+    // With this setting, a needless election would lose the acknowledged commits that only the master has.
     if cx.settings.durability == Durability::Local {
         return;
     }

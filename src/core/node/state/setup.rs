@@ -61,7 +61,7 @@ pub struct Setup {
     pub index_every_ms: u64,
     /// Memory for the records of recently loaded objects, in bytes.
     pub record_cache_bytes: usize,
-    /// How many changed objects a client is told of in one share of its session's work.
+    /// How many invalidations are sent to a client in one share of its session's work.
     pub invalidations_at_once: usize,
     /// A client whose commit has this many bytes gets a reservation after one conflict.
     pub large_commit_bytes: u64,
@@ -69,7 +69,7 @@ pub struct Setup {
     pub fetch_bytes_per_s_max: Option<u64>,
     /// How transactions are divided and paced on their way to slaves.
     pub pacing: Pacing,
-    /// Small files that never change, and are restored if they are removed.
+    /// Small files that never change, and are recreated if they are removed.
     pub kept: Arc<[ConstantFile]>,
     /// The data directory.
     pub disk: Arc<dyn Disk>,

@@ -1,4 +1,4 @@
-//! A node that was asked to stop hands over first.
+//! How the process exits. A node that was asked to stop first hands its roles over to other nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +9,7 @@ use crate::policy::quorums::reports_needed;
 use crate::storage::DiskError;
 use crate::types::Now;
 
-/// Why this process is about to end.
+/// Why this process is about to exit.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Shutdown {
     /// When this process was asked to stop.
@@ -28,7 +28,7 @@ impl Shutdown {
     }
 }
 
-/// This process was asked to stop. `poll_stop` ends it when the others have taken over.
+/// This process was asked to stop. `poll_stop` exits when the other nodes have taken over.
 pub fn on_stop(cx: &mut Context) {
     if !cx.stopping.is_leaving() {
         cx.stopping.leaving = Some(cx.now);
@@ -68,8 +68,8 @@ fn others_go_on(cx: &Context) -> bool {
         && stay >= reports_needed(voters.len(), cx.control.may_shrink())
 }
 
-/// The task is never repeated: after a failed sync it is unknown what the disk has. The next start reads and
-/// verifies it.
+/// Exits after a disk task has failed. The task is never repeated: after a failed sync it is unknown what the disk
+/// holds. The next start reads and verifies the files.
 pub fn on_disk_failed(error: &DiskError, cx: &mut Context) {
     if error.is_no_space() {
         let when = rfc3339(cx.now.wall_us).unwrap_or_default();

@@ -6,7 +6,7 @@ use packmaster_proto::control::NodeReport;
 use crate::node::state::Context;
 use crate::types::Now;
 
-/// Begins a step, for which this node's own clocks show `own`.
+/// Sets the time for a new step. `own` is what this node's own clocks show.
 pub fn advance(own: Now, cx: &mut Context) {
     if cx.clock.tick(own) {
         let me = cx.setup.id;
@@ -17,7 +17,7 @@ pub fn advance(own: Now, cx: &mut Context) {
     cx.now = cx.clock.now();
 }
 
-/// For the shell and for tools.
+/// The cluster's time, for the shell and for tools.
 pub fn cluster_time(cx: &Context) -> Option<ClusterTime> {
     Some(ClusterTime { wall_us: cx.now.wall_us, ages_wall_us: cx.clock.ages_us() })
 }

@@ -1,4 +1,4 @@
-//! The states from before restores that this node keeps (`policy::way_back`), and their release by an administrator.
+//! The pre-restore states that this node keeps (`policy::way_back`), and their release by an administrator.
 //!
 //! A release travels with the heartbeats. If all nodes restart before a file is removed, it is only kept longer.
 
@@ -16,7 +16,7 @@ pub struct Releases {
     asked_here: u64,
 }
 
-/// The generation of the newest restore that need not be taken back any more.
+/// The generation of the newest restore that is released, and so no longer has to be reversible.
 pub fn released(cx: &Context) -> u64 {
     let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
     let reported = beats.map(|beat| beat.report().released_restore);
@@ -35,7 +35,7 @@ pub fn kept(cx: &Context) -> Vec<PreRestoreFiles> {
     way_back::ways_back(cx.control.restores(), record, released(cx), cx.clock.ages_us())
 }
 
-/// Returns the answer for the administrator.
+/// Releases the pre-restore states that this node keeps. Returns the answer for the administrator.
 pub fn release(cx: &mut Context) -> String {
     let Some(newest) = kept(cx).pop() else {
         return "nothing to release: no state from before a restore is kept".to_owned();

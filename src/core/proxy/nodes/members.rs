@@ -1,7 +1,7 @@
-//! Which cluster a proxy belongs to, and which of its nodes it knows beside those of its list.
+//! Which cluster a proxy belongs to, and which nodes it knows beyond its configured list.
 //!
-//! Nodes tell the members. The proxy believes the node that it follows, if that hears the master. Otherwise it only adds addresses,
-//! since a node without a master may be out of date.
+//! Nodes report the members. The proxy believes the followed node if that node hears the master. Otherwise it only adds
+//! addresses, since a node without a master may be out of date.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::{Health, Node, Nodes};
 use crate::delays::{REMEMBERED_CLUSTER_MS, STRAY_MS};
 use crate::types::{LinkId, Now};
 
-/// Greatest number of nodes beside those of the list.
+/// Greatest number of learned nodes, beyond the configured list.
 const LEARNED_MAX: usize = 64;
 
 impl Nodes {
@@ -25,7 +25,7 @@ impl Nodes {
         }
     }
 
-    /// Prefers the cluster of an earlier process, whose list may lead elsewhere by now.
+    /// Prefers the cluster of an earlier process, since the configured list may lead to another cluster by now.
     pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
         if self.origin.is_empty() && !origin.is_empty() && !addresses.is_empty() {
             (self.origin, self.is_remembered) = (origin, true);
@@ -33,7 +33,7 @@ impl Nodes {
         }
     }
 
-    /// The addresses that are not in the list.
+    /// The addresses that are not in the configured list.
     pub fn learned(&self) -> Vec<String> {
         self.all.iter().filter(|node| node.is_learned).map(|node| node.address.clone()).collect()
     }
@@ -59,7 +59,7 @@ impl Nodes {
         }
     }
 
-    /// Takes over the members that the nodes have told. Returns the links to nodes that are none any more; `choose` must be called next.
+    /// Adopts the members that the nodes have reported. Returns the links to former members; `choose` must be called next.
     pub fn learn(&mut self, now: Now) -> Vec<LinkId> {
         let is_ours = |node: &&Node| {
             node.link.is_some() && !self.origin.is_empty() && node.pong.origin == self.origin

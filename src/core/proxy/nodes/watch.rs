@@ -1,7 +1,7 @@
 //! Notices within some tens of milliseconds that the followed node has stopped answering, while clients wait for it.
 //!
-//! The proxy asks its node as a slave asks its master (`failover::watch`), and allows it a little more time. So it changes
-//! nodes in vain less often than the cluster elects in vain. A node whose core is busy sends pulses in place of answers.
+//! The proxy probes its node as a slave probes its master (`failover::watch`), but allows a little more time. So needless
+//! node changes are rarer than needless elections. A node whose core is busy sends pulses in place of answers.
 
 use crate::delays::NODE_SILENT_MS;
 use crate::failover::silence::WorstDelay;
@@ -25,7 +25,7 @@ pub(super) struct NodeWatch {
 }
 
 impl NodeWatch {
-    /// Anything has arrived on this link.
+    /// Notes that something has arrived on this link.
     pub(super) fn on_sign(&mut self, link: LinkId, now: Now) {
         self.watch.on_sign(NodeId(link.0), now);
         self.overdue.take_if(|overdue| *overdue == link);
@@ -45,7 +45,7 @@ impl NodeWatch {
         self.overdue == Some(link)
     }
 
-    /// To be called after every input.
+    /// Checks the followed node, and returns what to do about it. To be called after every input.
     pub(super) fn look(
         &mut self,
         followed: Option<LinkId>,

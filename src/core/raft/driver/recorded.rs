@@ -25,7 +25,7 @@ struct DriverSnapshot {
     records: u64,
     applied: u64,
     log: RaftRecord,
-    /// A place in `ROLES`.
+    /// An index into `ROLES`.
     role: usize,
     leader: u64,
     transferee: Option<u64>,
@@ -35,10 +35,10 @@ struct DriverSnapshot {
     followers: Vec<(u64, Follower)>,
 }
 
-/// A `Progress`.
+/// The serializable form of raft-rs's `Progress`.
 #[derive(Serialize, Deserialize)]
 struct Follower {
-    /// A place in `STATES`.
+    /// An index into `STATES`.
     state: usize,
     indexes: [u64; 4],
     paused: bool,
@@ -56,10 +56,10 @@ impl Driver {
 }
 
 impl Follower {
-    fn of(it: &Progress) -> Follower {
-        // The indexes are private, but it shows which ones can be freed.
-        let (mut left, mut in_flight) = (it.ins.clone(), Vec::new());
-        for index in it.matched..it.next_idx {
+    fn of(progress: &Progress) -> Follower {
+        // The indexes in flight are private, but freeing them one by one from a copy reveals them.
+        let (mut left, mut in_flight) = (progress.ins.clone(), Vec::new());
+        for index in progress.matched..progress.next_idx {
             let before = left.count();
             if before == 0 {
                 break;
@@ -68,19 +68,32 @@ impl Follower {
             in_flight.extend((left.count()..before).map(|_| index));
         }
         Follower {
-            state: STATES.iter().position(|state| *state == it.state).expect("all are listed"),
-            indexes: [it.matched, it.next_idx, it.pending_snapshot, it.committed_index],
-            paused: it.paused,
-            recent_active: it.recent_active,
+            state: STATES
+                .iter()
+                .position(|state| *state == progress.state)
+                .expect("all are listed"),
+            indexes: [
+                progress.matched,
+                progress.next_idx,
+                progress.pending_snapshot,
+                progress.committed_index,
+            ],
+            paused: progress.paused,
+            recent_active: progress.recent_active,
             in_flight,
         }
     }
 
-    fn restore(self, it: &mut Progress) -> Option<()> {
-        [it.matched, it.next_idx, it.pending_snapshot, it.committed_index] = self.indexes;
-        (it.state, it.paused, it.recent_active) =
+    fn restore(self, progress: &mut Progress) -> Option<()> {
+        [
+            progress.matched,
+            progress.next_idx,
+            progress.pending_snapshot,
+            progress.committed_index,
+        ] = self.indexes;
+        (progress.state, progress.paused, progress.recent_active) =
             (*STATES.get(self.state)?, self.paused, self.recent_active);
-        self.in_flight.into_iter().for_each(|index| it.ins.add(index));
+        self.in_flight.into_iter().for_each(|index| progress.ins.add(index));
         Some(())
     }
 }
@@ -107,7 +120,11 @@ impl Serialize for Driver {
             election_ticks: raft.election_timeout(),
             election_elapsed: raft.election_elapsed,
             votes: raft.prs().votes().iter().map(|(id, vote)| (*id, *vote)).collect(),
-            followers: raft.prs().iter().map(|(id, it)| (*id, Follower::of(it))).collect(),
+            followers: raft
+                .prs()
+                .iter()
+                .map(|(id, progress)| (*id, Follower::of(progress)))
+                .collect(),
         };
         at_rest.serialize(to)
     }
@@ -120,8 +137,8 @@ impl<'de> Deserialize<'de> for Driver {
     }
 }
 
-fn restore(it: DriverSnapshot) -> Option<Driver> {
-    let DriverSnapshot { id, voters, learners, last_member, records, applied, log, .. } = it;
+fn restore(saved: DriverSnapshot) -> Option<Driver> {
+    let DriverSnapshot { id, voters, learners, last_member, records, applied, log, .. } = saved;
     let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
     let log = MemLog::new(
         convert::hard_state_to_raft(&log.hard_state?),
@@ -130,12 +147,13 @@ fn restore(it: DriverSnapshot) -> Option<Driver> {
         log.entries.iter().map(convert::entry_to_raft).collect(),
     );
     let mut node =
-        RawNode::new(&config(id, applied, it.election_ticks), log, &replay_log::no_log()).ok()?;
+        RawNode::new(&config(id, applied, saved.election_ticks), log, &replay_log::no_log())
+            .ok()?;
     let raft = &mut node.raft;
-    (raft.state, raft.leader_id) = (*ROLES.get(it.role)?, it.leader);
-    (raft.lead_transferee, raft.election_elapsed) = (it.transferee, it.election_elapsed);
-    it.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
-    for (id, follower) in it.followers {
+    (raft.state, raft.leader_id) = (*ROLES.get(saved.role)?, saved.leader);
+    (raft.lead_transferee, raft.election_elapsed) = (saved.transferee, saved.election_elapsed);
+    saved.votes.into_iter().for_each(|(id, vote)| raft.mut_prs().record_vote(id, vote));
+    for (id, follower) in saved.followers {
         follower.restore(raft.mut_prs().get_mut(id)?)?;
     }
     let (pending, out) = (Batch::default(), RaftOutput::default());

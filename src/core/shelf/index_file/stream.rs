@@ -32,7 +32,7 @@ impl Sink {
         self.bytes(&number.to_be_bytes())
     }
 
-    /// The number of items, and then each of them.
+    /// Writes the number of items, and then each of them.
     pub fn list<T: Copy, const N: usize>(
         &mut self,
         items: &[T],
@@ -62,8 +62,8 @@ impl Sink {
     }
 }
 
-/// Every method returns None if the file ends too soon or cannot be read. Nothing that it returns is checked before
-/// `finish`.
+/// Reads what `Sink` has written. Every method returns None if the file ends too soon or cannot be read. Nothing that
+/// is returned is checked before `finish`.
 pub(super) struct Source {
     file: Arc<dyn DiskFile>,
     /// Where the checksum begins.

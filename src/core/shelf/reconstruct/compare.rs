@@ -19,7 +19,7 @@ const BLOCKS_MAX: usize = 16;
 pub struct Differences {
     /// The copy's blocks that have another checksum.
     pub blocks: Patches,
-    /// Where the comparison has ended. At its beginning: the copy has nothing there.
+    /// The offset at which the comparison ended. If that is the start of the range, the copy has no bytes there.
     pub upto: u64,
 }
 

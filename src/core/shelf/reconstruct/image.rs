@@ -1,4 +1,4 @@
-//! Files for reading that are put together from others. Their reads are not checked, since damage is expected.
+//! Read-only views that are assembled from other files. Their reads are not checked, since damage is expected.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(super) fn of(disk: &dyn Disk, damaged: &DamagedFile) -> Result<Arc<dyn DiskF
     join(disk, &layers, Some(damaged.end()))
 }
 
-/// Each byte comes from the first layer that has it, and is zero if none does. Without `end`, it is as long as they are.
+/// Joins layers: each byte comes from the first layer that has it, or else is zero. `end` defaults to the layers' end.
 pub(super) fn join(
     disk: &dyn Disk,
     layers: &[Piece],

@@ -5,10 +5,10 @@
 //!
 //! A copy may have another history, whose transactions are valid too. So a unit is known to be this file's *own* only
 //! if it ends with the chain that the damaged file has there. Other units are taken for want of better ones, since
-//! damage can destroy chains, and a later chain decides. The file is restored if its last unit is its own.
+//! damage can destroy chains, and a later chain decides. The file is reconstructed if its last unit is its own.
 //!
 //! If the last chain is destroyed, it is enough that the file ends with a transaction of the promised epoch. The file
-//! is then a beginning of that master's history, and as long as before. It has everything that was committed before
+//! is then a prefix of that master's history, and as long as before. It has everything that was committed before
 //! that epoch, and everything that this node has acknowledged in it.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -33,9 +33,9 @@ const TRIED_BYTES_MAX: u64 = 4 << 30;
 /// A merge in progress.
 pub struct Merge {
     damaged: DamagedFile,
-    /// The file as it is.
+    /// The damaged file, without patches.
     ours: Arc<dyn DiskFile>,
-    /// The blocks in which each copy differs from it.
+    /// The blocks in which each copy differs from `ours`.
     copies: Vec<Arc<Patches>>,
     /// Whole blocks, which are right up to `verified`.
     patches: Arc<Patches>,
@@ -43,7 +43,7 @@ pub struct Merge {
     verified: Option<ScanState>,
     /// Since this offset no unit was known to be the file's own.
     unproved: Option<u64>,
-    /// None during a search.
+    /// The scan that verifies the file; None during a search.
     scan: Option<Scan>,
     search: Search,
 }
@@ -185,7 +185,7 @@ impl Merge {
         Ok(search.untried.pop_front())
     }
 
-    /// No mixture gives a unit that is known to be the file's own.
+    /// Ends a search in which no mixture gave a unit that is known to be the file's own.
     fn end_search(&mut self) -> Result<Option<MergeOutcome>, ShelfError> {
         if self.search.is_torn {
             return self.finish().map(Some);
@@ -231,7 +231,7 @@ impl Merge {
         Ok(same.count() >= SAME_BYTES_MIN)
     }
 
-    /// All complete units are verified.
+    /// Decides the outcome once all complete units are verified.
     fn finish(&mut self) -> Result<MergeOutcome, ShelfError> {
         let Some(tip) = self.verified.as_ref().and_then(tip_of) else {
             return Ok(MergeOutcome::Lacks(0));

@@ -14,9 +14,9 @@ use crate::types::Chain;
 
 /// Bytes that differ belong to one *spot* if they are this near to each other, and in the same grain of the file.
 const GAP: usize = 32;
-/// Damage of two copies can adjoin, so spots are divided more and more finely: by blocks, by sectors, and by bytes.
+/// Damage in two copies can be adjacent, so spots are divided ever more finely: by blocks, by sectors, and by bytes.
 const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
-/// No transaction is longer.
+/// Upper limit for the length of a transaction.
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// Where mixtures come from.
@@ -27,11 +27,11 @@ pub(super) enum Source {
     Majority,
     /// All combinations of the first spots in which the file differs from these copies.
     Spots { copies: Range<usize>, grain: usize },
-    /// The file with one bit flipped. No copy may have its last transactions.
+    /// The file with one bit flipped, since its last transactions may be in no copy.
     FlippedBit,
 }
 
-/// In the order in which they are used.
+/// The sources of mixtures, in the order in which they are used.
 pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<Source> {
     let mut sources = VecDeque::from([Source::Whole]);
     sources.extend((copies > 1).then_some(Source::Majority));
@@ -94,8 +94,8 @@ pub(super) fn majority(
     Ok(mixture)
 }
 
-/// At most `tries` mixtures. Those that change only early spots come first, so it need not be known where the base or
-/// transaction ends.
+/// Builds at most `tries` mixtures of spots. Those that change only early spots come first, so it need not be known
+/// where the base or transaction ends.
 pub(super) fn of_spots(
     file: &dyn DiskFile,
     copies: &[Arc<Patches>],

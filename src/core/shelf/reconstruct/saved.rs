@@ -1,7 +1,7 @@
-//! The result of a merge, on its way from a process to the next start of its node.
+//! Saves the result of a merge for the node's next start.
 //!
-//! The file `restored` has big-endian numbers: the length of a name (8 bytes) and that name, which is the first piece of
-//! the damaged file and so tells it from any other; the tip as epoch (8), seq (8), offset (8) and chain (20); for each
+//! The file `restored` has big-endian numbers: the length of a name (8 bytes) and that name, which is that of the damaged
+//! file's first piece and identifies the file; the tip as epoch (8), seq (8), offset (8) and chain (20); for each
 //! block its offset (8), its length (8) and its bytes; and the CRC32C of all these (4).
 
 use std::sync::Arc;
@@ -20,10 +20,10 @@ pub const RESTORED: &str = "restored";
 /// Bytes that are copied at a time.
 const COPY: u64 = 1 << 20;
 
-/// What makes a damaged file as it was before.
+/// The patches that return a damaged file to its state before the damage.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FilePatches {
-    /// The end of its last complete transaction.
+    /// The end of the file's last complete transaction.
     pub tip: Tip,
     /// The right bytes of the blocks that were damaged.
     pub blocks: Patches,
@@ -52,14 +52,14 @@ impl FilePatches {
         whole::write(disk, RESTORED, &bytes)
     }
 
-    /// Whether the restored file has this position, and so everything before it.
+    /// Whether the reconstructed file has this position, and so everything before it.
     pub fn has(&self, disk: &dyn Disk, kept: &SetAsideFile, tip: &Tip) -> Result<bool, DiskError> {
         let at = tip.offset.saturating_sub(Chain::LEN as u64);
         let chain = read_unchecked(&*self.file(disk, kept)?, at, Chain::LEN)?;
         Ok(tip.offset <= self.tip.offset && chain == tip.chain.0)
     }
 
-    /// Writes the restored file from the offset `from` on to the same place of `to`, and syncs that.
+    /// Writes the reconstructed file from the offset `from` on to the same offsets of `to`, and syncs `to`.
     pub fn copy(
         &self,
         disk: &dyn Disk,

@@ -43,8 +43,8 @@ pub struct End {
 }
 
 impl Scan {
-    /// Decides whether the file is torn or corrupt at `at`, where an invalid transaction begins. `end`: where it ends;
-    /// None if that is after the end of the file.
+    /// Decides whether the file is torn or corrupt at `at`, where an invalid transaction begins. `end` is the end of
+    /// that transaction, or None if it would lie beyond the end of the file.
     pub(super) fn classify_end(&mut self, end: Option<u64>, why: &str) -> Result<End, ShelfError> {
         let from = self.foreign.or(self.last_empty).unwrap_or(self.at);
         if holds_chain_record(&self.file, from, self.reader.end())? {
@@ -63,15 +63,15 @@ impl Scan {
         }
     }
 
-    /// Whether the transaction from `at` to `end` lacks its last sectors: there are only zeros from the beginning of a
-    /// sector to the end of the file, and no complete chain record before them, so that its length is not the error.
+    /// Whether the last sectors of the transaction from `at` to `end` are missing: only zeros follow from the start of
+    /// a sector to the end of the file, and no complete chain record precedes them, so the length is not at fault.
     pub(super) fn is_hollow(&self, end: u64) -> Result<bool, DiskError> {
         let zeros = trailing_zeros(&self.file, self.at, self.reader.end())?;
         let sector = zeros.next_multiple_of(SECTOR);
         Ok(sector < end && !holds_chain_record(&self.file, self.at, sector)?)
     }
 
-    /// The file ends here, or at `torn`, where an incomplete transaction begins.
+    /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.
     pub(super) fn end(&mut self, torn: Option<u64>) -> Result<End, ShelfError> {
         // After a seal, a crash can leave empty transactions in a file that had already grown. They contain nothing to
         // adopt.

@@ -14,7 +14,7 @@ use crate::shelf::step_reads::Wait;
 use crate::storage::DiskError;
 use crate::types::{Oid, Seq};
 
-/// Distance of the samples of `is_cached`. Linux reads ahead by as much.
+/// Distance between the offsets that `is_cached` probes. It equals the read-ahead of Linux.
 const SAMPLE_BYTES: usize = 128 << 10;
 
 impl Shelf {
@@ -23,7 +23,7 @@ impl Shelf {
         self.load_now(oid, Wait::Yes)
     }
 
-    /// The same without waiting for the disk: `DiskError::NotCached` if data is not in memory. `prefetch` can read it.
+    /// Like `load`, but fails with `DiskError::NotCached` instead of waiting for the disk. See `prefetch`.
     pub fn load_cached(&self, oid: Oid) -> Result<Option<Bytes>, ShelfError> {
         let mut kept = None;
         self.with_kept(oid, &mut |record| kept = Some(Bytes::copy_from_slice(record)));
@@ -41,7 +41,7 @@ impl Shelf {
         }
     }
 
-    /// From now on `load_cached` keeps up to `bytes_max` bytes of records in memory. Drops those that are kept.
+    /// Empties the record cache of `load_cached`, and limits it to `bytes_max` bytes.
     pub fn cache_records(&mut self, bytes_max: usize) {
         self.records = RecordCache::new(bytes_max).into();
     }
@@ -51,7 +51,7 @@ impl Shelf {
         offset.map(|offset| self.load_at(oid, offset, wait)).transpose()
     }
 
-    /// Like `load_cached`, as of transaction `seq`. The outer None: that state is not known any more.
+    /// Like `load_cached`, as of transaction `seq`. The outer option is None if that state is no longer known.
     pub fn load_before(&self, oid: Oid, seq: Seq) -> Result<Option<Option<Bytes>>, ShelfError> {
         if seq == self.indexed {
             return self.load_cached(oid).map(Some);
@@ -70,12 +70,12 @@ impl Shelf {
     /// Whether `load_before` knows the state after this transaction.
     pub fn knows_state(&self, seq: Seq) -> bool {
         seq == self.indexed
-            || seq < self.indexed && self.before.as_ref().is_some_and(|it| it.knows(seq))
+            || seq < self.indexed && self.before.as_ref().is_some_and(|before| before.knows(seq))
     }
 
     /// Whether the object is the same after both transactions. Both states must be known.
     pub fn is_unchanged(&self, oid: Oid, from: Seq, to: Seq) -> bool {
-        self.before.as_ref().is_none_or(|it| it.place(oid, from) == it.place(oid, to))
+        self.before.as_ref().is_none_or(|before| before.place(oid, from) == before.place(oid, to))
     }
 
     fn load_at(&self, oid: Oid, offset: u64, wait: Wait) -> Result<Bytes, ShelfError> {
@@ -91,7 +91,7 @@ impl Shelf {
         self.doubts.noted(place.read_record(read))
     }
 
-    /// At least `len` bytes from `offset`. `limit`: the file contains all bytes before it, or none from `offset` on.
+    /// Reads at least `len` bytes from `offset`. The file has either all bytes before `limit` or none from `offset` on.
     fn load_bytes(
         &self,
         offset: u64,
@@ -130,7 +130,7 @@ impl Shelf {
         }
     }
 
-    /// Brings these bytes into the page cache, as far as they are in the file. Another thread reads them.
+    /// Prepares a prefetch by which another thread brings `range` into the page cache, as far as it is in the file.
     pub fn prefetch_range(&self, range: Range<u64>) -> Prefetch {
         Prefetch {
             range: range.start..range.end.min(self.written()),
@@ -172,7 +172,7 @@ impl Shelf {
         }
     }
 
-    /// The place according to the saved index, or else the base's offset map.
+    /// The offset of the object's record according to the saved index, or else to the base's offset map.
     fn offset_on_disk(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
         let prefetched = self.step_reads.place(oid);
         let saved =

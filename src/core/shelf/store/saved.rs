@@ -1,4 +1,4 @@
-//! Lets a saved index take the place of what the open file has in memory.
+//! Replaces the in-memory index entries of an open file with an index that is saved on disk.
 
 use std::sync::Arc;
 
@@ -10,25 +10,25 @@ use crate::storage::DiskError;
 use crate::types::Tip;
 
 impl Shelf {
-    /// A job is about to save the index up to `until`. False if `rely_on` could not use the result.
+    /// Announces that a job will save the index up to `until`. Returns false if `rely_on` could not use the result.
     pub fn expect_index(&mut self, until: &Tip) -> bool {
         replay_log::read(|| self.index.expect_saved(until.offset))
     }
 
-    /// The job has ended without a result.
+    /// Cancels `expect_index`: the job has ended without a result.
     pub fn expect_no_index(&mut self) {
         replay_log::read(|| self.index.expect_nothing());
     }
 
-    /// Whether nobody reads a state any more that is older than this index, whose places it lacks.
+    /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not have.
     pub fn may_rely_on(&self, index: &IndexSummary) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
         self.indexed >= seq && (!is_needed || mutants::broken(Mutant::IndexAheadOfReaders))
     }
 
-    /// Reads the places that this index has from the disk from now on. Returns the memory that this frees. Nothing changes
-    /// if the file was cut below the end of the index.
+    /// From now on, looks up the offsets that `index` covers on disk. Returns the in-memory map that this frees.
+    /// Nothing changes if the file was cut below the end of the index.
     pub fn rely_on(&mut self, index: IndexSummary) -> Option<OidMap> {
         let mut freed = None;
         let is_used = self.find(&index.saved.tip).unwrap_or(false)

@@ -13,14 +13,14 @@ use crate::storage::table_file::{self, BadBlocks, Identity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
 use crate::work;
 
-/// If a request begins or ends inside a block, the rest of the block is read with it up to this length, and separately
-/// if it is longer.
+/// If a read begins or ends inside a block, the rest of the block is read too: in the same call if the total is at most
+/// this long, and separately otherwise.
 const TOGETHER_BYTES_MAX: u64 = 64 << 10;
 
 /// Bytes read at a time when a whole file is compared with its saved table; a multiple of the block size.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A handle of a data file. No other code uses the wrapped one.
+/// A handle of a data file that checks each read. No other code uses the wrapped handle.
 pub(super) struct CheckedFile {
     pub file: Arc<dyn DiskFile>,
     pub table: Arc<Table>,
@@ -192,7 +192,7 @@ impl CheckedFile {
     fn rests(&self, range: Range<u64>, new: &[u8]) -> Vec<Piece> {
         let mut known = Vec::new();
         self.table.read().known(range.clone(), &mut known);
-        let edges = known.iter().filter(|it| it.from < range.start || it.to > range.end);
+        let edges = known.iter().filter(|piece| piece.from < range.start || piece.to > range.end);
         edges.flat_map(|piece| self.rest_of(piece, range.clone(), new)).collect()
     }
 
@@ -207,8 +207,8 @@ impl CheckedFile {
         rests
     }
 
-    /// Reads a piece and checks it. The bytes in `range` may also be the `new` ones already: then the other bytes are
-    /// correct if the checksum is, with the new bytes in place.
+    /// Reads a piece into `bytes` and returns whether its checksum matches. The checksum may already be that of the
+    /// `new` bytes in `range`, so a match with those in place also shows that the other bytes are correct.
     fn holds(&self, piece: &Piece, range: &Range<u64>, new: &[u8], bytes: &mut [u8]) -> bool {
         // An unreadable piece has no known bytes.
         if piece.sum.is_none() || self.file.read_at(piece.from, bytes).is_err() {
@@ -237,7 +237,7 @@ fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
     &bytes[(from - offset) as usize..(to - offset) as usize]
 }
 
-/// Checks pieces. The bytes of each are given in three parts.
+/// Finds the first piece with a wrong checksum. `parts` returns the bytes of a range in three parts.
 fn first_bad<'a>(
     known: &[Piece],
     parts: impl Fn(Range<u64>) -> (&'a [u8], &'a [u8], &'a [u8]),
@@ -343,7 +343,7 @@ impl DiskFile for CheckedFile {
             }
         }
         let touches =
-            |at: &u64| needed.iter().any(|it| it.start < at + CHECK_BLOCK && *at < it.end);
+            |at: &u64| needed.iter().any(|range| range.start < at + CHECK_BLOCK && *at < range.end);
         if bad.iter().any(touches) {
             return Ok(None);
         }

@@ -29,17 +29,17 @@ pub(super) struct Table {
 /// The saved part of a table.
 #[derive(Clone, Copy, Default)]
 struct SavedPart {
-    /// None: the file is not verified yet.
+    /// The identity of the file; None if it is not verified yet.
     of: Option<Identity>,
     /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
     base_blocks: u64,
     blocks: u64,
-    /// Value of `Table::changes` at that time.
+    /// Value of `Table::changes` when the table was saved.
     changes: u64,
 }
 
 impl Table {
-    /// Nothing is known about the file any more. The caller must hold `change`.
+    /// Forgets everything that is known about the file. The caller must hold `change`.
     pub fn begin_anew(&self) {
         *self.write() = BlockTable::default();
         self.synced.store(0, Ordering::Release);
@@ -47,7 +47,7 @@ impl Table {
         self.saving().of = None;
     }
 
-    /// No table is saved under the new name.
+    /// Records that the file was renamed, so that no table is saved under its new name yet.
     pub fn is_renamed(&self) {
         let mut saving = self.saving();
         *saving = SavedPart { blocks: 0, changes: 0, ..*saving };
@@ -100,7 +100,7 @@ impl Table {
         Ok(true)
     }
 
-    /// The file was verified, and is this one.
+    /// Records the identity of the file and the end of its base, after the file was verified.
     pub fn identify(&self, of: Identity, base_end: u64) {
         let mut saving = self.saving();
         (saving.of, saving.base_blocks) = (Some(of), base_end.div_ceil(CHECK_BLOCK));

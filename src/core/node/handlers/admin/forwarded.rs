@@ -1,4 +1,4 @@
-//! The requests that other nodes have passed on to this Raft leader, so that a repeated one is carried out only once.
+//! Remembers the requests that other nodes have forwarded to this Raft leader, so that each is carried out only once.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -12,7 +12,7 @@ use crate::failover::controller::may_drain;
 use crate::node::state::{Context, consensus};
 use crate::types::NodeId;
 
-/// A scheduled time may have passed by this much, since clocks differ and requests take time.
+/// A scheduled time may lie this far in the past, since clocks differ and requests take time.
 const PASSED_US_MAX: u64 = 10_000_000;
 
 pub(super) fn ask_pause(
@@ -79,7 +79,9 @@ pub(super) fn ask_schedule(
 ) -> Result<Plan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
     let id = member_named(&node, cx)?.id.0;
-    if cancel && cx.control.maintenance().promote.as_ref().is_none_or(|it| it.target != id) {
+    if cancel
+        && cx.control.maintenance().promote.as_ref().is_none_or(|promote| promote.target != id)
+    {
         return Err(
             format!("no promote of {node} is scheduled: see `packmaster ctl status`").into()
         );
@@ -112,7 +114,7 @@ pub(super) fn paused(pause: &Pause) -> String {
 
 pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
     let name = cx.control.name_of(NodeId(command.node));
-    match command.pause.as_ref().filter(|it| it.paused).map(until) {
+    match command.pause.as_ref().filter(|pause| pause.paused).map(until) {
         Some(until) => format!(
             "{name} is paused{until}: automatic elections leave its role as it is; `packmaster ctl resume {name}` ends that"
         ),

@@ -17,8 +17,8 @@ use crate::node::state::{Context, consensus, members, peers};
 use crate::policy::quorums::{self, Voters};
 use crate::types::{NodeId, Now};
 
-/// The old disk may have transactions that only one other voter has. So all others must be in step, unless the old disk is
-/// known to be gone for good.
+/// Plans `ctl member replace`. The old disk may have transactions that only one other voter has. So all other members
+/// must be in sync, unless the old disk is known to be gone for good.
 pub(super) fn ask_replace_disk(
     replace: &ReplaceDisk,
     asked_by: String,
@@ -42,7 +42,7 @@ pub(super) fn ask_replace_disk(
         } else if seen.other_disk.is_empty() {
             Rejection::until_it_runs(why)
         } else {
-            Rejection::soon(why) // the node that was asked hears it already
+            Rejection::soon(why) // the node that was asked already hears from the new disk
         });
     };
     if !disk.can_replace {
@@ -89,7 +89,8 @@ pub(super) fn ask_replace_disk(
     }
 }
 
-/// Only if no voter that answers has its data, and the target has a file that an election counts.
+/// Plans `ctl promote --accept-loss`. It is allowed only if no voter that answers has its data, and the target has a
+/// file that counts in an election.
 pub(super) fn ask_accept_loss(
     promote: &Promote,
     asked_by: String,
@@ -119,7 +120,8 @@ pub(super) fn ask_accept_loss(
             "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue show --help`"
         ).into());
     };
-    let has_more = |it: &&Member| sound(it.id).is_some_and(|theirs| theirs.order() > beat.order());
+    let has_more =
+        |member: &&Member| sound(member.id).is_some_and(|theirs| theirs.order() > beat.order());
     if let Some(better) = cx.control.members().find(has_more) {
         return Err(format!(
             "{} has commits that {name} lacks. A rescue from its disk keeps them: packmaster ctl rescue show {}",
@@ -243,7 +245,9 @@ pub(super) fn ask_set_member(
     if steps_down && !set.force {
         survives_without(id, name, own, cx)?;
     }
-    let is_away = |it: &&Member| it.id != cx.setup.id && it.id != id && !peers::is_heard(it.id, cx);
+    let is_away = |member: &&Member| {
+        member.id != cx.setup.id && member.id != id && !peers::is_heard(member.id, cx)
+    };
     if let Some(away) =
         cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
     {
@@ -273,7 +277,7 @@ pub(super) fn ask_set_member(
     }
 }
 
-/// Refuses if the cluster would go on without this voter, but take no commits after the next failure, and would now.
+/// Refuses if, without this voter, the cluster would tolerate fewer failures than now, and not even one.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
     let view = consensus::view(own, cx);
     let in_step = |id: &NodeId| {
@@ -282,9 +286,10 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     let votes =
         |id: &NodeId| view.is_alive(*id) && view.beat(*id).is_some_and(|beat| beat.takes_part);
     let state = &cx.control;
-    // Changes that were asked for before count as complete, so two of them cannot each rely on the other's member.
+    // Earlier requested changes count as complete, so that two changes cannot each rely on the other's member.
     let stays = |id: &NodeId| {
-        !state.is_leaving(*id) && state.member(*id).is_some_and(|it| it.role != Role::Learner)
+        !state.is_leaving(*id)
+            && state.member(*id).is_some_and(|member| member.role != Role::Learner)
     };
     let survives = |without: Option<NodeId>, works: &dyn Fn(&NodeId) -> bool| {
         let [raft, data] = [state.raft_voters(), state.voters()].map(|mut voters| {
@@ -294,7 +299,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
         quorums::survives(Voters::count(&raft, votes), Voters::count(&data, works), may_shrink)
     };
-    // During an election, and until the next heartbeats, no voter is in step. So those that vote are counted instead.
+    // During an election, and until the next heartbeats, no voter is in sync. So those that vote are counted instead.
     let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {
         Some(_) if state.is_open() => ("now", &in_step),
         _ => ("once its voters are in step,", &votes),
@@ -318,7 +323,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     Ok(())
 }
 
-/// Whether a member that answers is still on the way to its role, or to being in step. No voter is in step during an election.
+/// Whether a member that answers has not reached its role yet, or is not in sync. During an election, no voter is.
 fn is_changing(own: &Beat, cx: &Context) -> bool {
     let (view, state) = (consensus::view(own, cx), &cx.control);
     let has_its_role = |member: &Member, beat: &Beat| {

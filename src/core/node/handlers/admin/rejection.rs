@@ -14,17 +14,18 @@ pub(super) struct Rejection {
 }
 
 impl Rejection {
-    /// The reason usually passes by itself.
+    /// A rejection whose reason usually goes away by itself.
     pub(super) fn soon(why: impl Into<Refusal>) -> Rejection {
         Rejection { why: why.into(), try_again: TryAgain::Soon }
     }
 
-    /// The node that the request names has not been heard.
+    /// A rejection because the node that the request names has not been heard from.
     pub(super) fn until_it_runs(why: String) -> Rejection {
         Rejection { why: why.into(), try_again: TryAgain::WhenItRuns }
     }
 
-    /// The replicated state has refused the command. The automatic steps of an earlier change of the members overtake a request, too.
+    /// A rejection by the replicated state. A retry may help if a change of the members has overtaken the request,
+    /// which includes the automatic steps of an earlier change.
     pub(super) fn by_state(why: Refusal, seen: &Seen, cx: &Context) -> Rejection {
         let is_overtaken = seen.members_changed != cx.control.members_changed();
         if is_overtaken || cx.control.mastership().is_none() {
@@ -41,7 +42,7 @@ impl<T: Into<Refusal>> From<T> for Rejection {
     }
 }
 
-/// Only the refusals of changes of the members are told apart, so only these say whether to try again.
+/// Builds the reply. Only refusals of changes of the members are classified, so only these say whether to try again.
 pub(super) fn answer(request: &AdminRequest, done: Result<String, Rejection>) -> AdminReply {
     let changes_members = matches!(
         request.verb,

@@ -27,7 +27,7 @@ impl Clients {
         }
     }
 
-    /// True only for the first call.
+    /// Records that this process serves clients. Returns true only for the first call.
     pub fn serves_first(&mut self) -> bool {
         !std::mem::replace(&mut self.has_served, true)
     }
@@ -50,8 +50,8 @@ impl Clients {
         }
     }
 
-    /// The file is cut back to `point`, or replaced by one that shows `applied`. Clients that were shown more are
-    /// disconnected, and told why. This node serves clients again when everything that its file shows is committed.
+    /// Disconnects held clients that were shown more than `point`, after the file was cut back to it or replaced by one
+    /// that shows `applied`. This node serves clients again when everything that its file shows is committed.
     pub fn drop_shown(&mut self, point: Seq, applied: Seq, cx: &mut Context) {
         let shown = self.sessions.newest_shown();
         cx.acknowledged.on_cut(point);

@@ -16,17 +16,17 @@ use crate::replication::unanswered::OpenRequests;
 use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};
 
-/// The machine for this node's Durus clients: their sessions, and what these ask of the master.
+/// The handler for this node's Durus clients: their sessions, and the sessions' requests to the master.
 #[derive(Serialize, Deserialize)]
 pub struct Clients {
     sessions: Sessions,
-    /// This node serves clients. It does not before everything that its file shows is known to be committed; until then
-    /// they wait in `startup_queue`.
+    /// Whether this node serves clients. It starts once everything that its file shows is known to be committed; until
+    /// then clients wait in `startup_queue`.
     serving: bool,
     /// This process has served clients before.
     has_served: bool,
-    /// This node's mastership has ended, and its clients were shown more than is committed. They wait until it is known
-    /// what becomes of that.
+    /// This node's mastership has ended, and its clients were shown more than is committed. They wait until those
+    /// transactions are committed or cut off.
     held: bool,
     startup_queue: StartupQueue,
     requests: OpenRequests,
@@ -49,7 +49,7 @@ impl Clients {
 }
 
 impl Clients {
-    /// Shows everything up to `visible`, and tells the sessions what has changed. Proxies may still read the state `kept`.
+    /// Makes transactions up to `visible` visible, and informs the sessions. Proxies may still read as of `kept`.
     pub fn show(&mut self, visible: Seq, kept: Option<Seq>, cx: &mut Context) {
         let all = mutants::broken(Mutant::VisibleBeforeCommit);
         let visible = if all { cx.file.tip().seq } else { visible };
@@ -72,14 +72,14 @@ impl Clients {
         if self.is_holding() { self.continue_if_committed(cx) } else { self.wake_sessions(cx) }
     }
 
-    /// The current file was cut back to `seq`.
+    /// Updates the sessions after the current file was cut back to `seq`.
     pub fn on_cut(&mut self, seq: Seq, cx: &mut Context) {
         self.sessions.truncated(seq);
         let applied = cx.file.shelf().indexed();
         self.drop_shown(seq, applied, cx);
     }
 
-    /// `generation` is current now, and lacks the objects in `removed`.
+    /// Tells the sessions that `generation` is current now, and that its pack has removed the objects in `removed`.
     pub fn on_removed(
         &mut self,
         generation: Generation,
@@ -95,7 +95,7 @@ impl Clients {
         }
     }
 
-    /// The current file has replaced one of generation `from`. After a restore, any object may have changed.
+    /// Updates the sessions after a flip from generation `from`. After a restore, any object may have changed.
     pub fn on_flipped(&mut self, from: Generation, cx: &mut Context) {
         if cx.file.shelf().is_restored() && !mutants::broken(Mutant::RestoreNotTold) {
             self.sessions.jumped(self.sessions.newest_shown());
@@ -112,12 +112,12 @@ impl Clients {
         self.serving && self.sessions.has_queued_work()
     }
 
-    /// The current file was replaced by one with another history, which ends at `end`.
+    /// Tells the sessions that the current file was replaced by a file with another history, which ends at `end`.
     pub fn on_jumped(&mut self, end: Seq) {
         self.sessions.jumped(end);
     }
 
-    /// Whether the file shows nothing that this node's clients may not see.
+    /// Whether this node serves clients, which requires that the file shows nothing that they may not see.
     pub fn is_serving(&self) -> bool {
         self.serving
     }
@@ -136,7 +136,7 @@ impl Clients {
             .min()
     }
 
-    /// The same for the requests to the master.
+    /// When the next request to the master is due, in microseconds of the monotonic clock.
     pub fn requests_due_us(&self) -> Option<u64> {
         self.requests.deadline_us()
     }

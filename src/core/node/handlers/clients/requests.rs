@@ -134,7 +134,7 @@ impl Clients {
         self.on_session_actions(actions, cx);
     }
 
-    /// Passes on what the sessions want: output to the shell, and requests to the list of open ones.
+    /// Carries out the sessions' actions: output goes to the shell, and requests go to the list of open requests.
     pub fn on_session_actions(&mut self, actions: Vec<SessionAction>, cx: &mut Context) {
         for action in actions {
             match Action::for_client(action) {
@@ -185,7 +185,7 @@ impl Clients {
         cx.send(master, Kind::Register(register));
     }
 
-    /// The master knows the oids of this node's sessions, and takes requests from now on. Some oids may be revoked.
+    /// Handles the master's reply to a registration, which may revoke oids. The master takes requests from now on.
     pub fn on_register_reply(
         &mut self,
         _from: NodeId,
@@ -204,7 +204,7 @@ impl Clients {
         Ok(())
     }
 
-    /// The master of this epoch does not know this node's sessions.
+    /// Registers again, because the master of this epoch does not know this node's sessions.
     pub fn on_not_registered(&mut self, epoch: Epoch) {
         if self.requests.is_registered(epoch) {
             self.requests.register_again();
@@ -222,7 +222,7 @@ impl Clients {
         }
     }
 
-    /// An epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
+    /// Called when an epoch start was applied. Commits of earlier epochs that were not found may be sent again now.
     pub fn on_epoch_applied(&mut self) {
         self.requests.wake();
     }
@@ -306,7 +306,7 @@ impl Clients {
         });
     }
 
-    /// Continues sessions that have waited for what this node shows now.
+    /// Continues sessions that have waited for transactions that are now visible on this node.
     pub fn wake_sessions(&mut self, cx: &mut Context) {
         self.with_view(cx, |sessions, now, view, actions| sessions.wake(now, view, actions));
     }
@@ -320,7 +320,7 @@ impl Clients {
         }
     }
 
-    /// Objects that the session needs were read from the disk.
+    /// Continues a session after the objects that it needs were read from the disk.
     pub fn on_prefetched(&mut self, conn: ConnId, read: Prefetched, cx: &mut Context) {
         if !self.serving {
             let mut actions = Vec::new();
@@ -333,7 +333,7 @@ impl Clients {
         });
     }
 
-    /// This node's file has grown.
+    /// Continues the sessions that waited for this node's file to grow.
     pub fn wake_file(&mut self, cx: &mut Context) {
         self.with_view(cx, |sessions, now, view, actions| sessions.wake_file(now, view, actions));
     }
@@ -376,7 +376,7 @@ impl Clients {
         }
     }
 
-    /// The master has answered a request. Late and implausible answers are ignored, and the request is repeated.
+    /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
     pub fn on_client_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
         let Reply { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot

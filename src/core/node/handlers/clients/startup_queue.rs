@@ -21,7 +21,7 @@ pub struct StartupQueue {
 }
 
 impl StartupQueue {
-    /// `awaited`: bytes that the client may send in addition to the limit for buffered input.
+    /// Queues an input. `awaited`: bytes that the client may send in addition to the limit for buffered input.
     pub fn put(
         &mut self,
         input: Input,

@@ -1,4 +1,4 @@
-//! Tells administrators what this node's clients do (`durus::activity`).
+//! Reports the activity of this node's clients to administrators, for `ctl top` (`durus::activity`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use crate::types::{LinkId, Now};
 
 /// Greatest number of requests that wait for one count.
 const ASKERS_MAX: usize = 16;
-/// No more objects are read for their classes after this many bytes.
+/// Greatest number of record bytes that are read to find the classes of the listed objects.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// A count in progress.
@@ -27,7 +27,7 @@ pub(super) struct ActivityCount {
     for_ms: u32,
     /// The shell's number and the id of each request.
     askers: Vec<(u64, u64)>,
-    /// Each proxy is listed like one client. With the number of its own clients.
+    /// The row of each proxy, which is listed like one client, and the number of the proxy's own clients.
     proxies: BTreeMap<LinkId, (TopClient, u64)>,
 }
 
@@ -57,27 +57,28 @@ impl Clients {
         self.counting.is_some()
     }
 
-    /// The clients of a proxy that follows this node count like its own.
+    /// Adds the activity in a proxy's ping: the clients of a proxy that follows this node count like the node's own.
     pub fn count_proxy(&mut self, link: LinkId, name: &str, ping: &Ping, cx: &Context) {
         if let Some(measured) = &ping.measured {
             self.sessions.add_latencies(&measured.commits, cx.now);
             milestones::reach(Milestone::Proxied(Box::new(measured.clone())));
         }
-        let (Some(counting), Some(it)) = (&mut self.counting, &ping.counted) else { return };
+        let (Some(counting), Some(counted)) = (&mut self.counting, &ping.counted) else { return };
         let (row, clients) = counting.proxies.entry(link).or_default();
         *clients = ping.clients.min(u32::MAX.into());
         row.from = Some(format!("proxy {name}"));
         row.counts += Counts {
-            commits: it.commits.into(),
-            conflicts: it.conflicts.into(),
-            loads: it.loads.into(),
+            commits: counted.commits.into(),
+            conflicts: counted.conflicts.into(),
+            loads: counted.loads.into(),
         };
-        row.written_bytes = row.written_bytes.saturating_add(it.written_bytes);
-        self.sessions.add_to_count(&it.objects);
+        row.written_bytes = row.written_bytes.saturating_add(counted.written_bytes);
+        self.sessions.add_to_count(&counted.objects);
     }
 
     pub(super) fn poll_top(&mut self, cx: &mut Context) {
-        let is_over = |it: &mut ActivityCount| cx.now.since_ms(it.since) >= u64::from(it.for_ms);
+        let is_over =
+            |count: &mut ActivityCount| cx.now.since_ms(count.since) >= u64::from(count.for_ms);
         let Some(ActivityCount { since, askers, proxies, .. }) = self.counting.take_if(is_over)
         else {
             return;
@@ -90,15 +91,19 @@ impl Clients {
             objects: objects(&activity, cx),
             ..NodeTop::default()
         };
-        for (conn, it) in activity.clients {
-            let counts = Counts { commits: it.commits, conflicts: it.conflicts, loads: it.loads };
+        for (conn, client) in activity.clients {
+            let counts = Counts {
+                commits: client.commits,
+                conflicts: client.conflicts,
+                loads: client.loads,
+            };
             top.total += counts;
             // The shell knows the address.
             top.clients.push(TopClient {
                 connection: conn.0,
                 from: None,
                 counts,
-                written_bytes: it.written_bytes,
+                written_bytes: client.written_bytes,
             });
         }
         for (row, clients) in proxies.into_values() {
@@ -118,7 +123,7 @@ impl Clients {
         self.sessions.recent_outcomes(cx.now)
     }
 
-    /// For this node's report.
+    /// The recent mean latency of commits, for this node's report.
     pub fn commit_latency(&self, cx: &Context) -> Option<CommitLatency> {
         let (mean_us, at) = self.sessions.commit_latency_us(cx.now)?;
         cx.setup

@@ -1,11 +1,11 @@
 //! Finds out how far this node's file must be committed to have every commit that was acknowledged before a request.
 //!
-//! The master answers that as it answers a client's sync: after a majority has confirmed its mastership. But it tells
+//! The master answers that like a client's sync: after a majority has confirmed its mastership. But it reports to
 //! other nodes only what is committed, and with durability `local` it has acknowledged more to its own clients. This
 //! node may not have applied that setting yet. So it always asks first where the master's file ends, and waits until
 //! that much is committed, too. The sync that follows proves that the end was reported by the epoch's open master.
 //!
-//! What a master has acknowledged alone can be lost with its epoch. So in each new epoch all of this begins again.
+//! Commits that only the master has can be lost with its epoch. So in each new epoch the confirmation begins again.
 
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
@@ -19,13 +19,13 @@ use crate::replication::requests::{Reply, Request};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};
 
-/// The numbers of sessions' requests and of fetches count from 1, and never have this bit.
+/// Marks the ids of confirmations. The numbers of sessions' requests and fetches count from 1, and never have this bit.
 const OWN_ID: u64 = 1 << 63;
 
-/// The questions to one master, for one request.
+/// The probe and the sync that are sent to one master for one request.
 #[derive(Serialize, Deserialize)]
 pub struct Confirmation {
-    /// Of the probe and of the sync.
+    /// The id of both the probe and the sync.
     id: u64,
     epoch: Epoch,
     master: NodeId,
@@ -33,7 +33,7 @@ pub struct Confirmation {
     asked: Retry,
 }
 
-/// `len` is the length of the master's file in bytes.
+/// The progress of a confirmation. `len` is the length of the master's file in bytes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 enum Stage {
     Probing,
@@ -51,7 +51,7 @@ impl Confirmation {
     pub fn new(number: u64, (epoch, master): (Epoch, NodeId), cx: &Context) -> Confirmation {
         // The answer to a probe does not name the process that has asked, so its id must differ between processes.
         let id = cx.setup.boot.0.wrapping_add(number) | OWN_ID;
-        // The master's answer to its own node covers what it has acknowledged alone.
+        // The master's answer to its own node also covers the acknowledged commits that only the master has.
         let stage = if master == cx.setup.id { Stage::Syncing { len: 0 } } else { Stage::Probing };
         Confirmation { id, epoch, master, stage, asked: Retry::default() }
     }
@@ -60,7 +60,7 @@ impl Confirmation {
         self.epoch == epoch
     }
 
-    /// Sends the open question if it is due. Returns whether this node's file has all that the master has named.
+    /// Sends the pending probe or sync if it is due. Returns whether this node's file has all that the master named.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let (id, epoch) = (self.id, self.epoch);
         match self.stage {

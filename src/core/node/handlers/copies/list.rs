@@ -8,7 +8,7 @@ use crate::control::GenerationRecord;
 use crate::node::state::{Context, Extent, ServedFile};
 use crate::replication::wire;
 
-/// `Extent::Committed` says that a majority has confirmed the end of the newest file.
+/// Builds the list of files. `Extent::Committed` means that a majority has confirmed the end of the newest file.
 pub fn reply(id: u64, given: &[ServedFile], extent: Extent, cx: &Context) -> AdminReply {
     AdminReply {
         files: given.iter().map(|file| offered(file, extent, cx)).collect(),

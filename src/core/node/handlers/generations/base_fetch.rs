@@ -86,9 +86,9 @@ struct BlockDownload {
 /// What stays known after the end of a fetch.
 #[derive(Default, Serialize, Deserialize)]
 pub struct FetchHistory {
-    /// The last base, and its peers. Some are not asked for a while.
+    /// The hash of the last fetched base, and its sources. Some of them are not asked for a while.
     sources: Option<(Chain, Sources)>,
-    /// No peer has the base of this generation any more.
+    /// The generation whose base no peer has any more.
     given_up: Option<Generation>,
     /// This process has written to an unfinished base.
     begun: bool,
@@ -110,7 +110,7 @@ fn generation_of(partial: &str) -> Generation {
 
 /// Removes unfinished bases, except the wanted one, and those of generations that this node does not know yet.
 fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
-    let Some(current) = cx.control.generation().map(|it| it.number) else { return };
+    let Some(current) = cx.control.generation().map(|record| record.number) else { return };
     let names = cx.setup.disk.list().unwrap_or_default();
     let of_no_use = |name: &String| {
         name.starts_with(PARTIAL) && Some(name.as_str()) != wanted && generation_of(name) <= current
@@ -134,7 +134,9 @@ impl Generations {
         let me = cx.setup.id;
         let mut sources = match self.past_fetches.sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
-            _ => Sources::new(cx.control.data_members().map(|it| it.id).filter(|id| *id != me)),
+            _ => Sources::new(
+                cx.control.data_members().map(|member| member.id).filter(|id| *id != me),
+            ),
         };
         sources.begin_again();
         let id = cx.jobs.next_job();
@@ -157,7 +159,7 @@ impl Generations {
         cx.control.generations().rev().find(is_begun).cloned()
     }
 
-    /// This node has the current generation, and needs no unfinished base.
+    /// Removes unfinished bases, once. Called when this node has the current generation and needs none of them.
     pub fn tidy_partials(&mut self, cx: &mut Context) {
         if !std::mem::replace(&mut self.past_fetches.tidied, true) {
             remove_partials(None, cx);
@@ -216,7 +218,7 @@ impl Generations {
         self.rebase = Some(Rebase::Failed { why, at: cx.now });
     }
 
-    /// A connection was opened or lost. Questions on the old one may be lost.
+    /// Handles an opened or lost connection to a peer. Requests on the old connection may be lost.
     pub fn fetch_connection(&mut self, peer: NodeId, up: bool) {
         let Some(fetch) = &mut self.base_fetch else { return };
         fetch.sources.on_connection(peer, up);
@@ -313,14 +315,14 @@ impl Generations {
         }
     }
 
-    /// Ends the fetch. The fetched blocks are kept, and what is known of the peers.
+    /// Ends the fetch, but keeps the fetched blocks and what is known about the peers.
     fn stop_fetching(&mut self) -> Option<GenerationRecord> {
         let fetch = self.base_fetch.take()?;
         self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
         Some(fetch.record)
     }
 
-    // ---- what is there already ----
+    // ---- blocks that are already on the disk ----
 
     /// Whether the job compares an unfinished base with its list.
     pub fn is_fetch_job(&self, job: u64) -> bool {
@@ -347,7 +349,7 @@ impl Generations {
         }
     }
 
-    /// The disk has created the empty file for the base.
+    /// Continues the fetch after the disk has created the empty file for the base.
     pub fn on_base_file(&mut self, id: u64, done: TaskDone, cx: &mut Context) {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
@@ -429,12 +431,12 @@ impl Generations {
         }
     }
 
-    /// The number in the questions of the present fetch, which the answers repeat.
+    /// The id in the requests of the present fetch, which the replies repeat.
     pub fn fetch_id(&self) -> Option<u64> {
         self.base_fetch.as_ref().map(|fetch| fetch.id)
     }
 
-    /// A peer has said whether it has the base.
+    /// Handles a peer's reply about whether it has the base.
     pub fn on_source_found(&mut self, from: NodeId, reply: &pb::ProbeReply, cx: &mut Context) {
         let now = cx.now;
         if let Some(fetch) = &mut self.base_fetch {
@@ -443,7 +445,7 @@ impl Generations {
         }
     }
 
-    /// A peer has sent a block, or no data if it does not have the block.
+    /// Handles a block from a peer. `data` is empty if the peer does not have the block.
     pub fn on_block(&mut self, from: NodeId, offset: u64, data: Bytes, cx: &mut Context) {
         let now = cx.now;
         let len = data.len() as u64;
@@ -488,7 +490,7 @@ impl Generations {
         self.poll_fetch(cx);
     }
 
-    /// The complete base is durable. Before it counts, it is read back and verified like any file.
+    /// Ends the fetch once the complete base is durable. Before it counts, it is read back and verified like any file.
     fn on_base_whole(&mut self, cx: &mut Context) {
         let Some(BaseFetch { stage: BaseFetchStage::Fetching(fetching), .. }) = &self.base_fetch
         else {
@@ -501,8 +503,8 @@ impl Generations {
         self.rebase = Some(Rebase::Making { base, record });
     }
 
-    /// All blocks agree with the list, but together they are not the base. If the list was a peer's own, that peer is
-    /// at fault.
+    /// Handles a fetched base whose blocks match the list, but whose hash is wrong. If the list was a peer's own, that
+    /// peer is at fault.
     pub fn on_base_wrong(&mut self, record: &GenerationRecord, lister: NodeId, cx: &mut Context) {
         if record.block_root.is_some() {
             return;
@@ -518,7 +520,7 @@ impl Generations {
 }
 
 impl Generations {
-    /// A peer has sent a part of the list, or has said that it cannot.
+    /// Handles a part of the block list from a peer, or its reply that it cannot send the list.
     pub fn on_block_list(
         &mut self,
         from: NodeId,

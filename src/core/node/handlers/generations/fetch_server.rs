@@ -1,8 +1,8 @@
-//! Sends other nodes what they lack: the common point, transactions, and the blocks of a base with their list.
+//! Sends other nodes what they are missing: the common point, transactions, and the blocks of a base with their list.
 //!
 //! Jobs read the blocks of a base, a few at a time. So a node that fetches a base takes a share of this node's disk,
-//! but does not delay its commits otherwise. The list of a base's blocks is known from its build, or a job makes it
-//! when a node asks for it first. It is kept in memory, and needs 20 bytes per MiB.
+//! but does not delay its commits otherwise. The list of a base's blocks is known from its build, or a job computes it
+//! when a node first asks for it. The list is kept in memory, and needs 20 bytes per MiB.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::replication::{points, wire};
 use crate::shelf::Shelf;
 use crate::types::{Generation, NodeId, Seq, Tip};
 
-/// Number of reads for other nodes that run at once, and of those that wait. A node has only a few questions open at a
-/// time. Further ones are dropped, and the node repeats them.
+/// Number of reads for other nodes that run at once, and of those that wait. A node has only a few requests open at a
+/// time. Further requests are dropped, and the node repeats them.
 const READS_MAX: usize = 2;
 const WAITING_MAX: usize = 64;
 /// Number of hashes in one message: 160 KiB.
@@ -58,7 +58,8 @@ fn listing(job: u64, cx: &Context) -> Option<Generation> {
 fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
     let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
     let record = cx.control.generation_record(generation);
-    let agreed = record.filter(|it| it.base_hash == base).and_then(|it| it.block_root);
+    let agreed =
+        record.filter(|record| record.base_hash == base).and_then(|record| record.block_root);
     if agreed.is_some_and(|agreed| agreed != blocks.root()) {
         cx.file.put_list(generation, base, BlockListState::Damaged(blocks));
         slog::error!(cx.log, "this node's own base is not what was agreed: it is repaired from the other nodes";
@@ -71,8 +72,8 @@ fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
 }
 
 impl Generations {
-    /// A peer asks whether this node has a file, and where it differs. If the file is an older one, it is opened for
-    /// the next attempt.
+    /// Answers a peer's probe: whether this node has a file, and where it differs. If the file is of an older
+    /// generation, it is opened for the peer's next attempt.
     pub fn on_probe(&mut self, from: NodeId, probe: pb::Probe, cx: &mut Context) -> HandlerResult {
         let mut reply = pb::ProbeReply { id: probe.id, ..pb::ProbeReply::default() };
         let shown = wire::tips("points", &probe.points)?;
@@ -83,7 +84,7 @@ impl Generations {
                 reply.has_file = true;
                 reply.r#match = found.map(|found| wire::put_tip(&found.point));
                 let differs = found.and_then(|found| found.newer_mismatch);
-                // After the end of this file there is no other history: the asking node has more of the same.
+                // A point beyond the end of this file is no mismatch: the asking node only has more of the same history.
                 let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
                 reply.newer_mismatch = differs.as_ref().map(wire::put_tip);
                 reply.next = match found {
@@ -102,7 +103,7 @@ impl Generations {
         Ok(())
     }
 
-    /// A peer asks for bytes of a file. A job reads those of a base; later ones are sent at once.
+    /// Answers a peer's request for bytes of a file. A job reads bytes of the base; bytes after it are sent at once.
     pub fn on_fetch(&mut self, from: NodeId, fetch: pb::Fetch, cx: &mut Context) -> HandlerResult {
         let len = u64::from(fetch.len.min(FETCH_BYTES_MAX));
         let durable = cx.file.durable().offset;
@@ -146,8 +147,8 @@ impl Generations {
         }
     }
 
-    /// A peer asks for the block hashes of a base. If they are not known yet, a job computes them, and the peer asks
-    /// again.
+    /// Answers a peer's request for the block hashes of a base. If they are not known yet, a job computes them, and the
+    /// peer asks again.
     pub fn on_block_list_request(
         &mut self,
         from: NodeId,
@@ -224,7 +225,7 @@ impl Generations {
                 cx.file.durable().offset
             }
             Extent::Committed => {
-                // A copy goes on while this node is on its way to a newer generation.
+                // A copy continues while this node is on its way to a newer generation.
                 let record = cx.control.generation_record(cx.file.generation());
                 if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {
                     let name = &cx.setup.me.name;

@@ -1,4 +1,4 @@
-//! Packs, and the ways in which a node that is behind reaches the current generation. Each has a file of its own.
+//! Packs, and the ways in which a node that is behind reaches the current generation. Each way has its own module.
 
 pub mod base_fetch;
 pub mod fetch_server;
@@ -36,7 +36,7 @@ pub fn building_name(job: u64) -> String {
     format!("{BUILDING}-{job}.durus")
 }
 
-/// Nothing waits for this job any more. If it has built a base, the file is removed.
+/// Drops the result of a job that nothing waits for any more. If the job has built a base, the file is removed.
 pub fn discard(done: JobDone, cx: &mut Context) {
     if let Ok(JobOutcome::Built(_)) = done.result {
         local_file::remove(vec![building_name(done.job)], cx);
@@ -76,8 +76,9 @@ pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) 
     let base = wire::chain("base hash", base_hash).ok()?;
     let exact = file_name(generation, base);
     let named = |wanted: &str| names.iter().find(|name| *name == wanted);
-    let first =
-        || named(FIRST).or_else(|| names.iter().find(|it| generation_of(it) == Some(generation)));
+    let first = || {
+        named(FIRST).or_else(|| names.iter().find(|name| generation_of(name) == Some(generation)))
+    };
     let found = named(&exact).or_else(|| if generation == Generation(1) { first() } else { None });
     found.cloned()
 }
@@ -96,9 +97,9 @@ pub struct Generations {
     rebase_stats: RebaseStats,
     /// How the last rebase was done, for the status.
     last_rebase: Option<String>,
-    /// No peer had the transactions that this node lacks to reach the cut of that generation.
+    /// No peer had the transactions that this node needs to reach the cut of this generation.
     tail_failed_for: Option<Generation>,
-    /// This node has tried to build the base of this restore. If that fails, it fetches it.
+    /// The restore generation whose base this node has tried to build. If the build fails, the base is fetched.
     restore_tried: Option<Generation>,
     /// The job that opens an older file for other nodes, and the file's generation and name.
     opening_old: Option<(u64, Generation, String)>,
@@ -111,7 +112,7 @@ pub struct Generations {
 }
 
 impl Generations {
-    /// Whether this node is moving to another generation, or fetching what its file lacks.
+    /// Whether this node is moving to another generation, or fetching transactions that are missing from its file.
     pub fn is_moving(&self) -> bool {
         self.rebase.is_some() || self.tail_fetch.is_some()
     }
@@ -124,7 +125,7 @@ impl Generations {
         self.tail_fetch.is_some()
     }
 
-    /// Takes the next generation's file if it is complete and its generation was elected. It must become the current one.
+    /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
     pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGeneration> {
         let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
         let next = is_time.then(|| cx.file.take_next())??;
@@ -171,7 +172,7 @@ impl Generations {
         self.on_rebase_progress(job, permille, cx);
     }
 
-    /// The current file was cut back. The file that followed it may be gone.
+    /// The current file was truncated. The next generation's file, which followed it, may be gone.
     pub fn on_cut(&mut self, cx: &Context) {
         if cx.file.next().is_none() {
             self.pack.next_gone();

@@ -1,4 +1,4 @@
-//! A new base on its way to an open file. Packs and rebases use the same steps:
+//! The steps that turn a new base into an open file. Packs and rebases use the same steps:
 //!
 //! * A job builds the base from this node's own file. When it is known to be the agreed one, the disk gives it its
 //!   final name. Then another job reads it back and opens it.
@@ -23,19 +23,19 @@ use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
-/// How far the base has come. `Built` waits until this is known to be the agreed base. The other steps wait for a job or
-/// for the disk.
+/// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
+/// wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
 pub enum NewBase {
     Building {
         job: u64,
     },
-    /// It is complete, and still has the name of its job.
+    /// The base is complete, and still has the temporary name of its job.
     Built {
         file: String,
         built: Built,
     },
-    /// The disk gives it its final name. `removed`: the objects that it does not have any more.
+    /// The disk is renaming the base to its final name. `removed`: the objects that the base no longer contains.
     Naming {
         task: u64,
         name: String,
@@ -52,7 +52,7 @@ pub enum NewBase {
         blocks: Arc<Blocks>,
         lister: NodeId,
     },
-    /// The disk gives a fetched base its final name.
+    /// The disk is renaming a fetched base to its final name.
     NamingFetched {
         task: u64,
         shelf: Box<Shelf>,
@@ -62,7 +62,7 @@ pub enum NewBase {
 /// What has become of a base after a job or a disk task.
 pub enum BaseProgress {
     Pending(NewBase),
-    /// It is open under its final name. `removed` is None if it was fetched.
+    /// The base is open under its final name. `removed` is None if the base was fetched.
     Open {
         shelf: Box<Shelf>,
         removed: Option<RoaringTreemap>,
@@ -77,7 +77,7 @@ pub enum BaseProgress {
 }
 
 impl NewBase {
-    /// Starts to build `generation`, which a pack has sealed with P and F. It goes around damage that was examined.
+    /// Starts to build `generation`, which a pack has sealed with P and F. The build skips damage that was examined.
     pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();
@@ -115,7 +115,7 @@ impl NewBase {
         Some(NewBase::Building { job })
     }
 
-    /// All blocks of the base were fetched, and are durable.
+    /// Starts to verify a fetched base, all of whose blocks are durable.
     pub fn fetched(
         record: &GenerationRecord,
         blocks: Arc<Blocks>,
@@ -164,14 +164,14 @@ impl NewBase {
         }
     }
 
-    /// The base that was built is the agreed one.
+    /// Gives the built base its final name, now that it is known to be the agreed one.
     pub fn agreed(file: String, built: Built, generation: Generation, cx: &mut Context) -> NewBase {
         let (task, name) = give_name(file, generation, built.base_hash, built.blocks, cx);
         NewBase::Naming { task, name, removed: built.removed }
     }
 
-    /// The disk has renamed a file. It is recognised by the number of the task, not by its name: a slow disk may only
-    /// now have renamed an earlier file to the same name, and will remove that one next.
+    /// The disk has renamed a file. The rename is recognised by its task number, not by the name: a slow disk may only
+    /// now have renamed an earlier file to the same name, and will remove that file next.
     pub fn on_named(self, done: u64, cx: &mut Context) -> BaseProgress {
         match self {
             NewBase::Naming { task, name, removed } if task == done => {
@@ -214,7 +214,7 @@ impl NewBase {
     }
 }
 
-/// The name of this node's file that may have the state. Only a job finds out whether it does.
+/// The name of this node's file that may contain the state to restore. Only a job can find out whether it does.
 pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
     let generation = Generation(source.generation);
     if generation == cx.file.generation() {
@@ -224,7 +224,7 @@ pub fn source_file(source: &RestoreSource, cx: &Context) -> Option<String> {
     if source.generation == 0 {
         return names.into_iter().find(|name| *name == upload_name(source.upload));
     }
-    // An imported file has the name of the first generation, whichever it is.
+    // An imported file has the name of the first generation, whatever its generation is.
     let is_first = cx.control.generations().next().is_some_and(|first| first.number == generation);
     file_of_base(&names, generation, &source.base_hash)
         .or_else(|| names.into_iter().find(|name| is_first && name == FIRST))
@@ -242,7 +242,7 @@ pub enum BaseDefect {
 }
 
 impl BaseDefect {
-    /// The operation on the new file that has failed, if that is the cause. The node's other files are fine then.
+    /// The failed operation on the new file, if that is the cause of the defect. The node's other files are then fine.
     pub fn failed_output(&self) -> Option<(&str, &std::io::Error)> {
         match self {
             BaseDefect::Job(
@@ -253,7 +253,7 @@ impl BaseDefect {
         }
     }
 
-    /// For administrators, who do not know the names of temporary files.
+    /// Describes the defect for administrators, who do not know the names of temporary files.
     pub fn explained(&self) -> String {
         match self.failed_output() {
             Some((verb, source)) => {
@@ -264,7 +264,7 @@ impl BaseDefect {
     }
 }
 
-/// Returns the opened base, unless another one was elected.
+/// Returns the opened base, or an error if a different base was elected.
 fn verified(
     result: Result<JobOutcome, JobError>,
     elected: Option<&GenerationRecord>,

@@ -25,9 +25,9 @@ pub struct OldFiles {
     searched: Retry,
     /// Oldest first.
     files: Vec<RetainedFile>,
-    /// After the removal of a state from before a restore: the free space that is to be expected, and when it began.
+    /// After the removal of a pre-restore file: the expected free space in bytes, and when the removal began.
     freeing: Option<(u64, Now)>,
-    /// The newest generation that was removed in that way.
+    /// The newest pre-restore generation that was removed to free space.
     evicted: Generation,
 }
 
@@ -36,12 +36,12 @@ struct RetainedFile {
     name: String,
     generation: Generation,
     bytes: u64,
-    /// It is kept so that a restore can be taken back, and no member needs it.
+    /// The file is kept only so that a restore can be undone; no member needs it.
     is_releasable: bool,
 }
 
 impl OldFiles {
-    /// The next `poll_generations` searches the directory.
+    /// Makes the next `poll_generations` search the directory.
     pub fn search_soon(&mut self) {
         self.searched.reset();
     }
@@ -62,8 +62,8 @@ impl OldFiles {
         self.files.iter().filter(|file| file.is_releasable).map(|file| file.bytes).sum()
     }
 
-    /// Removes states from before restores, oldest first, if less than `needed` bytes are free. Returns whether that much
-    /// is about to be free. `is_all_or_nothing`: removes nothing if that would not be enough.
+    /// Removes pre-restore files, oldest first, if less than `needed` bytes are free. Returns whether that much space
+    /// is about to become free. With `is_all_or_nothing`, removes nothing if the removal would not free enough.
     pub fn make_space(&mut self, needed: u64, is_all_or_nothing: bool, cx: &mut Context) -> bool {
         let Some(free) = cx.file.free_bytes() else { return false };
         self.freeing.take_if(|(expected, since)| {
@@ -94,7 +94,7 @@ impl OldFiles {
         expected >= needed
     }
 
-    /// `gone` is no longer among the files.
+    /// Closes and deletes the files in `gone`, which the caller has already taken out of `files`.
     fn remove(&self, gone: Vec<RetainedFile>, cx: &mut Context) {
         let open: Vec<_> = gone.iter().map(|file| cx.file.take_old(file.generation)).collect();
         cx.free(open);
@@ -120,7 +120,7 @@ fn remove_leftovers(names: &mut Vec<String>, cx: &mut Context) {
 }
 
 impl Generations {
-    /// Searches the directory from time to time, and removes files that nothing keeps. Waits while this node rebases.
+    /// Searches the directory periodically, and removes files that need not be kept. Waits while this node rebases.
     pub fn poll_generations(&mut self, cx: &mut Context) {
         self.old_files.make_space(disk_space::for_commits(cx.file.tip().offset), false, cx);
         let due = self.old_files.searched.is_due(OLD_FILES_EVERY_MS, cx.now);
@@ -147,9 +147,11 @@ impl Generations {
     fn list_old(&mut self, names: &[String], cx: &mut Context) {
         let current = cx.file.generation();
         let before = std::mem::take(&mut self.old_files.files);
-        // An imported file has the name of the first generation, whichever it is.
+        // An imported file has the name of the first generation, whatever its generation is.
         for name in names.iter().filter(|name| *name != cx.file.shelf().name()) {
-            let Some(generation) = generation_of(name).filter(|it| *it < current) else { continue };
+            let Some(generation) = generation_of(name).filter(|number| *number < current) else {
+                continue;
+            };
             // An old file does not change any more.
             let known = before.iter().find(|file| file.name == *name);
             let measured = || cx.setup.disk.open(name).and_then(|file| file.len()).unwrap_or(0);
@@ -188,7 +190,11 @@ impl Generations {
         {
             members.push(OtherMember::archive(archive::newest_report(cx)));
         }
-        let since = cx.control.generations().map(|it| (it.number.0, it.since_wall_us)).collect();
+        let since = cx
+            .control
+            .generations()
+            .map(|record| (record.number.0, record.since_wall_us))
+            .collect();
         let rules = Rules {
             settings: &cx.settings,
             keep_generations: u64::from(cx.setup.keep_generations),

@@ -29,7 +29,7 @@ use crate::policy::disk_space::{self, SpaceShortage};
 use crate::replication::wire;
 use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
 
-/// The mark, on the master.
+/// The state of the mark, which only the master runs.
 #[derive(Default, Serialize, Deserialize)]
 enum MarkState {
     #[default]
@@ -52,7 +52,7 @@ enum MarkState {
     },
 }
 
-/// The build, on each node.
+/// The state of the build, which every node runs.
 #[derive(Default, Serialize, Deserialize)]
 enum BuildState {
     #[default]
@@ -80,8 +80,8 @@ impl BuildState {
 pub struct PackRun {
     /// The pack, and the generation that it makes.
     of: Option<(PackId, Generation)>,
-    /// The committed or acknowledged position when the pack began. The pack must include everything up to here, since
-    /// the client that asked for it has been told of that.
+    /// The committed or acknowledged position when the pack began. The pack must include everything up to this
+    /// position, since the client that requested the pack may have seen it.
     from: Seq,
     marking: MarkState,
     building: BuildState,
@@ -90,17 +90,17 @@ pub struct PackRun {
     may_build: bool,
     /// The pack whose seal has shown how much of the file is garbage.
     sealed: Option<PackId>,
-    /// On the master: when it last tried to cancel the pack, because a seal was agreed that it has not made.
+    /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
     foreign: Retry,
     /// The progress of the running job.
     progress: Progress,
     /// When the present activity began.
     began: Now,
-    /// On the master of a restore: what its seal says.
+    /// On the master of a restore: the value of `reuses_oids` for its seal.
     reuses_oids: bool,
     /// Why this node cannot build the base of the restore itself.
     lacks_source: Option<String>,
-    /// The base of the restore that it has begun to fetch instead.
+    /// The base of the restore that this node has begun to fetch instead of building it.
     fetching: Option<(Generation, Chain)>,
 }
 
@@ -109,7 +109,7 @@ impl PackRun {
         self.of.map(|(id, _)| id)
     }
 
-    /// The file that was built is the current one now.
+    /// Resets the build state, since the built file has become the current one.
     pub fn forget_building(&mut self) {
         self.building = BuildState::default();
     }
@@ -148,7 +148,7 @@ impl PackRun {
     }
 }
 
-/// Up to here a job can read the file: it is committed, and durable on this node.
+/// The newest transaction that a job may read: it is committed, and durable on this node.
 fn settled(cx: &Context) -> Seq {
     if mutants::broken(Mutant::UncommittedPacked) {
         cx.file.durable().seq
@@ -162,7 +162,7 @@ fn is_due(proposed: Retry, cx: &Context) -> bool {
 }
 
 impl Generations {
-    /// Lets the base of the pack make a step, if there is one, and acts on the result.
+    /// Applies `step` to the pack's new base, if there is one, and acts on the result.
     pub fn advance_pack(
         &mut self,
         step: impl FnOnce(NewBase, &mut Context) -> BaseProgress,
@@ -257,7 +257,8 @@ impl Generations {
         cx.heartbeat_soon();
     }
 
-    /// The damage is too new for this pack: in transactions that it needs whole, or found when the index had forgotten P.
+    /// Fails the build because the damage is too recent for this pack: it is in transactions that the pack needs whole,
+    /// or was found after the index had forgotten P.
     fn fail_for_damage(&mut self, cx: &mut Context) {
         let why = "its file is damaged, and no node can repair it: only a pack that begins later can get past that";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
@@ -284,8 +285,8 @@ impl Generations {
         }
     }
 
-    /// Another base than this node's is agreed. Drops the own base if it was outvoted, or if this node has already
-    /// continued with it. Otherwise it may still be agreed.
+    /// Handles an agreed base that differs from this node's. Drops this node's base if it was outvoted, or if the node
+    /// has already continued with it. Otherwise keeps it, since it may still become the agreed one.
     fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
         let goes_on = match &self.pack.building {
             BuildState::Making { base: NewBase::Building { .. }, .. } => true,
@@ -359,7 +360,7 @@ impl Generations {
         Ok(())
     }
 
-    /// Does the next step of the pack, if there is one. `master`: this node's mastership.
+    /// Does the next step of the pack in progress, if any. `master`: this node's mastership.
     pub fn poll_pack(&mut self, master: Option<MastershipInfo>, cx: &mut Context) {
         let Some(pack) = cx.control.pack().cloned() else { return };
         if self.pack.id() != Some(pack.id) || members::is_witness(cx) {
@@ -391,7 +392,7 @@ impl Generations {
                     && !local_file::is_damage_open(cx)
                     && !self.old_files.make_space(needed, true, cx)
             }
-            // The other nodes may have agreed on it by now.
+            // The other nodes may have agreed on this base by now.
             BuildState::Making { base: NewBase::Built { .. }, .. } => true,
             BuildState::Following { proposed, .. } => is_due(*proposed, cx),
             _ => false,

@@ -3,7 +3,7 @@
 //! The node uses the cheapest method that works. If its file reaches the cut, it builds the next generation's base
 //! itself, and receives no file data. Otherwise it first fetches the missing transactions of its own generation up to
 //! the cut, and then builds. If that is impossible, it fetches the base (`base_fetch`). In any case its own
-//! transactions after the cut are re-chained onto the new base, so that an acknowledged position is never given up. The
+//! transactions after the cut are re-chained onto the new base, so that no acknowledged position is discarded. The
 //! old file does not change until the new one is complete and durable. Bases are built for one generation after the
 //! other.
 
@@ -53,8 +53,8 @@ fn descends(ours: Generation, cx: &Context) -> bool {
     cx.control.generation_record(ours).is_none_or(|record| record.base_hash == cx.file.base_hash())
 }
 
-/// Whether the cluster has begun with an older generation than this node's, by `ctl rescue`. Generations never go back otherwise.
-/// This is certain if this node knows the epoch of the open master.
+/// Whether `ctl rescue` has restarted the cluster from a generation older than this node's; nothing else makes
+/// generations go back. This is certain only if this node knows the epoch of the open master.
 fn is_past_rescue(cx: &Context) -> bool {
     let master = cx.control.master().and_then(|(id, _)| cx.peers.health().beat(id));
     let is_present = |beat: &Beat| beat.open && beat.promised == cx.control.epoch().0;
@@ -95,7 +95,7 @@ impl Generations {
             self.rebase = None;
         } else if local_file::nobody_repairs(cx) && cx.now.since_ms(since) >= REBASE_AGAIN_MS {
             let current = cx.control.generation().cloned();
-            if let Some(current) = current.filter(|it| it.number > cx.file.generation()) {
+            if let Some(current) = current.filter(|record| record.number > cx.file.generation()) {
                 self.fetch_base(current, cx);
             }
         }
@@ -120,7 +120,7 @@ impl Generations {
         }
     }
 
-    // ---- a base is there ----
+    // ---- rebasing onto a base ----
 
     pub fn is_rebase_job(&self, job: u64) -> bool {
         matches!(&self.rebase, Some(Rebase::Making { base, .. }) if base.job() == Some(job))
@@ -139,7 +139,7 @@ impl Generations {
         self.rebase = Some(Rebase::Failed { why, at: cx.now });
     }
 
-    /// This node has reached `generation`. `built`: from its own file, and not by fetching the base.
+    /// Records that this node has reached `generation`. `built`: the base was built locally, not fetched.
     pub fn note_rebased(&mut self, generation: Generation, built: bool, cx: &mut Context) {
         let bytes = self.rebase_stats.finish(cx.now);
         let how = if built {
@@ -151,7 +151,7 @@ impl Generations {
         self.last_rebase = Some(how);
     }
 
-    // ---- older generations, for others ----
+    // ---- serving older generations to other nodes ----
 
     /// Opens the file of an older generation that is still on the disk, for a node that will ask again. Returns false
     /// if asking again is useless: there is no such file, it could not be opened at the last attempt, or it is open and
@@ -221,7 +221,7 @@ impl Generations {
             return;
         }
         if ours > current.number && !is_past_rescue(cx) {
-            // After a restart, this node has not applied all of the Raft log again.
+            // After a restart, this node has not yet reapplied the whole Raft log.
             return;
         }
         if local_file::next_is_elected(cx) {
@@ -230,7 +230,7 @@ impl Generations {
         self.drop_next(cx);
         let next = cx.control.generation_record(ours.next()).cloned();
         // After a rescue without a Raft log, it is not known at which transaction the pack marked.
-        let next = next.filter(|it| it.pack_seq.0 > 0 || cx.control.rescues().is_empty());
+        let next = next.filter(|record| record.pack_seq.0 > 0 || cx.control.rescues().is_empty());
         let can_build = ours < current.number && descends(ours, cx);
         match next.filter(|_| can_build && !mutants::broken(Mutant::NeedlessCopy)) {
             Some(record) => self.step_to(record, cx),
@@ -245,7 +245,7 @@ impl Generations {
         };
         if at_cut.is_some_and(|tip| tip.chain == record.cut_chain) {
             // Everything in the agreed generation is committed. A damaged block of it can only be repaired once this is
-            // known (simulator: rot, seed 48).
+            // known.
             cx.file.commit_to(record.cut_seq);
             cx.emit(Event::Committed);
             slog::info!(cx.log, "rebasing: building the generation from our own file"; "generation" => record.number.0);
@@ -272,7 +272,8 @@ impl Generations {
         cx.heartbeat_soon();
     }
 
-    /// None if a restore has made the generation, and this node cannot read the earlier state.
+    /// Starts to build the base of an elected generation. None if a restore has made the generation, and this node
+    /// cannot read the earlier state.
     fn build_elected(&mut self, record: &GenerationRecord, cx: &mut Context) -> Option<NewBase> {
         let Some(source) =
             cx.control.restore_of(record.number).and_then(|restore| restore.source.clone())
@@ -283,13 +284,13 @@ impl Generations {
         is_first_try.then(|| NewBase::restore(&source, record.number, record.cut_seq, cx))?
     }
 
-    /// Lets the base of the rebase make a step, if there is one, and acts on the result.
+    /// Applies `step` to the rebase's new base, if there is one, and acts on the result.
     pub fn advance_rebase(
         &mut self,
         step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> BaseProgress,
         cx: &mut Context,
     ) {
-        let making = self.rebase.take_if(|it| matches!(it, Rebase::Making { .. }));
+        let making = self.rebase.take_if(|rebase| matches!(rebase, Rebase::Making { .. }));
         let Some(Rebase::Making { base, record }) = making else { return };
         match step(base, &record, cx) {
             BaseProgress::Pending(NewBase::Built { file, built }) => {
@@ -343,8 +344,10 @@ impl Generations {
         if shares_cut {
             cx.file.commit_to(record.cut_seq);
             let lacking = cx.file.tip().offset - at_cut.map_or(0, |tip| tip.offset);
-            let elected =
-                cx.control.generation().is_some_and(|it| it.base_hash == record.base_hash);
+            let elected = cx
+                .control
+                .generation()
+                .is_some_and(|current| current.base_hash == record.base_hash);
             let at_once =
                 lacking <= local_file::at_once_bytes(cx) || mutants::broken(Mutant::TailLeftOut);
             if !at_once && elected && cx.file.next().is_none() {
@@ -369,7 +372,7 @@ impl Generations {
             // This node's data was never part of the cluster's history: its file is blank, or has another history
             // before the cut.
             let kept = cx.file.shelf().name().to_string();
-            // After a start it is not known what was committed, and so not how much is lost.
+            // After a start, the committed position is unknown, and so is the amount that is lost.
             if cx.file.committed() > cx.file.shelf().cut() {
                 local_file::note_lost(cx.file.committed(), &kept, cx);
             }
@@ -380,8 +383,8 @@ impl Generations {
 }
 
 impl Generations {
-    /// Continues with a generation that was elected before this node was ready. What cannot be read cannot be
-    /// re-chained either; then a normal rebase begins.
+    /// Continues to re-chain into a generation that was elected before this node was ready. If the current file cannot
+    /// be read, re-chaining makes no progress, and a normal rebase begins instead.
     pub fn poll_late_flip(&mut self, cx: &mut Context) {
         let before = cx.file.next_at();
         let is_due = local_file::follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us);

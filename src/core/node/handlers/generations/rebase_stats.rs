@@ -1,7 +1,7 @@
 //! Statistics of rebases: which method each one used, how many bytes were received for each method, and the progress of
 //! the present one.
 //!
-//! They are for people and their alarms. Nothing here decides anything.
+//! They serve only operators and their alerts. No decision depends on them.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use crate::types::{Generation, Now};
 /// The rate is measured over this time.
 const RATE_WINDOW_MS: u64 = 5000;
 const RATE_SAMPLE_MS: u64 = 250;
-/// In this order: a rebase that uses several methods counts as the last of them.
+/// The methods of a rebase. A rebase that uses several of them counts as the one that comes last in this list.
 const METHODS: [RebaseMethod; 3] = [RebaseMethod::Local, RebaseMethod::Tail, RebaseMethod::Base];
 
 /// Counts since this process started, and the rebase in progress. Arrays are in the order of `METHODS`.
@@ -67,7 +67,7 @@ impl RebaseRecord {
     }
 }
 
-/// The method's place in `METHODS`.
+/// The method's index in `METHODS`.
 fn place(method: RebaseMethod) -> usize {
     match method {
         RebaseMethod::NoMethod | RebaseMethod::Local => 0,
@@ -77,8 +77,8 @@ fn place(method: RebaseMethod) -> usize {
 }
 
 impl RebaseStats {
-    /// A rebase to this generation uses this method. If it also fetches transactions before it builds, it counts as a
-    /// tail fetch.
+    /// Records that the rebase to `generation` uses `method`. A rebase that fetches transactions before it builds
+    /// counts as a tail fetch.
     pub fn begin(&mut self, method: RebaseMethod, generation: Generation, now: Now) {
         match &mut self.run {
             Some(run) if run.generation == generation => {
@@ -118,29 +118,29 @@ impl RebaseStats {
         run.sample(now);
     }
 
-    /// File data was received.
+    /// Counts bytes of file data that were received.
     pub fn took(&mut self, bytes: u64) {
         let Some(run) = &mut self.run else { return };
         run.bytes += bytes;
         self.wire_bytes[place(run.method)] += bytes;
     }
 
-    /// So many bytes of an unfinished base were already on the disk, from an earlier process.
+    /// Counts bytes of an unfinished base that an earlier process had already left on the disk.
     pub fn reused(&mut self, bytes: u64) {
         self.reused_bytes += bytes;
     }
 
-    /// So many bytes from another node did not match their hash.
+    /// Counts bytes from another node that did not match their hash.
     pub fn refused(&mut self, bytes: u64) {
         self.refused_bytes += bytes;
     }
 
-    /// File data was sent to another node.
+    /// Counts bytes of file data that were sent to another node.
     pub fn gave(&mut self, bytes: u64) {
         self.given_bytes += bytes;
     }
 
-    /// The node has reached the new generation. Returns how many bytes it has received for that.
+    /// Records that the node has reached the new generation. Returns how many bytes the rebase has received.
     pub fn finish(&mut self, now: Now) -> u64 {
         let Some(run) = self.run.take() else { return 0 };
         self.finished[place(run.method)] += 1;
@@ -153,7 +153,7 @@ impl RebaseStats {
         self.run = None;
     }
 
-    /// For example ", 41 % at 85.0 MiB/s, 3 s left"; empty if nothing is known yet.
+    /// The progress as text, for example ", 41 % at 85.0 MiB/s, 3 s left"; empty if nothing is known yet.
     pub fn progress_text(&self, now: Now) -> String {
         let Some(run) = self.run.as_ref().filter(|run| run.total > 0) else {
             return String::new();

@@ -6,7 +6,7 @@
 //! appended to this node's file. An incomplete transaction is kept in `LocalFile::incoming`, even after the end of the
 //! fetch and of its epoch.
 //!
-//! Only one question is open at a time. It asks for about as much as the connection carries in a fraction of a second.
+//! Only one request is outstanding at a time. It asks for about what the connection carries in a fraction of a second.
 //! If a peer does not answer, the next one is asked. A peer that was restarted must first open the file of an older
 //! generation, and is asked again in the meantime.
 
@@ -27,7 +27,7 @@ use crate::replication::wire::{self, Position};
 use crate::shelf;
 use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
 
-/// A question asks for at least this many bytes. The first one asks for as many as the slowest permitted connection
+/// A request asks for at least this many bytes. The first one asks for as many as the slowest permitted connection
 /// carries in a second, so that a lost answer is noticed soon. The number is doubled after a quick answer, and halved
 /// after a slow one.
 const ASK_BYTES_MIN: u64 = 8 << 10;
@@ -54,10 +54,10 @@ enum TailFetchStage {
     Fetching {
         asked: Option<Now>,
     },
-    /// The disk is writing what was fetched. Then the next question follows.
+    /// The disk is writing what was fetched. Then the next request follows.
     Writing,
     /// The last answer was of no use, and the peer is asked again after `ms`. Until then all its answers are ignored.
-    /// If every repeated answer caused another question, their number would grow without limit.
+    /// If every repeated answer caused another request, the number of requests would grow without limit.
     Resting {
         since: Now,
         ms: u64,
@@ -85,7 +85,7 @@ pub struct TailFetch {
     took_ms: Option<u64>,
 }
 
-/// A question that was still open when its fetch ended. Its answer is useful.
+/// A request that was still outstanding when its fetch ended. Its answer is still useful.
 #[derive(Serialize, Deserialize)]
 pub struct LateProbe {
     id: u64,
@@ -94,7 +94,7 @@ pub struct LateProbe {
 }
 
 impl TailFetch {
-    /// How long to wait for an answer. If it is late, it still arrives before the answer to the next question.
+    /// How long to wait for an answer. A late answer still arrives before the answer to the next request.
     fn patience_ms(&self, rate_min: u64) -> u64 {
         let TailFetchStage::Fetching { .. } = self.stage else { return TAIL_FETCH_PATIENCE_MS };
         let expected_ms = self.took_ms.map_or(self.ask_bytes * 1000 / rate_min.max(1), |ms| 4 * ms);
@@ -111,7 +111,7 @@ impl TailFetch {
     }
 }
 
-/// Keeps the data of a late answer, if it still fits.
+/// Keeps the data of a late answer, if it still continues this node's file.
 fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
     let offset = reply.offset.checked_sub(next.prev.offset);
@@ -124,7 +124,7 @@ fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> Handler
 }
 
 impl Generations {
-    /// Begins a fetch, in place of any other. `source` is asked first.
+    /// Begins a tail fetch, replacing any that is in progress. `source` is asked first.
     pub fn start_tail_fetch(
         &mut self,
         goal: Goal,
@@ -151,8 +151,8 @@ impl Generations {
         cx.heartbeat_soon();
     }
 
-    /// The elected master lacks transactions up to the greatest reported position, and fetches them from the node that
-    /// has reported it.
+    /// On the elected master: fetches the missing transactions up to the greatest reported position, from the node that
+    /// has reported that position.
     pub fn fetch_floor(&mut self, floor: Position, holder: NodeId, cx: &mut Context) {
         if self.tail_fetch.is_none() {
             slog::info!(cx.log, "fetching what the election's greatest position has"; "from" => holder.0, "to" => %floor.tip);
@@ -167,8 +167,8 @@ impl Generations {
         self.poll_tail_fetch(cx);
     }
 
-    /// Ends the fetch of an elected master together with its election. The next election has a floor of its own, and
-    /// what only a lost disk had cannot be fetched from any node.
+    /// Ends an elected master's fetch when its election ends. The next election has its own floor, and transactions
+    /// that were only on a lost disk cannot be fetched from any node.
     pub fn drop_floor_fetch(&mut self) {
         let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, Goal::Floor(_)));
         if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
@@ -179,7 +179,7 @@ impl Generations {
         }
     }
 
-    /// Asks the next question if it is due. Ends the fetch when its goal is reached.
+    /// Sends the next request if it is due. Ends the fetch when its goal is reached.
     pub fn poll_tail_fetch(&mut self, cx: &mut Context) {
         if self.tail_fetch_is_done(cx) {
             self.tail_fetch = None;
@@ -256,7 +256,7 @@ impl Generations {
         cx.send(source, question);
     }
 
-    /// The source does not have what is needed, or does not answer.
+    /// Tries the next source, because the present one does not have what is needed or does not answer.
     fn next_source(&mut self, cx: &mut Context) {
         let me = cx.setup.id;
         let others: Vec<NodeId> =
@@ -264,7 +264,7 @@ impl Generations {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let Goal::Floor(_) = fetch.goal {
-            // Only this node is known to have the floor. If it is dead, the election ends by its own timeout.
+            // Only the source is known to have the floor. If it is dead, the election ends by its own timeout.
             fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
             return;
         }
@@ -348,7 +348,7 @@ impl Generations {
         self.take_fetched(Bytes::from(here), until, cx)
     }
 
-    /// The source has the transaction `next` after `point`, which is this node's tip.
+    /// Begins to fetch the source's transaction `next`, which follows `point`, this node's tip.
     fn fetch_after(
         &mut self,
         from: NodeId,
@@ -358,7 +358,7 @@ impl Generations {
     ) -> HandlerResult {
         let Some(fetch) = &mut self.tail_fetch else { return Ok(()) };
         let Some(next) = next.filter(|_| point == cx.file.tip()) else {
-            // The source's disk does not have it yet.
+            // The next transaction is not on the source's disk yet.
             self.next_source(cx);
             return Ok(());
         };

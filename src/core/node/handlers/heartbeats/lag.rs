@@ -1,4 +1,4 @@
-//! The oldest transaction that each other member lacks, and its time, for the lag in seconds.
+//! The oldest transaction that each other member is missing, and its time, from which the lag in seconds is computed.
 //!
 //! The time is read once for each position of a member. So it is still known when a pack has removed the transaction.
 

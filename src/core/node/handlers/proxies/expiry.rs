@@ -1,9 +1,9 @@
 //! Ends the enrollment of proxies that have died without leaving.
 //!
-//! Every node keeps the times, so that they do not begin again with each master. Safety does not depend on them: a proxy that was
-//! forgotten by mistake disconnects its clients.
+//! Every node tracks how long proxies have been silent, so that the count does not restart with each master. Safety
+//! does not depend on these times: a proxy that was forgotten by mistake disconnects its clients.
 //!
-//! A proxy that holds the oid of a missing root is forgotten much sooner: nobody else can use the database before.
+//! A proxy that holds the oid of a missing root is forgotten much sooner, since until then nobody can use the database.
 
 use std::collections::BTreeMap;
 
@@ -15,15 +15,15 @@ use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
 use crate::node::state::{Context, consensus, peers};
 use crate::types::{BootId, Now};
 
-/// A proxy is forgotten after this many checks in a row that have not found it. Checks are counted instead of time, so that it does
-/// not count while this node is suspended or has no master.
+/// A proxy is forgotten after this many consecutive checks have not found it. Counting checks instead of time leaves
+/// out periods in which this node is suspended or has no master.
 const CHECKS: u64 = 20;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Expiry {
     missed: BTreeMap<BootId, u64>,
     checked: Retry,
-    /// The proxy that blocks the root, and since when no node hears it.
+    /// The proxy that blocks the root, and since when no node has heard from it.
     blocker: Option<(BootId, Now)>,
 }
 
@@ -32,7 +32,7 @@ impl Expiry {
         self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
     }
 
-    /// `own`: the proxies that use this node.
+    /// Forgets the proxy that blocks the root if it stays silent. `own`: the proxies that use this node.
     pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
         let is_silent = |proxy: &BootId| {
             let others = cx.control.members().map(|member| member.id);
@@ -60,11 +60,14 @@ impl Expiry {
         }
     }
 
-    /// `own`: the proxies that use this node.
+    /// Counts one check; the master forgets proxies that have missed too many. `own`: the proxies that use this node.
     pub fn poll(&mut self, own: &[ProxyReport], cx: &mut Context) {
         let me = cx.setup.id;
-        let heard =
-            cx.control.members().map(|it| it.id).filter(|id| *id != me && peers::is_heard(*id, cx));
+        let heard = cx
+            .control
+            .members()
+            .map(|member| member.id)
+            .filter(|id| *id != me && peers::is_heard(*id, cx));
         let heard: Vec<_> = heard.collect();
         let master = peers::followed_master(cx).map(|(_, id)| id);
         let voters = cx.control.raft_voters();
@@ -72,7 +75,7 @@ impl Expiry {
         if master.is_none() || 2 * present <= voters.len() {
             return;
         }
-        let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |it| it + 1));
+        let missed = |(id, _)| (id, self.missed.get(&id).map_or(1, |count| count + 1));
         self.missed = cx.control.proxies().map(missed).collect();
         let beats = heard.iter().filter_map(|id| cx.peers.health().beat(*id));
         for proxy in beats.flat_map(|beat| &beat.report().proxies).chain(own) {

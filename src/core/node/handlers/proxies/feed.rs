@@ -21,9 +21,9 @@ use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
 
-/// Reads of the disk are numbered like clients' connections. Those for proxies begin here.
+/// Disk reads share their numbers with client connections. The numbers of reads for proxies begin at this value.
 pub const FIRST_READ: u64 = 1 << 63;
-/// A message ends with the transaction or record that reaches one of these.
+/// A message ends with the transaction or record that reaches one of these limits.
 const CHANGES_MAX: usize = 1024;
 const CHANGED_OIDS_MAX: usize = 64 << 10;
 const LOADED_BYTES_MAX: usize = 1 << 20;
@@ -41,7 +41,7 @@ pub fn newest(cx: &Context) -> Seq {
 #[derive(Serialize, Deserialize)]
 pub struct Flip {
     from: Generation,
-    /// In earlier states, the removed objects may still be reachable.
+    /// The transaction at the flip. In earlier states, the removed objects may still be reachable.
     at: Seq,
     removed: Bytes,
 }
@@ -62,15 +62,15 @@ pub struct Feed {
     seq: Seq,
     generation: Generation,
     oldest: Seq,
-    /// The next message is a gap with this `proved_from`.
+    /// If set, the next message is a gap with this value as `proved_from`.
     unproved: Option<Seq>,
-    /// The proxy has come without a chain, and gets one even if nothing changes.
+    /// The proxy has connected without a chain, and is sent one even if nothing changes.
     lacks_chain: bool,
     loads: VecDeque<pb::Load>,
     /// Loads that wait for the disk, with the number of the read.
     reading: Vec<(ConnId, pb::Load)>,
     pieces: Pieces,
-    /// Bytes of records that were sent, and that have arrived.
+    /// Bytes of records that were sent to the proxy, and bytes whose arrival the proxy has confirmed.
     sent_bytes: u64,
     arrived_bytes: u64,
 }
@@ -121,7 +121,7 @@ impl Feed {
         Ok(())
     }
 
-    /// What was read is in memory during this step only, so its load comes first.
+    /// A disk read has finished. Its data is in memory during this step only, so its load is answered first.
     pub fn on_read(&mut self, number: ConnId) {
         if let Some(at) = self.reading.iter().position(|(of, _)| *of == number) {
             self.loads.push_front(self.reading.swap_remove(at).1);
@@ -159,7 +159,7 @@ impl Feed {
         has_sent || !self.loads.is_empty()
     }
 
-    /// Returns whether one was due.
+    /// Sends the next piece of a long record. Returns whether a piece was due.
     fn send_piece(&mut self, cx: &mut Context) -> bool {
         let shelf = cx.file.shelf();
         match self.pieces.next(self.sent_bytes - self.arrived_bytes) {
@@ -193,7 +193,7 @@ impl Feed {
         true
     }
 
-    /// None if this node does not know what follows the proxy's position.
+    /// The next message with changes. None if this node does not know what follows the proxy's position.
     fn next(&mut self, flip: Option<&Flip>, cx: &Context) -> Option<pb::Feed> {
         let (mut feed, mut end) = (pb::Feed::default(), newest(cx));
         if self.generation < cx.file.generation() {

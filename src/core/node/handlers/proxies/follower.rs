@@ -1,7 +1,7 @@
 //! One proxy that follows this node: its admission, and its requests on their way to the master.
 //!
-//! A proxy that comes with a position is *admitted* when this node has judged the position (`proof`), and the master has judged its
-//! oids. Before that it gets no answer to its registration, so it sends no request, and it learns of no change.
+//! A proxy with a position is *admitted* when this node has verified the position (`proof`), and the master has checked
+//! its oids. Until then its registration is not answered, so it sends no request and learns of no change.
 
 use packmaster_proto::control::{ProxyReport, peer_message};
 use packmaster_proto::proxy::link_message::Kind;
@@ -26,7 +26,7 @@ pub struct Follower {
     clients: u64,
     /// Recent commits and conflicts.
     outcomes: (u64, u64),
-    /// The name in its certificate, and when that expires.
+    /// The name in the proxy's certificate, and when the certificate expires.
     certificate: (String, u64),
     feed: Feed,
     claim: Option<Claim>,
@@ -34,7 +34,7 @@ pub struct Follower {
     /// The master's answer, while the proof is pending.
     registered: Option<pb::RegisterReply>,
     is_admitted: bool,
-    /// Commits with an earlier base may have read what is lost.
+    /// Commits based on a transaction before this one may have read data that is lost.
     proved_from: Seq,
     knows_restores: bool,
 }
@@ -122,7 +122,7 @@ impl Follower {
         self.feed.on_read(number);
     }
 
-    /// For a node that serves. Returns whether more can be done at once.
+    /// Verifies the proxy's position and sends its feed, on a serving node. Returns whether more can be done at once.
     pub fn serve(
         &mut self,
         is_known: bool,
@@ -137,7 +137,7 @@ impl Follower {
         if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
             self.verify_position(claim, is_known, cx);
         }
-        // Loads need no master, as long as the position stays.
+        // Loads need no master, as long as the position does not change.
         let may_read = self.is_admitted || self.is_proved() && self.feed.is_at_end(cx);
         may_read && self.feed.serve(flip, reads, cx)
     }
@@ -218,7 +218,7 @@ impl Follower {
     }
 
     fn refusal(&self, ask: &RequestKind, cx: &Context) -> Option<String> {
-        // An earlier copy may be stored, so this is not a conflict.
+        // An earlier copy of the commit may have been stored, so this is not a conflict.
         if let RequestKind::Commit(commit) = ask
             && commit.base < self.proved_from
         {
@@ -234,7 +234,7 @@ impl Follower {
     }
 }
 
-/// A proxy has limits of its own, which may be higher.
+/// The key of this node's limit that a commit exceeds, if any. A proxy has its own limits, which may be higher.
 fn exceeded(ask: &RequestKind, limits: &Limits) -> Option<&'static str> {
     let RequestKind::Commit(commit) = ask else { return None };
     let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();

@@ -1,8 +1,8 @@
 //! The proxies that are connected to this node.
 //!
-//! Every proxy is told this node's state and the members, so that it can choose. For one that *follows* this node, `follower` passes
-//! requests on to the master and answers back, and `feed` sends changes and answers loads. Nothing here belongs to a session, and
-//! nothing is repeated: the proxy does that.
+//! Every proxy is sent this node's state and the members, so that it can choose a node. For a proxy that *follows* this
+//! node, `follower` forwards requests to the master and answers back, and `feed` sends changes and answers loads. The
+//! node keeps no sessions for a proxy and repeats no message: both are the proxy's job.
 
 mod expiry;
 mod feed;
@@ -31,12 +31,12 @@ use crate::replication::requests::{self, Reply};
 use crate::shelf::Prefetched;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
-/// Characters of the name that a proxy gives itself.
+/// Greatest number of characters in the name that a proxy gives itself.
 const NAME_MAX: usize = 64;
-/// So many proxies of other clusters are named in a report.
+/// A report names at most this many proxies of other clusters.
 const STRAYS_MAX: usize = 16;
 const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
-/// While a long message arrives, the proxy's questions wait behind it. So the node answers by itself this often.
+/// While a long message arrives, the proxy's pings wait behind it. So the node sends a pong unasked at this interval.
 const PONG_WHILE_READING_US: u64 = 20_000;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ pub struct Proxies {
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     polled: (NodeState, Seq, u64),
     due_us: u64,
-    /// Number of reads of the disk so far.
+    /// Number of disk reads so far.
     reads: u64,
     expiry: Expiry,
     /// The proxies that this process has seen with a position in its history (`proof`).
     known: BTreeSet<BootId>,
-    /// Those with data, as proxies are told.
+    /// The members that keep data, as they are reported to proxies.
     members: Vec<Member>,
     /// When `known` and `members` were last brought up to date.
     learned: Retry,
@@ -64,9 +64,9 @@ struct Link {
     pong_due_us: u64,
     follower: Option<Follower>,
     knows_members: bool,
-    /// The proxy follows this node, and leaves it after a short silence.
+    /// The proxy follows this node and would leave it after a short silence, so it gets pongs during long messages too.
     sends_busy: bool,
-    /// The proxy's name, if it is of another cluster and reaches no node of its own.
+    /// The proxy's name, if it belongs to another cluster and reaches no node of that cluster.
     stray: Option<String>,
 }
 
@@ -127,8 +127,10 @@ impl Proxies {
                 link.follower = Some(Follower::new(id, incarnation, name, &follow));
             }
             (Kind::Load(load), Some(follower)) => follower.on_load(load)?,
-            (Kind::Register(it), Some(follower)) => return follower.pass_register(it, cx),
-            (Kind::Request(it), Some(follower)) => return follower.pass_request(it, cx),
+            (Kind::Register(register), Some(follower)) => {
+                return follower.pass_register(register, cx);
+            }
+            (Kind::Request(request), Some(follower)) => return follower.pass_request(request, cx),
             _ => return bad("it has sent a message that no proxy sends here"),
         }
         if link.serve(state, &mut self.known, self.flip.as_ref(), &mut self.reads, cx) {
@@ -157,7 +159,7 @@ impl Proxies {
         Ok(())
     }
 
-    /// Its newest incarnation. This node may not have noticed yet that an earlier link of the proxy is gone.
+    /// The newest incarnation of this proxy. This node may not have noticed yet that an earlier link is gone.
     fn follower(&mut self, proxy: BootId) -> Option<&mut Follower> {
         let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
         all.filter(|follower| follower.proxy() == proxy)
@@ -168,7 +170,7 @@ impl Proxies {
         self.links.values().filter_map(|link| link.follower.as_ref())
     }
 
-    /// The sender's name, if this is a ping of a proxy that follows this node.
+    /// The sender's name and the ping, if the message is a ping from a proxy that follows this node.
     pub fn as_ping<'a>(&self, link: LinkId, message: &'a LinkMessage) -> Option<(&str, &'a Ping)> {
         let Some(Kind::Ping(ping)) = &message.kind else { return None };
         Some((self.links.get(&link)?.follower.as_ref()?.name(), ping))
@@ -193,10 +195,11 @@ impl Proxies {
         self.due_us = 0;
     }
 
-    /// The current file has replaced one of generation `from`. None: it is not known what that has removed.
+    /// The current file has replaced one of generation `from`. `removed`: the oids removed by the pack, if known.
     pub fn on_flipped(&mut self, from: Generation, removed: Option<&RoaringTreemap>, cx: &Context) {
-        self.flip =
-            removed.filter(|_| cx.control.proxies().len() > 0).map(|it| Flip::new(from, it, cx));
+        self.flip = removed
+            .filter(|_| cx.control.proxies().len() > 0)
+            .map(|oids| Flip::new(from, oids, cx));
         self.due_us = 0;
     }
 
@@ -205,7 +208,8 @@ impl Proxies {
         self.followers().filter_map(Follower::oldest).min()
     }
 
-    /// `blocker`: the proxy that holds the oid of a missing root, for which another client waits at this master.
+    /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
+    /// it at this master.
     pub fn poll_expiry(&mut self, blocker: Option<BootId>, cx: &mut Context) {
         let own = blocker.map(|_| self.report(cx)).unwrap_or_default();
         self.expiry.poll_root(blocker, &own, cx);
@@ -245,7 +249,7 @@ impl Proxies {
         });
     }
 
-    /// In microseconds of the monotonic clock.
+    /// When `poll` is due next, in microseconds of the monotonic clock.
     pub fn due_us(&self) -> Option<u64> {
         (!self.links.is_empty()).then_some(self.due_us)
     }
@@ -255,7 +259,7 @@ impl Proxies {
         heard.flat_map(|link| &link.follower).map(Follower::report).collect()
     }
 
-    /// The names of proxies of another cluster that reach only this one.
+    /// The names of proxies that belong to another cluster, but reach only this cluster.
     pub fn strays(&self, cx: &Context) -> Vec<String> {
         let heard = self.links.values().filter(|link| link.is_heard(cx));
         heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
@@ -313,7 +317,7 @@ impl Link {
             sent_us,
             unheard_ms: cx.now.since_ms(self.heard),
             name: cx.control.member(cx.setup.id).map_or(&cx.setup.me.name, |me| &me.name).clone(),
-            origin: cx.control.origin().map(|it| it.to_vec().into()).unwrap_or_default(),
+            origin: cx.control.origin().map(|origin| origin.to_vec().into()).unwrap_or_default(),
             seq: feed::newest(cx).0,
             state: Some(state),
             members: if knows_members { Vec::new() } else { members.to_vec() },
@@ -322,7 +326,7 @@ impl Link {
         cx.out.push(Action::on_link(id, 0, Kind::Pong(pong)));
     }
 
-    /// Returns whether more can be done at once.
+    /// Serves the proxy, if it follows this node. Returns whether more can be done at once.
     fn serve(
         &mut self,
         state: NodeState,
@@ -343,7 +347,7 @@ impl Link {
         cx.now.since_ms(self.heard) < NODE_SILENT_MS
     }
 
-    /// The name that a proxy gives itself, and what its connection proves.
+    /// The name that a proxy gives itself, followed by the peer identity that its connection proves.
     fn name(&self, said: &str) -> String {
         let said: String = said.chars().take(NAME_MAX).collect();
         format!("{} ({})", printable(&said), self.peer)

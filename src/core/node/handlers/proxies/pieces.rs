@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Generation, Seq};
 
-/// So many pieces may be on their way.
+/// At most this many pieces are in flight.
 const WINDOW: u64 = 8;
-/// So many pieces are held in memory, beside one more record. Further records are read again when it is their turn.
+/// At most this many pieces are held in memory, plus one more record. Further records are read again in their turn.
 const HELD_MAX: usize = 512;
-/// What a proxy may ask for, in bytes.
+/// Limits of the piece size that a proxy may ask for, in bytes.
 const PIECE_BYTES_MIN: usize = 64;
 const PIECE_BYTES_MAX: usize = 1 << 20;
 
@@ -23,7 +23,7 @@ pub struct LongRecord {
     pub(super) load: pb::Load,
     pub(super) generation: Generation,
     pub(super) at: Seq,
-    /// What is not sent yet, and how much is.
+    /// The part of the record that is not sent yet, and the number of bytes already sent.
     pub(super) rest: Bytes,
     pub(super) offset: u64,
 }
@@ -36,7 +36,7 @@ pub enum NextPart {
 
 #[derive(Serialize, Deserialize)]
 pub struct Pieces {
-    /// None: the proxy takes records whole.
+    /// The size of a piece. None if the proxy takes only whole records.
     piece_bytes: Option<usize>,
     held: VecDeque<LongRecord>,
     put_off: VecDeque<pb::Load>,
@@ -66,12 +66,12 @@ impl Pieces {
         }
     }
 
-    /// A load that is to be answered anew, since nothing else is held.
+    /// Takes a postponed load to be answered again, once no other record is held.
     pub fn take_put_off(&mut self) -> Option<pb::Load> {
         self.put_off.pop_front_if(|_| self.held.is_empty())
     }
 
-    /// `on_their_way`: bytes of records of which the proxy has not said that they have arrived.
+    /// The next part to send, if any. `on_their_way`: bytes of records whose arrival the proxy has not confirmed.
     pub fn next(&mut self, on_their_way: u64) -> Option<NextPart> {
         let bytes = self.piece_bytes.filter(|bytes| on_their_way < WINDOW * *bytes as u64)?;
         let long = self.held.front_mut()?;

@@ -1,4 +1,4 @@
-//! Decides whether a proxy's position is one of this node's history.
+//! Decides whether a proxy's position belongs to this node's history.
 //!
 //! If all disks are put back from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know that. Only a proxy
 //! that has lived through it remembers the lost history. So a proxy names the chain at its position, and the node compares it with its
@@ -27,12 +27,12 @@ pub struct Claim {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
-    /// This node has not come that far yet. If the master has not either, the position is lost.
+    /// This node has not reached the position yet. If the master has not either, the position is lost.
     Pending,
     Proved,
     /// The proxy must drop its cache, and no commit may be stored that is based on its position.
     Unproved,
-    /// The history has another transaction there. The proxy's sessions must end.
+    /// This node's history has a different transaction at the position. The proxy's sessions must end.
     Lost,
 }
 
@@ -47,7 +47,7 @@ impl Claim {
         })
     }
 
-    /// `is_known`: this process has seen the proxy with a position in its history.
+    /// Checks the position against this node's history. `is_known`: this process has seen the proxy in that history.
     pub fn verify(&self, is_known: bool, cx: &Context) -> Proof {
         let (shelf, newest) = (cx.file.shelf(), newest(cx));
         // A generation begins with an election, whose transaction follows all positions in earlier generations.
@@ -67,7 +67,7 @@ impl Claim {
         }
     }
 
-    /// A pack changes the chains after its cut, but not the commit ids.
+    /// Whether this node has another commit id at the position. A pack changes chains after its cut, but not ids.
     fn names_another_commit(&self, shelf: &Shelf) -> bool {
         let Some(theirs) = self.commit_id.filter(|_| self.seq > shelf.cut()) else { return false };
         shelf.meta_at(self.seq).is_ok_and(|ours| ours.is_some_and(|ours| ours.commit_id != theirs))

@@ -27,7 +27,7 @@ pub(super) struct CompareServer {
 #[derive(Serialize, Deserialize)]
 struct Comparison {
     job: u64,
-    /// That of the request.
+    /// The id of the request.
     id: u64,
 }
 
@@ -57,7 +57,7 @@ impl Reconstruction {
         Ok(())
     }
 
-    /// The files that have this node's bytes of that generation.
+    /// The files that hold this node's bytes of `generation`.
     fn layers(&self, generation: Generation, cx: &Context) -> Vec<Piece> {
         let whole = |name: &str| Piece { offset: 0, name: name.to_owned() };
         let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());

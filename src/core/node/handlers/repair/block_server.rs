@@ -1,4 +1,4 @@
-//! Sends blocks to a node whose own ones are damaged.
+//! Sends blocks to another node whose copies of them are damaged.
 //!
 //! This node only sends bytes that are certainly right: they are checked when they are read. They are also the bytes
 //! that the other node needs, since a committed transaction at or after them has the same chain in both files. Jobs
@@ -24,7 +24,7 @@ pub const REPAIR_BYTES_MAX: u64 = 64 << 10;
 /// Number of reads for other nodes that run at once. Further requests are answered with "busy", and are repeated.
 const READS_MAX: usize = 2;
 
-/// By job: the node that asked, and the answer without its data.
+/// The reads in progress, by job: the node that asked, and the answer without its data.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct BlockServer {
     reads: BTreeMap<u64, (NodeId, pb::RepairReply)>,
@@ -49,7 +49,7 @@ enum ServeRefusal {
     Unread(#[from] ShelfError),
 }
 
-/// The name of the file to read from.
+/// Checks that this node can serve the request, and returns the name of the file to read from.
 fn may_serve_blocks(request: &pb::RepairRequest, cx: &mut Context) -> Result<String, ServeRefusal> {
     let end = request.offset.checked_add(request.len.into()).ok_or(ServeRefusal::Offset)?;
     let shelf = local_file::file_of(request.generation, &request.base_hash, cx)

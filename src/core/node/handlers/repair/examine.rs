@@ -1,8 +1,8 @@
 //! Finds out whether damage that no node can repair holds only garbage.
 //!
-//! A job marks what the root reaches, as a pack does, and goes around the damaged blocks (`pack::damage_map`). If it needs
-//! none of their bytes, a pack will not either. Otherwise it is repeated after increasing pauses, since clients may
-//! replace or unlink the object. The repair is still tried meanwhile.
+//! A job marks what the root reaches, as a pack does, and skips the damaged blocks (`pack::damage_map`). If the job
+//! needs none of their bytes, a pack will not either. Otherwise the job is repeated after increasing pauses, since
+//! clients may replace or unlink the damaged object. The repair is still tried meanwhile.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(super) struct ExaminationProgress {
     /// When the last attempt was made, and how many in a row have failed.
     tried: Retry,
     failures: u32,
-    /// An object was lost as of this transaction. Nothing else can be found before there is another one.
+    /// An object was lost as of this transaction. The result cannot change before there is a newer transaction.
     lost_at: Option<Seq>,
 }
 

@@ -41,18 +41,18 @@ const SAID_MAX: usize = 200;
 /// One repair, see the module `repair`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RepairTask {
-    /// Identifies its questions to peers.
+    /// Identifies this task's requests to peers.
     id: u64,
     generation: Generation,
     base_hash: Chain,
     name: String,
     file: Arc<dyn DiskFile>,
     proof: Proof,
-    /// The length of each doubtful block in bytes, by its offset. The hashes cover all of them.
+    /// The length of each suspect block in bytes, by its offset. The hashes cover all of these blocks.
     blocks: BTreeMap<u64, u64>,
     /// The end of the last transaction with a part in these blocks. None if all of them are in the base.
     anchor: Option<Tip>,
-    /// What the present peer has sent.
+    /// The blocks that the present peer has sent, by offset.
     got: BTreeMap<u64, Bytes>,
     /// Peers that could not help, and why.
     tried: BTreeMap<NodeId, String>,
@@ -94,7 +94,7 @@ struct BlockRequest {
     at: Now,
     offset: u64,
     len: u64,
-    /// How often it has said that it is busy. While `rests` is true, it is not asked.
+    /// How often the peer has answered that it is busy. While `rests` is true, the peer is not asked.
     busy: u32,
     rests: bool,
 }
@@ -114,11 +114,11 @@ impl RepairTask {
         }))
     }
 
-    /// The connection to the peer was lost, and perhaps the question on it.
+    /// The connection to the peer was lost, and with it perhaps the outstanding request.
     pub(super) fn lost(&mut self, peer: NodeId) {
         if let RepairStage::Listing { asked, .. } | RepairStage::Asking { asked, .. } =
             &mut self.stage
-            && asked.as_ref().is_some_and(|it| it.of == peer)
+            && asked.as_ref().is_some_and(|request| request.of == peer)
         {
             *asked = None;
         }
@@ -159,7 +159,7 @@ impl BlockRepair {
         }
     }
 
-    /// The next living peer that was not asked yet.
+    /// The next live peer that was not asked yet.
     fn next_peer(&self, cx: &Context) -> Option<NodeId> {
         let case = self.case.as_ref()?;
         let me = cx.setup.id;
@@ -167,7 +167,7 @@ impl BlockRepair {
         others.filter(|id| !case.tried.contains_key(id)).find(|id| is_alive(*id, cx))
     }
 
-    /// Asks for the next missing bytes. If nothing is missing, all of them are checked.
+    /// Requests the next missing bytes. If none are missing, verifies all the fetched blocks.
     fn ask(&mut self, cx: &mut Context) {
         let now = cx.now;
         let Some(case) = &mut self.case else { return };
@@ -222,7 +222,7 @@ impl BlockRepair {
         let (generation, now) = (case.generation, cx.now.wall_us);
         let first = blocks.first().map_or(0, |(at, _)| *at);
         let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
-        let places = blocks.iter().map(|(at, it)| format!("block {at} {}\n", it.len()));
+        let places = blocks.iter().map(|(at, bytes)| format!("block {at} {}\n", bytes.len()));
         let header = format!(
             "packmaster rot 1\ngeneration {generation}\nbase_hash {}\nfile {}\nkept_at_wall_us {now}\n{}\n",
             case.base_hash,
@@ -242,8 +242,8 @@ impl BlockRepair {
 }
 
 impl BlockRepair {
-    /// The own bytes are right, so the table of checksums was wrong. Where it cannot be corrected, the same bytes are
-    /// written again.
+    /// This node's bytes are right, so the table of checksums was wrong. Where the table cannot be corrected, the same
+    /// bytes are written again.
     fn on_ours_right(&mut self, judged: Verification, cx: &mut Context) {
         cx.damage.count_vouched(judged.vouched);
         if judged.unvouched.is_empty() {
@@ -258,11 +258,12 @@ impl BlockRepair {
         let vouched: Vec<u64> = case.blocks.keys().copied().filter(|at| !is_left(at)).collect();
         cx.damage.made_right(case.generation, vouched.into_iter(), cx.now);
         let Some(case) = &mut self.case else { return };
-        case.blocks = judged.unvouched.iter().map(|(at, it)| (*at, it.len() as u64)).collect();
+        case.blocks =
+            judged.unvouched.iter().map(|(at, bytes)| (*at, bytes.len() as u64)).collect();
         self.write(judged.unvouched, None, cx);
     }
 
-    /// The disk has written the blocks of the case, or could not.
+    /// The disk has written the blocks of the repair task, or has failed to.
     pub fn on_blocks_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
         let Some(case) = &self.case else { return };
         let (RepairStage::Writing { task, from }, TaskDone::Mended(mended)) = (&case.stage, result)
@@ -289,7 +290,7 @@ impl BlockRepair {
         }
     }
 
-    // ---- the end ----
+    // ---- ending a repair ----
 
     fn end_right(&mut self, how: &str, from: Option<NodeId>, cx: &mut Context) {
         let Some(case) = self.case.take() else { return };
@@ -304,7 +305,7 @@ impl BlockRepair {
 }
 
 impl BlockRepair {
-    /// Begins the case again with additional blocks, since more damage was found.
+    /// Restarts the repair task with additional blocks, since more damage was found.
     fn replan(&mut self, more: BTreeSet<u64>, cx: &mut Context) -> bool {
         let Some(old) = self.case.take() else { return false };
         let mut starts = old.starts();
@@ -398,7 +399,7 @@ impl BlockRepair {
 
     // ---- a peer's bytes ----
 
-    /// The own bytes are damaged: asks the peers, if that is possible.
+    /// This node's bytes are damaged: asks the peers for them, if that is possible.
     fn ask_anew(&mut self, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
         let committed = case.anchor.is_none_or(|tip| tip.seq <= cx.file.committed());
@@ -420,7 +421,7 @@ impl BlockRepair {
         let Some(case) = &mut self.case else { return };
         if cx.file.generation() != case.generation && !cx.file.old().contains_key(&case.generation)
         {
-            // Its file was closed.
+            // The task's file was closed.
             if let RepairStage::Ours { job } | RepairStage::Theirs { job, .. } = case.stage {
                 jobs::cancel_job(job, cx);
             }
@@ -440,7 +441,7 @@ impl BlockRepair {
                     self.next_block_source(of, why, cx);
                 }
             }
-            // Each failed attempt to connect resets the question, so the time for an answer would never run out.
+            // Each failed attempt to connect resets the request, so it would never time out.
             RepairStage::Asking { from: Some(peer), asked: None } if !is_alive(*peer, cx) => {
                 let peer = *peer;
                 self.next_block_source(peer, "it cannot be reached".into(), cx);
@@ -480,7 +481,8 @@ impl BlockRepair {
         if reply.data.is_empty() {
             let why =
                 if reply.refused.is_empty() { "it sent nothing".into() } else { reply.refused };
-            let why = why.chars().filter(|it| !it.is_control()).take(SAID_MAX).collect();
+            let why =
+                why.chars().filter(|character| !character.is_control()).take(SAID_MAX).collect();
             self.next_block_source(from, why, cx);
             return Ok(());
         }
@@ -501,7 +503,7 @@ impl BlockRepair {
         Ok(())
     }
 
-    /// This peer cannot help.
+    /// Notes why `peer` cannot help, and tries the next peer.
     fn next_block_source(&mut self, peer: NodeId, why: String, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
         case.tried.insert(peer, why);

@@ -13,7 +13,7 @@ use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
 
-/// If commits wait longer than this for a voter, the status names it.
+/// If commits wait longer than this for a voter, the status names that voter.
 const WAITS_MS: u64 = 500;
 
 impl Role {
@@ -25,7 +25,7 @@ impl Role {
         }
     }
 
-    /// The answer to a sync. It covers everything that clients of the asking node may have been told before.
+    /// The answer to a sync. It covers every commit that clients of the asking node may already have seen.
     pub fn synced_to(&self, asker: &RequestOrigin, cx: &Context) -> Seq {
         if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() }
     }
@@ -46,7 +46,7 @@ impl Role {
 
     // ---- for the status ----
 
-    /// Fills in since when transactions are only on this master, and for which voters commits wait.
+    /// Reports how long transactions have existed only on this master, and which voters commits are waiting for.
     pub fn put_durability(&self, report: &mut NodeReport, cx: &Context) {
         let Role::Master(master) = self else { return };
         if !master.open {
@@ -78,8 +78,8 @@ impl Role {
 
     // ---- the acknowledged position ----
 
-    /// Called when more is committed or durable here, or when the setting has changed. Answers commits that waited for
-    /// that.
+    /// Advances the acknowledged position, and answers the commits that waited for it. Called when more is committed or
+    /// locally durable, or when the setting `durability` has changed.
     pub fn advance_acknowledged(&mut self, cx: &mut Context) {
         let (me, durability) = (cx.setup.id, cx.settings.durability);
         let Role::Master(master) = &*self else { return };
@@ -94,7 +94,7 @@ impl Role {
     }
 }
 
-/// Up to where the client behind this request may be told that a commit is stored.
+/// The newest transaction that may be acknowledged to the client behind this request.
 pub(super) fn acknowledged_for(asker: &RequestOrigin, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
     if elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {

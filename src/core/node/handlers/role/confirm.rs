@@ -42,7 +42,7 @@ fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
 }
 
 impl Role {
-    /// A node asks for the committed position. `sender_confirms`: it has confirmed this epoch with its request.
+    /// A node asks for the committed position. `sender_confirms`: the node's request also confirms this epoch.
     pub(super) fn on_sync(
         &mut self,
         asker: RequestOrigin,
@@ -83,7 +83,7 @@ impl Role {
         let committed = cx.file.committed();
         // The registration shows that the proxy's position belongs to this history.
         let followed = master.node_of_proxy(BootId(question.proxy), incarnation)?;
-        // The proxy waits until its node has passed this position on.
+        // The proxy waits until the node that it follows has forwarded this position.
         cx.peers.note_awaited(followed, committed);
         let members = cx.control.members().map(|member| member.id);
         let voters = members.filter(|id| master.confirm.is_voter(*id));

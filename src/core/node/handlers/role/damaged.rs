@@ -8,7 +8,7 @@ use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
 
 impl Role {
-    /// Whether this node is master, and transactions are damaged that perhaps no other node has. They can neither be
+    /// Whether this node is master and has damaged transactions that perhaps no other node has. These can be neither
     /// sent nor committed.
     pub fn is_master_of_rot(&self, cx: &Context) -> bool {
         let known = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
@@ -43,7 +43,7 @@ impl Role {
         let epoch = cx.voter.promised();
         let end = cx.file.tip().offset;
         let tip = cx.file.tip();
-        // A node that recovers already has acknowledged nothing since the first loss.
+        // A node that is already recovering has acknowledged nothing since the first loss.
         let bound = cx.voter.recovering().map_or(Some(tip), |loss| loss.bound);
         let end = cx.voter.recovering().map_or(end, |loss| loss.end.max(end));
         let loss = LossBound { epoch, generation, end, bound };

@@ -13,7 +13,7 @@ use crate::node::handlers::role::Role;
 use crate::node::state::Context;
 use crate::types::{NodeId, Now};
 
-/// The state on the master.
+/// The master's state of a handover.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Handover {
     /// The slave for which commits are held, and since when.
@@ -35,7 +35,7 @@ impl Role {
         }
     }
 
-    /// The pack for which commits were held has ended.
+    /// Stops holding commits, because the pack for which they were held has ended.
     pub fn end_hold(&mut self) {
         if let Some(master) = self.master() {
             master.handover = Handover::default();
@@ -49,16 +49,17 @@ impl Role {
         master.handover.hold.filter(holding).map(|(transfer_target, _)| transfer_target)
     }
 
-    /// The slave for which commits are held, if it has everything.
+    /// The slave for which commits are held, if it has all of the master's transactions.
     pub fn drained_for(&self, cx: &Context) -> Option<NodeId> {
         let transfer_target = self.holds_for(cx)?;
         let Role::Master(master) = self else { return None };
         let tip = cx.file.tip();
-        let has_all = master.followers.get(&transfer_target).is_some_and(|it| it.acked() == tip);
+        let has_all =
+            master.followers.get(&transfer_target).is_some_and(|follower| follower.acked() == tip);
         (has_all && cx.file.committed() == tip.seq).then_some(transfer_target)
     }
 
-    /// Returns false while commits are held.
+    /// Advances the handover. Returns false while commits are held.
     pub fn poll_handover(&mut self, cx: &mut Context) -> bool {
         let (drained, holding) = (self.drained_for(cx).is_some(), self.holds_for(cx).is_some());
         let Some(master) = self.master() else { return true };

@@ -8,7 +8,7 @@ use crate::plausible::Claim;
 use crate::policy::disk_space;
 
 impl Role {
-    /// Why another node should be master, although this one answers; None if nothing is wrong.
+    /// Why another node should be master, although this node still answers; None if nothing is wrong.
     pub fn failing(&self, cx: &Context) -> Option<String> {
         if let Some(why) = cx.stopping.stopped() {
             return Some(why.to_owned());

@@ -37,7 +37,7 @@ impl Role {
         }
     }
 
-    /// The session does not need the reservation any more that it has asked for before this request.
+    /// Ends the reservation that the session requested before this request, since the session no longer needs it.
     pub fn release(&mut self, asker: &RequestOrigin, session: u64) {
         if let Some(master) = self.master() {
             master.reservations.end(asker.session(session), asker.id);
@@ -68,11 +68,11 @@ impl Role {
     pub fn is_held(&self, asker: &RequestOrigin) -> bool {
         let Role::Master(master) = self else { return false };
         master.held.iter().any(|(held, _)| held == asker)
-            || master.preparing.as_ref().is_some_and(|it| it.asker == *asker)
+            || master.preparing.as_ref().is_some_and(|large| large.asker == *asker)
     }
 
-    /// Answers clients that wait for the first root: with the committed seq if it exists, or with 0 if the client may
-    /// create it.
+    /// Answers clients that wait for the first root: with the committed seq if the root exists, or with 0 if the client
+    /// may create the root.
     pub fn poll_first_root(&mut self, cx: &mut Context) {
         let (now, committed) = (cx.now, cx.file.committed());
         let has_root = cx.file.shelf().contains(Oid::ROOT);
@@ -107,7 +107,7 @@ impl Role {
 }
 
 impl Role {
-    /// Checks the delayed commits. Then the next session gets its reservation, and its client is told of all these
+    /// Checks the delayed commits. Then grants the next session its reservation, and notifies its client of all these
     /// commits.
     pub fn poll_held(&mut self, cx: &mut Context) {
         if !self.poll_handover(cx) {
@@ -133,8 +133,8 @@ impl Role {
             }
         }
         let tip = cx.file.tip().seq;
-        // One of them may be a large commit, which is being built now. If a reservation began now, that commit would be
-        // delayed again, and built again after that.
+        // One of the delayed commits may be large, and is being built now. If a reservation began now, that commit
+        // would be delayed again, and built again after that.
         let Some(master) = self.master().filter(|master| master.preparing.is_none()) else {
             return;
         };

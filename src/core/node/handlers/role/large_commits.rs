@@ -1,6 +1,6 @@
-//! Builds large commits on the master in several steps. To copy and hash one takes long, and in a single step it would
-//! block this node. Other commits wait meanwhile, because their chains depend on it. Loads, heartbeats and Raft
-//! continue.
+//! Builds large commits on the master in several steps. Copying and hashing a large commit takes long, and would block
+//! this node if done in one step. Other commits wait meanwhile, because their chains depend on the large one. Loads,
+//! heartbeats and Raft continue.
 //!
 //! The commit was checked before, and is checked again when it is appended, since a pack may have been sealed in
 //! between. If the mastership ends meanwhile, the commit's node asks the next master, as for every unanswered commit.
@@ -47,7 +47,8 @@ impl Role {
     pub fn continue_large_commit(&mut self, cx: &mut Context) {
         let bytes_max = cx.setup.pacing.piece_max as usize;
         let Some(master) = self.master() else { return };
-        let is_made = |it: &mut LargeCommit| it.building.go_on(&it.commit.records, bytes_max);
+        let is_made =
+            |large: &mut LargeCommit| large.building.go_on(&large.commit.records, bytes_max);
         let Some(made) = master.preparing.take_if(is_made) else { return };
         let LargeCommit { asker, commit, building } = made;
         // The next process of the node may have given the same oids to other sessions.

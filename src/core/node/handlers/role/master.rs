@@ -44,9 +44,9 @@ struct ParsedAck {
 pub struct Master {
     pub(super) epoch: Epoch,
     voters: Vec<NodeId>,
-    /// Its voters are not the settled ones, so it commits nothing before Raft has its `Opened`.
+    /// This mastership's voters are not the settled ones, so it commits nothing before Raft has recorded its `Opened`.
     pub(super) has_new_voters: bool,
-    /// Slaves that lack durable data of this node: how many bytes have moved to each, and since when.
+    /// Slaves that are behind this node's durable data: how many bytes were transferred to each, and since when.
     pub(super) lagging: BTreeMap<NodeId, (u64, Now)>,
     /// The position that this node must have before it opens, and a node that has it.
     floor: Position,
@@ -83,7 +83,7 @@ pub struct Master {
     pub(super) first_root: FirstRoot<RequestOrigin>,
     /// Commits that are checked later: see `held`.
     pub(super) held: Vec<(RequestOrigin, Arc<CommitData>)>,
-    /// Some of them were delayed for another reason than the reservation, and need not wait for its end.
+    /// Some held commits were delayed for a reason other than the reservation, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
     pub(super) preparing: Option<LargeCommit>,
@@ -133,7 +133,7 @@ impl Master {
 }
 
 impl Master {
-    /// Every other member is a slave. `tip`: the end of this node's file, from which a new slave is tried.
+    /// Makes every other data member a slave. `tip`: the end of this node's file, where a new slave's stream begins.
     pub fn lead_all(&mut self, tip: Tip, cx: &Context) {
         let is_other = |id: &NodeId| *id != cx.setup.id;
         let slaves: Vec<NodeId> =
@@ -212,7 +212,7 @@ impl Role {
     }
 
     /// Appends a transaction of this epoch in memory and gives it to the disk. `stream` sends it to the slaves at the
-    /// same time. `made` is the transaction as it was built before, from the same records.
+    /// same time. `made`: the transaction, if it was already built from the same records.
     pub fn append_own(
         &mut self,
         meta: &TxMeta,
@@ -241,7 +241,7 @@ impl Role {
         &mut self,
         from: NodeId,
         points: &[Tip],
-        // The number of the refused append; None if the slave has said hello.
+        // The number of the refused append; None if the slave has sent a hello.
         number: Option<u64>,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -274,7 +274,7 @@ impl Role {
         Ok(())
     }
 
-    /// A majority has the epoch start: this master takes commits and gives out oids from now on.
+    /// Opens the epoch once a majority has the epoch start: from now on this master accepts commits and allocates oids.
     pub fn open(&mut self, cx: &mut Context) {
         let now = cx.now;
         let base = BaseOids {
@@ -300,7 +300,7 @@ impl Role {
 }
 
 impl Role {
-    /// Begins the epoch when this node has everything that it must have. Then does all periodic work of a master.
+    /// Begins the epoch once this node has all the required data. Then does all periodic work of a master.
     pub fn poll_master(&mut self, is_fetching: bool, cx: &mut Context) {
         let Role::Master(master) = &*self else { return };
         if master.start.is_none() {
@@ -336,7 +336,7 @@ impl Role {
 
     // ---- from the slaves ----
 
-    /// A slave says what it has, or that an append did not fit.
+    /// A slave reports its position, or that an append did not match its file.
     pub fn on_append_reply(
         &mut self,
         from: NodeId,
@@ -393,10 +393,11 @@ impl Role {
             return Ok(());
         }
         let Role::Master(master) = &*self else { return Ok(()) };
-        // In a continuous stream of complete transactions, this node knows what the slave has written. Otherwise the
-        // slave's answer says it.
+        // In a continuous stream of complete transactions, this node knows what the slave has written. Otherwise it
+        // takes that position from the slave's answer.
         let follower = master.followers.get(&from);
-        let asked = follower.is_some_and(|it| !it.is_streaming() || it.is_sent_pieces());
+        let asked =
+            follower.is_some_and(|follower| !follower.is_streaming() || follower.is_sent_pieces());
         let written = if asked && find(&said.written)? { said.written } else { durable };
         let incoming = match said.incoming {
             Some((end, bytes)) if end.seq == written.seq.next() && find(&end)? => {

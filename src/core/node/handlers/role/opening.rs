@@ -1,4 +1,4 @@
-//! How far an elected master has come toward opening.
+//! The progress of an elected master toward opening its epoch.
 
 use crate::node::handlers::role::Role;
 use crate::node::state::Context;
@@ -16,7 +16,7 @@ impl Role {
         }
     }
 
-    /// Bytes that an elected master has moved since its election, to its own disk and to its slaves.
+    /// Bytes that an elected master has transferred since its election, to its own disk and to its slaves.
     pub fn opening_moved_bytes(&self) -> u64 {
         let Role::Master(master) = self else { return 0 };
         let slaves = master.followers.values().map(|follower| follower.moved_bytes());

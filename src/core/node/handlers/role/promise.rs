@@ -75,8 +75,8 @@ impl Role {
         cx.send(to, Kind::FenceReport(report));
     }
 
-    /// From now on this node takes nothing of epochs before `epoch`. The disk writes everything that was appended
-    /// before, and then the promise.
+    /// Promises `epoch`: from now on this node accepts nothing from earlier epochs. The disk first writes everything
+    /// that was appended before, and then the promise.
     pub fn promise(&mut self, epoch: Epoch, cx: &mut Context) {
         assert!(epoch > cx.voter.promised(), "promise {epoch} after {}", cx.voter.promised());
         cx.voter.promise(epoch);
@@ -145,7 +145,8 @@ impl Role {
         }
         let me = cx.setup.id;
         cx.voter.change(Change::BarrierApplied);
-        let elected = cx.control.mastership().is_some_and(|it| it.voters.contains(&me));
+        let elected =
+            cx.control.mastership().is_some_and(|mastership| mastership.voters.contains(&me));
         let counts = elected || cx.control.voters().contains(&me);
         if !counts && cx.control.promise_of(me) == Epoch(0) {
             slog::info!(cx.log, "this node has never counted for commits, and takes part now"; "epoch" => epoch.0);

@@ -1,11 +1,11 @@
-//! Nodes and proxies tell the open master which oids their sessions hold.
+//! Nodes and proxies register with the open master, reporting which oids their sessions hold.
 //!
-//! A proxy registers through its node, and again as a new *incarnation* whenever it changes that node. From then on the master
-//! refuses requests of older incarnations, which may still be on their way through another node. Its first registration is answered
-//! only when Raft has enrolled it (`control::proxies`).
+//! A proxy registers through its node, and again as a new *incarnation* whenever it changes to another node. From then
+//! on the master refuses requests of older incarnations, which may still be in flight through another node. A proxy's
+//! first registration is answered only when Raft has enrolled the proxy (`control::proxies`).
 //!
-//! A proxy that has a position or oids which this history never gave it has outlived a reset of all disks, and is forgotten. To a
-//! master that was replaced every proxy may look like that, but Raft refuses the commands of an ended epoch.
+//! A proxy with a position or oids that this history never gave it has outlived a reset of all disks, and is forgotten.
+//! Every proxy may look like that to a master that was replaced, but Raft refuses the commands of an ended epoch.
 
 use std::collections::BTreeMap;
 
@@ -34,12 +34,13 @@ pub struct Registration {
     incarnation: u64,
     told: Generation,
     still_cached: Option<StillCached>,
-    /// By session: oids that it takes for unused, although a restore has brought their objects back.
+    /// By session: oids that the session considers unused, although a restore has brought their objects back.
     revived: BTreeMap<u64, Vec<Oid>>,
 }
 
 impl Registration {
-    /// Whether the commit would store a new object in place of a restored one. It may have begun before its session learned that.
+    /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
+    /// its session learned of the restore.
     pub(super) fn is_mistaken(&self, commit: &CommitData) -> bool {
         let of = |session| self.revived.get(&session).into_iter().flatten();
         of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
@@ -50,7 +51,8 @@ impl Registration {
         self.boot == asker.boot && self.incarnation == asker.incarnation
     }
 
-    /// The removed objects that its clients may have, if not all of them were told of this generation and that is known.
+    /// The removed objects that the holder's clients may still cache. None if all of its clients were notified of this
+    /// generation, or if the set is unknown.
     fn cached(&self, generation: Generation) -> Option<&RoaringTreemap> {
         let cached = self.still_cached.as_ref().filter(|_| self.told < generation)?;
         (cached.generation == generation).then_some(&cached.oids)
@@ -69,7 +71,7 @@ impl Master {
         (known.incarnation == incarnation).then_some(known.node)
     }
 
-    /// What shows that a proxy comes from another history, if anything does.
+    /// The evidence that a proxy comes from another history, if there is any.
     fn sign_of_lost_history(&self, register: &pb::Register, cx: &Context) -> Option<&'static str> {
         if mutants::broken(Mutant::PositionNotProved) {
             return None;
@@ -106,7 +108,7 @@ impl Master {
 }
 
 impl Role {
-    /// Kept for later if this node is not open yet, or Raft must decide something first.
+    /// Handles a registration, or keeps it for later if this node is not open yet or Raft must decide something first.
     pub fn on_register(
         &mut self,
         from: NodeId,
@@ -122,20 +124,20 @@ impl Role {
         if self.master().is_some_and(|master| master.open && master.epoch.0 == register.epoch) {
             return self.register(from, register, cx);
         }
-        // The node may have learned of this node's election before this node has.
+        // The sender may have learned of this node's election before this node has.
         if register.epoch >= cx.voter.promised().0 {
             keep(from, register, cx);
         }
         Ok(())
     }
 
-    /// The proxy that holds the oid of a missing root, if another client waits for that.
+    /// The proxy that holds the oid of a missing root, if another client waits for the root.
     pub fn root_blocker(&self) -> Option<BootId> {
         let Role::Master(master) = self else { return None };
         master.first_root.blocker()
     }
 
-    /// This master has opened.
+    /// Processes the registrations that arrived before this master opened.
     pub(super) fn register_kept(&mut self, cx: &mut Context) {
         let Some(epoch) = self.master().map(|master| master.epoch) else { return };
         let kept = std::mem::take(cx.peers.early_registers_mut()).into_values();
@@ -204,7 +206,7 @@ impl Role {
         Ok(())
     }
 
-    /// The answer says which of the oids belong to other sessions now.
+    /// Accepts a registration. The answer says which of its oids now belong to other sessions.
     pub(super) fn take_registration(
         &mut self,
         from: NodeId,
@@ -232,18 +234,18 @@ impl Role {
             revived.extend((!oids.is_empty()).then_some((*session, oids)));
         }
         revoked.extend(revived.get(&BLOCK_SESSION).map(|oids| (BLOCK_SESSION, oids.clone())));
-        // No client can have been told of a generation that the master does not have. Such a number counts as 0.
+        // No client can know of a generation that the master does not have. Such a number counts as 0.
         let told = Some(Generation(register.told_generation));
         let told = told.filter(|told| *told <= shelf.generation()).unwrap_or_default();
-        // Without a readable set, the master waits until all clients were told.
+        // Without a readable set, the master waits until all clients were notified of the pack.
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
         let registered =
             Registration { boot, node: from, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
-        master
-            .reservations
-            .retain(|it| it.asker.holder() != holder || registered.has_sent(&it.asker));
+        master.reservations.retain(|reservation| {
+            reservation.asker.holder() != holder || registered.has_sent(&reservation.asker)
+        });
         master.registered.insert(holder, registered);
         let revoked = revoked.into_iter().map(|(session, oids)| wire::put_pool(session, oids));
         let (epoch, revoked) = (master.epoch.0, revoked.collect());
@@ -277,8 +279,9 @@ impl Role {
         send_answer(asker, Answer::Done, cx);
     }
 
-    /// Holes may be given out when all nodes and proxies have registered, so that every session is known. Each of them must have
-    /// told its clients which objects the last pack has removed, or have said which of these its clients may still have.
+    /// Decides whether holes may be allocated. All nodes and proxies must have registered, so that every session is
+    /// known. Each must also have notified its clients of the objects that the last pack removed, or have reported
+    /// which of these objects its clients may still cache.
     fn update_usable_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
         let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
@@ -303,7 +306,7 @@ impl Role {
     }
 }
 
-/// For an oid that a session holds as unused: whether the base has an object for it, which only a restore brings about.
+/// Whether the base has an object for an oid that a session holds as unused. Only a restore can cause that.
 fn is_revived(oid: Oid, cx: &Context) -> bool {
     let shelf = cx.file.shelf();
     let is_in_base = || {
@@ -312,8 +315,8 @@ fn is_revived(oid: Oid, cx: &Context) -> bool {
     cx.control.last_restore().is_some() && is_in_base()
 }
 
-/// Adds the oids that have objects. Only their holder knows whether its session has stored them, or whether a lost history
-/// gave them out or a restore has brought their objects back.
+/// Adds the oids of `pools` that have objects to `revoked`. Only their holder knows whether its session has stored
+/// them, or whether a lost history allocated them or a restore has brought their objects back.
 fn with_stored(
     revoked: Vec<(u64, Vec<Oid>)>,
     pools: &[(u64, Vec<Oid>)],
@@ -333,10 +336,10 @@ fn holder(from: NodeId, register: &pb::Register) -> Holder {
 }
 
 fn incarnation(register: &pb::Register) -> u64 {
-    register.proxy.map_or(0, |it| it.incarnation)
+    register.proxy.map_or(0, |proxy| proxy.incarnation)
 }
 
-/// If there is no space, the proxy repeats its registration.
+/// Keeps a registration for later. If there is no space, it is dropped, and the proxy repeats it.
 fn keep(from: NodeId, register: pb::Register, cx: &mut Context) {
     let (kept, holder) = (cx.peers.early_registers_mut(), holder(from, &register));
     let is_late =

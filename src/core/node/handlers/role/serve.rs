@@ -38,7 +38,7 @@ const REFUSED_MAX: usize = 10_000;
 /// again with number 1, so the answer for one process must never be sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestOrigin {
-    /// For a proxy: the node that has passed the request on, and gets the answer.
+    /// The node that gets the answer. For a proxy, this is the node that has forwarded the request.
     pub(super) node: NodeId,
     pub(super) boot: BootId,
     pub(super) incarnation: u64,
@@ -54,7 +54,7 @@ pub struct OidRequest {
 }
 
 impl RequestOrigin {
-    /// Whether the request is that of a client of `node`.
+    /// Whether the request comes from a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
         self.holder() == Holder::Node(node)
     }
@@ -80,16 +80,16 @@ pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
     cx.reply(node, Reply { epoch, boot, id, answer });
 }
 
-/// Answers a repeated request that must still wait. A proxy that gets no answers leaves its node, and its sessions lose
-/// their reservations. No request has the number 0, so nothing else happens.
+/// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
+/// and its sessions lose their reservations. No request has the answer's number, 0, so it has no other effect.
 pub(super) fn send_sign_of_life(to: RequestOrigin, cx: &mut Context) {
     if matches!(to.holder(), Holder::Proxy(_)) {
         send_answer(RequestOrigin { id: 0, ..to }, Answer::Done, cx);
     }
 }
 
-/// Checks what the client was told in advance: its node's file up to `seq`, the last transaction of which is of
-/// `epoch`. Returns `seq` if this node's file has that transaction, and so all before it. No two transactions have
+/// Checks the position of which a client was notified in advance: transaction `seq` of `epoch` in its node's file.
+/// Returns `seq` if this node's file has that transaction, and therefore all before it. No two transactions have
 /// the same epoch and seq.
 fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq>> {
     if seq == Seq(0) || seq > cx.file.tip().seq {
@@ -100,7 +100,7 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq
     Ok((known || mutants::broken(Mutant::AheadBelieved)).then_some(seq))
 }
 
-/// Whether this node has the generation of which a request speaks. If not, the request is repeated.
+/// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
 fn has_generation(asker: &RequestOrigin, generation: Generation, cx: &mut Context) -> bool {
     let checked = within("told generation", generation.0, cx.file.generation().0, 0);
     // A proxy may be ahead of the master that it asks, and its node is not to blame.
@@ -113,7 +113,7 @@ fn has_generation(asker: &RequestOrigin, generation: Generation, cx: &mut Contex
 }
 
 impl Role {
-    /// A node asks what became of a commit, by its id only. The commit may have arrived or not.
+    /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
     fn on_commit_again(
         &mut self,
         asker: RequestOrigin,
@@ -183,8 +183,8 @@ impl Role {
         send_answer(asker, answer, cx);
     }
 
-    /// How many oids earlier masters have taken and not given out, and whether more of them can be used soon. They can
-    /// if all nodes are alive and about to register their sessions.
+    /// How many oids earlier masters have reserved but not allocated, and whether more of them will be usable soon.
+    /// That is the case if all nodes are alive and about to register their sessions.
     fn earlier_oids(&self, limit: Oid, cx: &Context) -> (u64, bool) {
         let Role::Master(master) = self else { return (0, false) };
         let now = master.oids.earlier_left(false);
@@ -218,7 +218,7 @@ impl Role {
         }
     }
 
-    /// Lets this master give out the oids from `from` to below `below`.
+    /// Lets this master allocate the oids in `from..below`.
     pub fn use_block(&mut self, from: Oid, below: Oid, cx: &mut Context) {
         let Some(master) = self.master() else { return };
         master.block_asked.reset();
@@ -234,9 +234,9 @@ impl Role {
     pub(super) fn grant_wanted(&mut self, cx: &mut Context) {
         let Some(master) = self.master() else { return };
         let mut wanted = std::mem::take(&mut master.oids_wanted);
-        // If oids were given to a session of an ended process, no session would return them, and the root's oid could
-        // be among them (soak, seed 8107301).
-        wanted.retain(|it| master.has_registered(&it.asker));
+        // If oids were given to a session of an exited process, no session would return them, and the root's oid could
+        // be among them.
+        wanted.retain(|request| master.has_registered(&request.asker));
         for wanted in wanted {
             self.grant_oids(wanted, cx);
         }
@@ -297,7 +297,9 @@ impl Role {
         };
         let mut verdict = self.decide_commit(&asker, &request, cx)?;
         let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
-        if verdict == CommitCheck::Accept && registered.is_some_and(|it| it.is_mistaken(&commit)) {
+        if verdict == CommitCheck::Accept
+            && registered.is_some_and(|known| known.is_mistaken(&commit))
+        {
             verdict = CommitCheck::Refused(
                 "it uses an oid that a restore has given back to its former object".into(),
             );
@@ -381,7 +383,7 @@ impl Role {
         match ask {
             RequestKind::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
             RequestKind::Commit(commit) => {
-                // No client was told of transactions that the master does not have. With a base after the master's tip,
+                // No client can know of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
                 let ours = cx.file.tip().seq.0;
                 let session = within("session of a commit", commit.session, 0, SESSION_MAX);
@@ -448,8 +450,8 @@ impl Role {
         }
     }
 
-    /// A client may ask for a pack again and again. It is proposed once, and again only if the state has changed or the
-    /// proposal must have been lost.
+    /// Proposes a pack for a client, which may ask repeatedly. The proposal is repeated only if the state has changed
+    /// or the first one must have been lost.
     fn propose_pack(&mut self, from: NodeId, cx: &mut Context) {
         let (now, packing) = (cx.now, cx.control.pack().is_some());
         let Some(master) = self.master() else { return };

@@ -27,12 +27,12 @@ pub struct Slave {
     boot: BootId,
     /// An append of this epoch has matched this node's file.
     pub(super) matched: bool,
-    /// Up to here, appends of this epoch have proved that this node's file equals the master's.
+    /// Appends of this epoch have proved that this node's file equals the master's up to this transaction.
     proved: Seq,
     /// The committed position that the master has announced last. The status shows how far this node is behind it.
     pub(super) announced: Tip,
-    /// The number of the append that was processed last. It is not the greatest number, since a wrong one far ahead
-    /// would then be answered for ever.
+    /// The number of the append that was processed last. The greatest number is not used, since a wrong number far
+    /// ahead would then be echoed in every answer.
     number: u64,
     /// The transaction after which wrong data arrived, and how often that has happened in a row.
     bad_after: Option<(Tip, u32)>,
@@ -93,7 +93,7 @@ fn learn_announced(from: NodeId, announced: Seq, cx: &mut Context) {
     local_file::learn_acknowledged(announced, cx);
 }
 
-/// Takes one transaction of an append. `made` is its chain after this node's tip, if that was computed already.
+/// Verifies and appends one transaction of an append. `made`: its chain after this node's tip, if already computed.
 fn take_one(
     append: &ParsedAppend,
     bytes: Bytes,
@@ -133,8 +133,8 @@ fn is_in_file(tip: &Tip, cx: &Context) -> HandlerResult<bool> {
     Ok(cx.file.shelf().find(tip)?)
 }
 
-/// Whether this node's file has `tip`. Also false if the file is damaged there: then the master is shown other
-/// positions.
+/// Whether this node's file has `tip`. Also false if the file is damaged at that position: then this node sends the
+/// master other positions.
 fn is_readable_in_file(tip: &Tip, cx: &mut Context) -> HandlerResult<bool> {
     match cx.file.shelf().find(tip) {
         Ok(found) => Ok(found),
@@ -166,8 +166,8 @@ impl Role {
         Ok(())
     }
 
-    /// Whether the append comes from the master that this node follows. The first append of an epoch decides which one
-    /// that is.
+    /// Whether the append comes from the master that this node follows. The first append of an epoch determines that
+    /// master.
     fn follows(
         &mut self,
         from: NodeId,
@@ -190,7 +190,7 @@ impl Role {
         }
     }
 
-    /// Makes this node a slave of that process of `master`.
+    /// Makes this node a slave of the process `boot` of `master`.
     pub fn follow(&mut self, epoch: Epoch, master: NodeId, boot: BootId, cx: &mut Context) {
         let (matched, proved, announced) = (false, Seq(0), Tip::default());
         let bad_after = None;
@@ -219,9 +219,9 @@ impl Role {
         }
     }
 
-    /// Takes the committed position from an append. It counts only now, when this node's file is proved to be a prefix
-    /// of the master's. `proved`: up to here, this append has proved that the files are equal. `forks`: they differ
-    /// after that. `before`: the end of this node's file before the append.
+    /// Takes the committed position from an append, which counts only once this node's file is proved to be a prefix of
+    /// the master's. `proved`: this append has proved that the files are equal up to this transaction. `forks`: they
+    /// differ after it. `before`: the end of this node's file before the append.
     fn matched(
         &mut self,
         from: NodeId,
@@ -257,7 +257,7 @@ impl Role {
         cx.file.commit_to(known);
     }
 
-    /// Tells the master what is durable here, after checking the promise again.
+    /// Reports this node's durable position to the master, after checking the promise again.
     pub fn acknowledge(&mut self, cx: &mut Context) {
         let Role::Slave(slave) = &*self else { return };
         let durable = cx.voter.promise_durable() == cx.voter.promised()
@@ -269,7 +269,7 @@ impl Role {
             return; // the master asks again soon
         }
         let (master, boot) = (slave.master, slave.boot);
-        // Finds out whether everything is restored that this node may have acknowledged before it lost data. The
+        // Finds out whether this node has regained everything that it may have acknowledged before it lost data. The
         // committed position that an open master announces covers everything that was committed before its epoch. What
         // this file has received since the loss came from masters of the same or later epochs, and each of them had
         // everything that this node had acknowledged. So a file that is long enough has all of that, even if its end
@@ -302,7 +302,7 @@ impl Role {
         cx.send(to, Kind::AppendReply(reply));
     }
 
-    /// Tells the epoch's master, unasked, that this node can take appends now.
+    /// Notifies the epoch's master, unasked, that this node can take appends now.
     pub fn hello_master(&mut self, cx: &mut Context) {
         let Role::Slave(slave) = &*self else { return };
         let (master, boot) = (slave.master, slave.boot);
@@ -342,13 +342,13 @@ impl Role {
 }
 
 impl Role {
-    /// Everything that this node may have acknowledged is restored and durable: it counts again.
+    /// Ends the recovery: all that this node may have acknowledged is back and durable, so the node counts again.
     pub fn on_recovered(&mut self, cx: &mut Context) {
         if cx.voter.recovering().is_some() {
             slog::info!(cx.log, "recovered: this node votes and acknowledges again"; "seq" => cx.file.durable().seq.0);
         }
         cx.voter.end_recovery();
-        // The note is written at once, since only it shows at the next start whether the file lacks something.
+        // The marker is written at once, since only it shows at the next start whether data is missing from the file.
         local_file::note_synced_at_once(cx);
         cx.heartbeat_soon();
         self.acknowledge(cx);
@@ -499,7 +499,7 @@ impl Role {
         let proved = if taken { key.end.seq } else { tip.seq };
         self.matched(from, append.commit, proved, false, tip.seq, cx);
         learn_announced(from, append.acknowledged, cx);
-        // This is sent even if the transaction was wrong: the master must know that nothing of it is here.
+        // Acknowledge even if the transaction was wrong: the master must learn that this node has kept none of it.
         self.acknowledge(cx);
         cx.emit(Event::Committed);
         cx.emit(Event::Grown);

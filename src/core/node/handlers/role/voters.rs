@@ -9,7 +9,7 @@ use crate::node::state::Context;
 use crate::types::NodeId;
 
 impl Role {
-    /// Lets a master with new voters commit, if Raft has its `Opened` now.
+    /// Lets a master with new voters commit, once Raft has recorded its `Opened`.
     pub(super) fn open_if_settled(&mut self, cx: &mut Context) {
         let Some(master) = self.master().filter(|master| master.has_new_voters) else { return };
         if cx.control.is_open() && cx.control.epoch() == master.epoch {
@@ -40,7 +40,7 @@ impl Role {
         let ready = master.quorum.committed().filter(|_| master.has_new_voters);
         beat.ready_seq = ready.map_or(0, |seq| seq.0);
         let (me, health) = (cx.setup.id, cx.peers.health());
-        // After a pause of this master, its slaves seem absent for a moment. To drop one would cancel a pack.
+        // After a pause of this master, its slaves briefly seem absent. Dropping one would cancel a pack.
         let patient_ms = cx.setup.timing.patient_silence_ms(&cx.control);
         let silence_ms = patient_ms.unwrap_or(cx.setup.timing.silence_ms);
         let stalled_ms = patient_ms.unwrap_or(SLAVE_STALLED_MS);

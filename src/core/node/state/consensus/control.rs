@@ -28,7 +28,8 @@ use crate::types::NodeId;
 
 impl Consensus {
     fn append_to_log(&mut self, command: &Command) -> Result<(), DriverError> {
-        // So every node that has a change of the members in its log knows that the one before it is committed (`raft::driver`).
+        // This ensures that a node with a change of the members in its log knows that the previous change is committed
+        // (`raft::driver`).
         if changes_members(command) && !self.driver.is_up_to_date() {
             return Err(DriverError::Busy);
         }
@@ -81,24 +82,24 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
     }
 }
 
-/// Whether the message has the command that replaces this disk by another one. A replaced disk must not acknowledge it: whoever then
-/// votes for this disk must lack that command, so a majority has to have it without this disk. See the model `raft_rejoin`.
+/// Whether the message has the command that replaces this disk. The replaced disk must not acknowledge it: a node that
+/// then votes for this disk must lack the command, so a majority must have it without this disk (model `raft_rejoin`).
 fn is_replaced_by(message: &RaftMessage, cx: &Context) -> bool {
-    // The leader may send entries from before this disk was let in. They are about earlier disks.
+    // The leader may send entries from before this disk was admitted. They are about earlier disks.
     let entries = message.entries.iter().filter(|entry| entry.index > cx.raft.driver.applied());
     let commands = entries.filter_map(|entry| Command::decode(&entry.data[..]).ok());
     commands.filter_map(|command| command.kind).any(|kind| match kind {
-        CommandKind::DiskReplaced(it) => {
-            it.node == cx.setup.id.0 && it.disk_uuid[..] != cx.setup.disk_uuid
+        CommandKind::DiskReplaced(replaced) => {
+            replaced.node == cx.setup.id.0 && replaced.disk_uuid[..] != cx.setup.disk_uuid
         }
         _ => false,
     })
 }
 
-/// A follower that has a leader ignores vote requests. It forgets the leader only when a majority is known to find
-/// the leader's port closed. The vote request can arrive before the heartbeat in which the candidate reports that
-/// it finds the port closed. But a candidate has no leader, and this node itself knows that the port is closed. So
-/// the vote is judged like any other. The same holds for a leader that is overdue.
+/// Forgets a dead leader when a vote request arrives. A follower that has a leader ignores vote requests, and otherwise
+/// forgets the leader only when a majority is known to find its port closed. The vote request can overtake the
+/// heartbeat in which the candidate reports that. But a candidate has no leader, and this node itself finds the port
+/// closed. So the request is handled like any other. The same holds for a leader that is overdue.
 fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
     if !asks_for_vote(message) {
         return;
@@ -158,7 +159,7 @@ pub fn report_implausible(from: NodeId, what: &str, cx: &mut Context) {
     }
 }
 
-/// The shell has noticed something unusual about a peer. If `what` is empty, it is over.
+/// The shell has noticed something unusual about a peer. An empty `what` means that the condition has ended.
 pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context) {
     if what.is_empty() {
         return cx.peers.disbelieved_mut().forget(peer, kind);
@@ -180,14 +181,14 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
     }
 }
 
-/// The shell has written the record with this number to the Raft log. If that failed, the process ends.
+/// The shell has written the record with this number to the Raft log. If the write failed, the process exits.
 pub fn on_raft_done(number: u64, result: Result<(), DiskError>, cx: &mut Context) {
     cx.raft.persist_since = None;
     match result {
         Ok(()) => cx.raft.driver.persisted(number),
         Err(error) => cx.exit(&format!("the Raft log can't be written: {error}"), true),
     }
-    // A member that leaves waits until this node has stored that.
+    // A member that leaves waits until this node has stored its departure.
     if cx.control.members().any(|member| cx.control.is_leaving(member.id)) {
         cx.heartbeat_soon();
     }
@@ -253,7 +254,7 @@ fn yield_leadership(cx: &mut Context) {
     cx.raft.driver.transfer_leader(to);
 }
 
-/// The replicated state, and where in the log it was taken.
+/// Encodes a snapshot: the replicated state, and the Raft index and term at which it was taken.
 pub fn snapshot_of_control(cx: &Context) -> Vec<u8> {
     let (raft_index, raft_term) = (cx.raft.driver.applied(), cx.raft.driver.applied_term());
     let place = SnapshotPlace { raft_index, raft_term };
@@ -310,7 +311,7 @@ pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
     .into())
 }
 
-/// On the leader: takes a command from any node. A request for a pack is checked first (`Leading::decide`).
+/// On the leader: takes a command from any node. A request for a pack is checked first (`Leader::decide`).
 pub fn consider(command: Command, cx: &mut Context) {
     match &command.kind {
         Some(CommandKind::PackStart(_)) => cx.raft.packs_asked.push(command),
@@ -333,7 +334,7 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
     }
     let known = before.history().next_back().map_or(0, |entry| entry.number);
     for entry in cx.control.history().filter(|entry| entry.number > known) {
-        let fencing = cx.control.fencing().filter(|it| it.epoch == entry.epoch);
+        let fencing = cx.control.fencing().filter(|fencing| fencing.epoch == entry.epoch);
         let member = entry.node.and_then(|id| cx.control.member(id).or(before.member(id)));
         milestones::reach(Milestone::Decided(Box::new(Decided {
             number: entry.number,
@@ -344,7 +345,7 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
             asked_by: entry.asked_by.clone(),
             node: member.map(|member| member.name.clone()),
             clients_waited_us: entry.clients_waited_us,
-            reason: fencing.map(|it| it.reason),
+            reason: fencing.map(|fencing| fencing.reason),
         })));
     }
 }
@@ -438,7 +439,7 @@ pub fn poll_member_up(cx: &mut Context) {
     propose(CommandKind::MemberUp(MemberUp { member: Some(member) }), cx);
 }
 
-/// Logs once what administrators have set to something else than this node's configuration.
+/// Logs once which values administrators have set differently from this node's configuration.
 fn tell_of_configuration(cx: &mut Context) {
     let changed = cx.control.members_changed();
     if cx.raft.configuration_told == Some(changed) {
@@ -518,8 +519,8 @@ pub fn poll_raft_clock(cx: &mut Context) {
     yield_leadership(cx);
 }
 
-/// What Raft wants done now. During an election, entries follow each other at once and clients wait for each one. So the
-/// commit index gets no record of its own then, which would stand in their way.
+/// Returns Raft's pending work. During an election, entries follow each other at once and clients wait for each one. So
+/// the commit index then gets no record of its own, which would delay them.
 pub fn poll_driver(cx: &mut Context) -> RaftOutput {
     if !cx.raft.driver.has_unwritten() {
         cx.raft.all_given = cx.now;

@@ -11,7 +11,7 @@ use crate::delays::Retry;
 use crate::raft::Driver;
 use crate::types::Now;
 
-/// Times are in microseconds of the monotonic clock.
+/// This node's Raft driver and its timers. Times are in microseconds of the monotonic clock.
 #[derive(Serialize, Deserialize)]
 pub struct Consensus {
     driver: Driver,
@@ -31,7 +31,7 @@ pub struct Consensus {
     packs_asked: Vec<Command>,
     /// When this node last announced its disk and addresses to the cluster (`MemberUp`).
     member_up_sent: Retry,
-    /// The last change of the members after which the log has said how this node's configuration differs.
+    /// The last change of the members for which this node has logged how its configuration differs.
     configuration_told: Option<u64>,
 }
 

@@ -12,8 +12,8 @@ use crate::node::state::{Context, HandlerResult, consensus};
 use crate::plausible::{Implausible, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::types::NodeId;
 
-/// Whether to propose the command. If not, its sender will repeat it. `ctl status` names the sender of an
-/// implausible one.
+/// Whether the leader may propose another node's command. If not, the sender will repeat it. `ctl status` names the
+/// sender of an implausible command.
 pub fn is_plausible_proposal(
     from: NodeId,
     command: &Command,

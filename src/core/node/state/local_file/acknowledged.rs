@@ -1,12 +1,12 @@
-//! What the cluster setting `durability` means for a node: what its clients may be told, and what it shows.
+//! What the cluster setting `durability` means for a node: which commits it acknowledges, and which it shows.
 //!
 //! `replication::quorum` defines the committed and the acknowledged position. They have these effects on a node:
 //!
 //! * A node shows what is committed. The master also shows what it has acknowledged, if that is more, because its own
 //!   clients must see their own commits.
-//! * A client of another node is told of its commit when that node shows it, so when it is committed, also with
-//!   `local`. If it were told earlier, its next command would have to wait for the same moment. So `local` can only
-//!   lose what clients of the master were told.
+//! * A client of another node gets its acknowledgement when that node shows the commit, so when it is committed, even
+//!   with `local`. After an earlier acknowledgement, the client's next command would have to wait just as long. So
+//!   `local` can only lose commits that were acknowledged to clients of the master.
 //! * An acknowledgement is never taken back: the acknowledged position only increases, even if the setting changes.
 
 use std::collections::VecDeque;
@@ -21,14 +21,14 @@ use crate::types::{Now, Seq};
 /// The times of acknowledged and uncommitted transactions are kept separately if they are at least this far apart.
 const TIMES_APART_MS: u64 = 20;
 
-/// Up to where clients may be told of transactions, and since when.
+/// The position up to which transactions may be acknowledged to clients, and since when.
 #[derive(Default, Serialize, Deserialize)]
 pub struct AcknowledgedPosition {
-    /// Clients may be told of transactions up to here. It can only be above `committed` with durability `local`, on a
-    /// node that is or was master.
+    /// The newest transaction that may be acknowledged to clients. It can only be above `committed` with durability
+    /// `local`, on a node that is or was master.
     upto: Seq,
-    /// Acknowledged transactions above the committed position: the last one of each moment, and when it was
-    /// acknowledged.
+    /// Acknowledged transactions above the committed position: the last one of each interval of `TIMES_APART_MS`, and
+    /// when it was acknowledged.
     alone: VecDeque<(Seq, Now)>,
     /// When `upto` last increased, or when the first commit began to wait for that.
     moved: Now,
@@ -38,14 +38,14 @@ impl AcknowledgedPosition {
     getters!(copy upto: Seq, moved: Now);
     getters!(ref alone: VecDeque<(Seq, Now)>);
 
-    /// On the master: clients may be told of transactions at least up to `mark`.
+    /// On the master: raises the acknowledged position to at least `mark`.
     pub fn advance(&mut self, mark: Seq, now: Now) {
         if mark > self.upto {
             (self.upto, self.moved) = (mark, now);
         }
     }
 
-    /// A commit begins to wait, and no other one does.
+    /// Starts the waiting time, when a commit begins to wait and no other commit is waiting.
     pub fn begin_wait(&mut self, now: Now) {
         self.moved = now;
     }
@@ -57,7 +57,7 @@ impl AcknowledgedPosition {
     }
 }
 
-/// On a slave: the master has announced up to where clients may be told of committed transactions.
+/// On a slave: takes the acknowledged position that the master has announced, as far as it is committed here.
 pub fn learn_acknowledged(announced: Seq, cx: &mut Context) {
     let committed =
         if mutants::broken(Mutant::AnnouncedBelieved) { announced } else { cx.file.committed };

@@ -1,4 +1,4 @@
-//! Shows another node positions of the current file, to find the common point, and cuts the file back to that point.
+//! Gives another node positions of the current file, to find the common point, and truncates the file to that point.
 
 use super::LocalFile;
 use crate::mutants;
@@ -9,12 +9,12 @@ use crate::storage::task::DiskTask;
 use crate::types::{Seq, Tip};
 
 impl LocalFile {
-    /// The first positions to show a master that looks for the common point.
+    /// The first positions to send to a master that looks for the common point.
     pub fn coarse_points(&self) -> Vec<Tip> {
         self.tips_at(&points::coarse(self.shelf.cut(), self.shelf.tip().seq))
     }
 
-    /// Leaves out transactions that the file does not have, or that cannot be read.
+    /// The positions of these transactions, leaving out those that the file does not have or that cannot be read.
     pub fn tips_at(&self, seqs: &[Seq]) -> Vec<Tip> {
         seqs.iter().filter_map(|seq| self.shelf.tip_at(*seq).ok().flatten()).collect()
     }

@@ -1,5 +1,5 @@
-//! The blocks of the open data files that are damaged or doubtful. Any machine may find one, or wait for one. The machine
-//! `mend` repairs them.
+//! The blocks of the open data files that are damaged or suspect. Any handler may find such a block, or wait for one.
+//! The handler `repair` repairs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +17,10 @@ use crate::shelf::{DamageInfo, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
-/// Greatest number of doubtful blocks that are known at a time. Further ones are only noted when they are read again.
+/// Greatest number of suspect blocks that are known at a time. Further ones are only noted when they are read again.
 const BAD_MAX: usize = 1 << 20;
 
-/// A doubtful block, and the state of its repair.
+/// A suspect block, and the state of its repair.
 #[derive(Serialize, Deserialize)]
 struct SuspectBlock {
     since: Now,
@@ -46,25 +46,25 @@ impl SuspectBlock {
 pub enum RepairBlocker {
     /// Not checked yet.
     New,
-    /// The block is damaged, and not known to be committed before this seq is.
+    /// The block is damaged, and does not count as committed until this seq is committed.
     Uncommitted(Seq),
     /// No peer could send the block. The texts are their answers.
     Nobody(BTreeMap<NodeId, String>),
     /// No other node has this file.
     Alone,
-    /// Something on this node prevents the repair, but only for a moment.
+    /// Something on this node prevents the repair, but only briefly.
     Soon(String),
-    /// The same, but for longer.
+    /// Something on this node prevents the repair for a longer time.
     Here(String),
 }
 
-/// The blocks that are damaged or doubtful.
+/// The blocks that are damaged or suspect.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Damage {
     bad: BTreeMap<(Generation, u64), SuspectBlock>,
-    /// Blocks that were recently found right, or were repaired: when, and how often.
+    /// Blocks that were recently found intact or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
-    /// Of the current file. It may be outdated: see `garbage::examination`.
+    /// The examination of the current file's damage. It may be outdated: see `garbage::examination`.
     pub(super) examination: Option<Examination>,
     found: u64,
     repaired: u64,
@@ -79,19 +79,19 @@ impl Damage {
         self.blocks(generation).collect()
     }
 
-    /// Ascending.
+    /// The offsets of the suspect blocks of `generation`, in ascending order.
     pub fn blocks(&self, generation: Generation) -> impl Iterator<Item = u64> + '_ {
         self.bad.range((generation, 0)..=(generation, u64::MAX)).map(|((_, block), _)| *block)
     }
 
-    /// The first doubtful block between these offsets.
+    /// The first suspect block between these offsets.
     pub fn first_in(&self, generation: Generation, from: u64, to: u64) -> Option<u64> {
         let first = from - from % CHECK_BLOCK;
         let mut within = self.bad.range((generation, first)..(generation, to.max(first)));
         within.next().map(|((_, block), _)| *block)
     }
 
-    /// Whether one of these blocks can never be repaired, since this node is alone.
+    /// Whether one of these blocks can never be repaired, since no other node has the file.
     fn hopeless(&self, generation: Generation, blocks: &[u64]) -> bool {
         let is = |block: &u64| {
             self.bad.get(&(generation, *block)).is_some_and(|bad| bad.why == RepairBlocker::Alone)
@@ -142,12 +142,12 @@ impl Damage {
         self.examination.is_some()
     }
 
-    /// Returns the one before.
+    /// Sets the examination, and returns the previous one.
     pub fn replace_examination(&mut self, new: Option<Examination>) -> Option<Examination> {
         std::mem::replace(&mut self.examination, new)
     }
 
-    /// Adds a block that may be damaged. If it was repaired only recently, it is tried after a pause.
+    /// Adds a block that may be damaged. If the block was repaired only recently, the next repair begins after a pause.
     pub fn add_suspect_block(&mut self, generation: Generation, block: u64, now: Now) {
         let key = (generation, block);
         if self.bad.contains_key(&key) {
@@ -164,7 +164,7 @@ impl Damage {
         );
     }
 
-    /// These blocks are right now.
+    /// Notes that these blocks are intact now.
     pub fn made_right(
         &mut self,
         generation: Generation,
@@ -241,7 +241,7 @@ pub fn suspect_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Con
     cx.heartbeat_soon();
 }
 
-/// Collects the doubts that the core's own reads have noted since the last call.
+/// Collects the suspect blocks that the core's own reads have noted since the last call.
 pub fn note_suspect_blocks(cx: &mut Context) {
     if !cx.file.shelves().any(Shelf::has_doubts) {
         return;
@@ -256,8 +256,8 @@ pub fn note_suspect_blocks(cx: &mut Context) {
     }
 }
 
-/// Removes doubts about files that are closed, and about ends of files that were cut off. Also those about
-/// older files that no node can repair: the current file does not depend on them, and each read of them still fails.
+/// Forgets suspect blocks of closed files, and of file ends that were cut off. Also forgets those of older files that
+/// no node can repair: the current file does not depend on them, and each read of them still fails.
 pub fn forget_gone(cx: &mut Context) {
     if cx.damage.bad.is_empty() {
         return;
@@ -275,12 +275,12 @@ pub fn forget_gone(cx: &mut Context) {
             && (*generation == current || !bad.is_beyond_repair())
     });
     if cx.damage.bad.len() < before {
-        // What has waited for these blocks finds its data in the current file.
+        // Whatever has waited for these blocks finds its data in the current file.
         cx.emit(Event::Repaired);
     }
 }
 
-/// The repair of these blocks must wait.
+/// Postpones the repair of these blocks for the reason `why`.
 pub fn put_off(
     generation: Generation,
     blocks: &BTreeSet<u64>,
@@ -319,12 +319,12 @@ pub fn uncommitted_damage(from: u64, waited_ms: u64, cx: &Context) -> Option<u64
     bad.find(|(_, bad)| stands(bad)).map(|((_, block), _)| *block)
 }
 
-/// The offset of the first doubtful block in the current file.
+/// The offset of the first suspect block in the current file.
 pub fn bad_from(cx: &Context) -> Option<u64> {
     cx.damage.first_in(cx.file.shelf.generation(), 0, u64::MAX)
 }
 
-/// Whether damage was found just now. Usually it is repaired in a moment, and then the node is sound again.
+/// Whether damage was found just now. Usually it is repaired quickly, and then the node is sound again.
 pub fn is_just_damaged(cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();
     let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
@@ -333,7 +333,7 @@ pub fn is_just_damaged(cx: &Context) -> bool {
     })
 }
 
-/// Whether a block of the current file is known to be damaged for `ms` milliseconds, and its repair has failed or
+/// Whether a block of the current file has been known to be damaged for `ms` milliseconds, and its repair has failed or
 /// cannot begin.
 pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();
@@ -344,7 +344,7 @@ pub fn has_lasting_damage(ms: u64, cx: &Context) -> bool {
     })
 }
 
-/// Whether no peer could send one of the blocks.
+/// Whether the current file has at least one damaged block that no peer could send.
 pub fn nobody_repairs(cx: &Context) -> bool {
     let generation = cx.file.shelf.generation();
     let mut all = cx.damage.bad.range((generation, 0)..=(generation, u64::MAX));
@@ -385,14 +385,14 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
         vouched_blocks: *vouched,
         bad: Vec::new(),
     };
-    for ((generation, offset), it) in bad {
+    for ((generation, offset), suspect) in bad {
         if let Some(last) = report.bad.last_mut().filter(|last| last.generation == generation.0) {
             last.blocks += 1;
             continue;
         }
         let me = cx.setup.id;
-        let others = cx.control.data_members().map(|it| it.id.0).filter(|id| *id != me.0);
-        let waits_for = match &it.why {
+        let others = cx.control.data_members().map(|member| member.id.0).filter(|id| *id != me.0);
+        let waits_for = match &suspect.why {
             RepairBlocker::New | RepairBlocker::Nobody(_) => others.collect(),
             _ => Vec::new(),
         };
@@ -403,7 +403,7 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
             generation: generation.0,
             offset: *offset,
             blocks: 1,
-            why: why_text(&it.why, cx) + &words,
+            why: why_text(&suspect.why, cx) + &words,
             waits_for,
             content: content.into(),
         });

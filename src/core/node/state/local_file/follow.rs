@@ -16,7 +16,7 @@ use crate::types::{Chain, Generation, Now, Seq, Tip};
 /// `FOLLOW_EVERY_US`, because the core's thread must also answer clients. (A step takes about 0.6 ms in every 2 ms.)
 pub const FOLLOW_BYTES: u64 = 64 << 10;
 /// A promise or an election does this many steps at once (1 MiB) if this node has not reported yet that it is ready.
-/// The other nodes do not rely on it then, and all that the file lacks could block the node for long.
+/// The other nodes do not rely on the next file then, and re-chaining all of the rest could block the node for long.
 const AT_ONCE_STEPS: u64 = 16;
 /// After this node has reported that it is ready, it does this many steps at once, without pauses: an election may wait
 /// for it.
@@ -27,13 +27,13 @@ const READY_STEPS: u64 = 4;
 pub struct NextGeneration {
     pub shelf: Shelf,
     pub durable: Tip,
-    /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not contain that.
+    /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not record them.
     pub removed: Option<RoaringTreemap>,
     /// This node has reported that this file is complete.
     pub said_ready: bool,
     /// When the last step was made.
     pub followed: Now,
-    /// A transaction that takes several steps.
+    /// A long transaction that is being re-chained in several steps.
     pub long: Option<LongTransaction>,
     /// The last step made no progress, because the current file cannot be read.
     pub stuck: bool,
@@ -85,12 +85,12 @@ impl LocalFile {
     }
 }
 
-/// A longer transaction is re-chained in several steps, even if an election waits for it.
+/// The bytes that are re-chained at once. A longer transaction takes several steps, even if an election waits for it.
 pub fn at_once_bytes(cx: &Context) -> u64 {
     AT_ONCE_STEPS * cx.setup.follow_bytes
 }
 
-/// Makes the next step if it is due.
+/// Does the next step of re-chaining if it is due.
 pub fn poll_follow(cx: &mut Context) {
     if follow_due_us(cx).is_some_and(|due| due <= cx.now.mono_us) {
         let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
@@ -124,15 +124,15 @@ pub fn follows_in_batches(cx: &Context) -> bool {
         && cx.voter.promised() <= cx.control.epoch()
 }
 
-/// Re-chains what the next file lacks: all of it if this node has reported that it is ready, otherwise a bounded
-/// part.
+/// Re-chains what is missing from the next file: everything if this node has reported that it is ready, otherwise a
+/// bounded part.
 pub fn follow_at_once(cx: &mut Context) {
     let said_ready = cx.file.next.as_ref().is_some_and(|next| next.said_ready);
     let bytes = at_once_bytes(cx);
     follow_next(if said_ready { u64::MAX } else { bytes }, cx);
 }
 
-/// Re-chains up to `bytes_max` bytes of what the next file lacks.
+/// Re-chains up to `bytes_max` bytes of what is missing from the next file.
 pub fn follow_next(bytes_max: u64, cx: &mut Context) {
     let long_min = at_once_bytes(cx);
     let Some(next) = &mut cx.file.next else { return };
@@ -151,6 +151,6 @@ pub fn follow_next(bytes_max: u64, cx: &mut Context) {
 /// Whether the next file's generation was elected.
 pub fn next_is_elected(cx: &Context) -> bool {
     let next = cx.file.next.as_ref().map(|next| (next.shelf.generation(), next.shelf.base_hash()));
-    let current = cx.control.generation().map(|it| (it.number, it.base_hash));
+    let current = cx.control.generation().map(|record| (record.number, record.base_hash));
     next.is_some() && next == current
 }

@@ -1,5 +1,5 @@
-//! What is known about damage of the current file that no node can repair: whether a pack can do without it. The machine
-//! `mend` examines it. Packs, elections and the status use the result.
+//! What is known about damage of the current file that no node can repair: whether a pack needs the damaged bytes. The
+//! handler `repair` examines the damage. Packs, elections and the status use the result.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::node::state::{Context, local_file};
 use crate::shelf::DamageMap;
 use crate::types::Seq;
 
-/// The way around the damaged blocks, and what was found on it.
+/// The map by which jobs skip the damaged blocks, and what these blocks were found to hold.
 #[derive(Serialize, Deserialize)]
 pub struct Examination {
     pub damage_map: Arc<DamageMap>,
@@ -20,7 +20,7 @@ pub struct Examination {
 /// What the damaged blocks hold.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub enum DamagedContent {
-    /// It is not known yet.
+    /// The examination has no result yet.
     Pending,
     /// A pack needs none of their bytes.
     Garbage,
@@ -28,13 +28,13 @@ pub enum DamagedContent {
     Needed(String),
 }
 
-/// The examination, if it is of the damage that is known now.
+/// The examination, if it covers exactly the damage that is known now.
 pub fn examination(cx: &Context) -> Option<&Examination> {
     let (shelf, examination) = (&cx.file.shelf, cx.damage.examination.as_ref()?);
     examination.damage_map.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
 }
 
-/// The way around all damage, for a job that reads the state after this transaction.
+/// The map for skipping all damage, if it is valid for a job that reads the state after this transaction.
 pub fn damage_map_at(seq: Seq, cx: &Context) -> Option<Arc<DamageMap>> {
     let damage_map = &examination(cx)?.damage_map;
     (cx.file.shelf.end_of(seq)? >= damage_map.valid_from).then(|| damage_map.clone())

@@ -16,9 +16,9 @@ use crate::types::{Epoch, NodeId, Seq};
 /// When the end of the file is cut off, at most this many of its transactions are counted, the newest ones.
 const COUNTED_MAX: u64 = 10_000;
 
-/// Begins a line in the header of an orphan file. Five numbers follow: an epoch, how many transactions of clients it
-/// has, the seq after which the file was cut, the newest seq of these transactions, and the time in microseconds since
-/// 1970.
+/// Begins a line in the header of an orphan file. Five numbers follow: an epoch, how many client transactions of that
+/// epoch were cut, the seq after which the file was cut, the newest seq of these transactions, and the time in
+/// microseconds since 1970.
 const COMMITS: &str = "commits_of_epoch ";
 
 /// At a start the headers of the newest orphan files are read: of at most this many files, and at most this many bytes

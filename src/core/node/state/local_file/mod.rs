@@ -32,9 +32,9 @@ use crate::types::{Chain, Epoch, Generation, Now, Oid, Seq, Tip};
 #[derive(Serialize, Deserialize)]
 pub struct LocalFile {
     shelf: Shelf,
-    /// How far the disk has confirmed the current file.
+    /// The position up to which the disk has made the current file durable.
     durable: Tip,
-    /// The machines have not been told of `durable` yet.
+    /// The handlers have not been notified of `durable` yet.
     durable_is_new: bool,
     /// How far the current file is known to be committed, because a chain has matched.
     committed: Seq,
@@ -54,28 +54,28 @@ pub struct LocalFile {
     revived: Option<RoaringTreemap>,
     /// Open files of older generations, for nodes that still need them.
     old: BTreeMap<Generation, Shelf>,
-    /// The block hashes of the bases that are here, by generation.
+    /// The block hashes of this node's bases, by generation.
     lists: BTreeMap<Generation, (Chain, BlockListState)>,
     /// Finds conflicts and repeated commits among the newest transactions.
     checker: CommitChecker,
     /// What has arrived of a transaction that is sent in pieces.
     incoming: Incoming,
-    /// If the current file has lost its name: why it cannot be restored.
+    /// If the current file has lost its name: why the name cannot be given back.
     nameless: Option<String>,
     /// What was written to the current file while it had no name. It counts as durable when the file has its name
     /// again.
     held_nameless: Option<(Generation, Tip)>,
     /// Bytes of file data that this process has received from other nodes.
     fetched_bytes: u64,
-    /// The same for repairs.
+    /// Bytes that this process has received from other nodes for repairs.
     repair_bytes: u64,
     /// Free bytes on the disk when it was last checked; None if that is unknown.
     free_bytes: Option<u64>,
 }
 
 impl LocalFile {
-    /// The file must be durable, and verified at `verified_wall_us` (microseconds since 1970), or None if some blocks
-    /// are doubtful or were not read.
+    /// The file must be durable. `verified_wall_us`: when it was verified (microseconds since 1970), or None if some
+    /// blocks are suspect or were not read.
     pub fn new(shelf: Shelf, checker: CommitChecker, verified_wall_us: Option<u64>) -> LocalFile {
         let tip = shelf.tip();
         LocalFile {
@@ -145,13 +145,13 @@ impl LocalFile {
         self.committed = self.committed.max(seq);
     }
 
-    /// A file with another history is about to replace this one. It is committed up to `end`.
+    /// Prepares for a file with another history, which is committed up to `end`, to replace this one.
     pub fn jump_to(&mut self, end: Seq) {
         self.committed = end;
         self.checker.jumped(end);
     }
 
-    /// The disk has finished a cut. Everything before it was written before it, and nothing was appended since.
+    /// The disk has finished a cut. All earlier appends were written before the cut, and nothing was appended since.
     pub fn end_cut(&mut self) {
         (self.cutting, self.durable) = (false, self.shelf.tip());
     }
@@ -181,7 +181,7 @@ impl LocalFile {
         self.revived.as_ref().is_some_and(|oids| oids.contains(oid.0))
     }
 
-    /// Returns what counts as durable now, if the file has its name again.
+    /// Notes why the current file has no name. With None it has its name again: returns what counts as durable now.
     pub fn note_nameless(&mut self, why: Option<String>) -> Option<(Generation, Tip)> {
         self.nameless = why;
         self.held_nameless.take_if(|_| self.nameless.is_none())
@@ -217,8 +217,8 @@ impl LocalFile {
         self.shelf.tip().offset.saturating_sub(self.shelf.base_end())
     }
 
-    /// If the current file has no name, what is durable up to `tip` does not count yet. Then this notes it for later
-    /// and returns true.
+    /// If the current file has no name, what is durable up to `tip` does not count yet. In that case, keeps `tip` for
+    /// later and returns true.
     pub fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
         if self.nameless.is_none() {
             return false;
@@ -231,7 +231,7 @@ impl LocalFile {
         self.nameless.is_some()
     }
 
-    /// Used for the status, and as the reason why another node should be master.
+    /// Says that the current file has lost its name: for the status, and as a reason why another node should be master.
     pub fn nameless_text(&self) -> Option<String> {
         let why = self.nameless.as_ref()?;
         Some(format!("its data file has lost its name, and can't be restored: {why}"))
@@ -260,7 +260,7 @@ pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     cx.file.shelf.keep_reads(true);
     cx.file.durable = durable;
     cx.disk(Purpose::Flip, DiskTask::Flip { target });
-    // The disk does this after the flip and before any append. The note about the old file does not apply to the
+    // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.
     note_synced_at_once(cx);
     cx.file.old.insert(old.generation(), old);

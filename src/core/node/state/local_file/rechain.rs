@@ -50,7 +50,7 @@ impl LongTransaction {
         Some(())
     }
 
-    /// Call this when all of the transaction was read. None if the disk has returned other bytes than were written.
+    /// Returns the re-chained transaction, once all of it was read. None if the disk has returned wrong bytes.
     fn finish(mut self) -> Option<(ParsedTx, Bytes)> {
         let proved = shelf::verify_made(self.old.finish(), &self.bytes).ok()?;
         let chain = self.new.finish();
@@ -60,7 +60,7 @@ impl LongTransaction {
     }
 }
 
-/// Re-chains transactions that `next` lacks and appends them to it, up to `bytes_max` bytes but at least one
+/// Re-chains transactions that are missing from `next` and appends them to it, up to `bytes_max` bytes but at least one
 /// transaction. Each one is verified by its old chain first. Returns the new tip of `next`, the offset where the new
 /// bytes begin, and the bytes, which the caller must write. A transaction longer than `long_min` bytes takes several
 /// calls; `long` keeps its state.
@@ -105,7 +105,7 @@ pub fn rechain_onto(
     (!blob.is_empty()).then(|| (next.tip(), begin, blob.into()))
 }
 
-/// The same for the file of a restore, which gives up these transactions: it gets them without their objects.
+/// Like `rechain_onto`, for the file of a restore, which discards these transactions: it gets them without objects.
 fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip, u64, Bytes)> {
     let (begin, mut blob) = (next.tip().offset, Vec::new());
     while (blob.len() as u64) < bytes_max
@@ -128,11 +128,11 @@ fn rechain_long(
     bytes_max: u64,
 ) -> Option<(Tip, u64, Bytes)> {
     // After a cut, the file may have another transaction at this place.
-    long.take_if(|it| it.from != from || it.len as u64 != len);
-    let it = long.get_or_insert_with(|| LongTransaction::new(from, len, &next.tip().chain));
+    long.take_if(|tx| tx.from != from || tx.len as u64 != len);
+    let pending = long.get_or_insert_with(|| LongTransaction::new(from, len, &next.tip().chain));
     // If this fails, `long` keeps what was read. A caller that sees no progress knows that the file cannot be read.
-    it.hash_next_piece(shelf, bytes_max)?;
-    let (parsed, bytes) = long.take_if(|it| it.done() == it.len)?.finish()?;
+    pending.hash_next_piece(shelf, bytes_max)?;
+    let (parsed, bytes) = long.take_if(|tx| tx.done() == tx.len)?.finish()?;
     let begin = next.tip().offset;
     next.append(&parsed, bytes.clone());
     Some((next.tip(), begin, bytes))

@@ -21,7 +21,7 @@ pub struct ServedFile {
 }
 
 impl ServedFile {
-    /// The number by which tools name it.
+    /// The number by which tools refer to the file.
     pub fn id(&self) -> u32 {
         self.generation.0 as u32 & !STALE_FILE
     }
@@ -32,7 +32,7 @@ impl ServedFile {
 pub enum Extent {
     /// What this node knows to be committed.
     Committed,
-    /// All transactions on its disk. An election may cut off the last ones.
+    /// All transactions on this node's disk. An election may cut off the last ones.
     Held,
 }
 
@@ -57,12 +57,12 @@ impl LocalFile {
         (seq, shelf.end_of(seq).unwrap_or(shelf.base_end()))
     }
 
-    /// Keeps the list of the blocks of a base that is here.
+    /// Keeps the block list of one of this node's bases.
     pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<Blocks>) {
         self.put_list(generation, base, BlockListState::Here(blocks));
     }
 
-    /// The list of a base's blocks, if it is here.
+    /// The list of a base's blocks, if this node has it.
     pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<Blocks>> {
         match self.lists.get(&generation) {
             Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
@@ -114,7 +114,7 @@ pub fn may_give(extent: Extent, cx: &Context) -> Result<(), Refusal> {
     Err(format!("{} {why}: ask another node", cx.setup.me.name).into())
 }
 
-/// The file with this base, if it is here and this node may serve it.
+/// The file with this base, if this node has it and may serve it.
 pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option<&'a Shelf> {
     // A node that has lost data itself is no source for others.
     if cx.voter.quarantined().is_some() || cx.voter.recovering().is_some() {
@@ -123,13 +123,13 @@ pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option
     let is_it = |shelf: &&Shelf| {
         shelf.generation().0 == generation && shelf.base_hash().0[..] == *base_hash
     };
-    // Nodes that lack the state of a restore fetch its base before the election.
+    // Nodes that do not have the state of a restore fetch its base before the election.
     let next = cx.file.next.as_ref().map(|next| &next.shelf).filter(|next| next.is_restored());
     [&cx.file.shelf].into_iter().chain(cx.file.old.values()).chain(next).find(is_it)
 }
 
-/// The agreed list of a base has arrived, and this node's own list was another one. The blocks that differ are
-/// doubtful.
+/// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
+/// arrived.
 pub fn suspect_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
     let Some((of, BlockListState::Damaged(ours))) = cx.file.lists.get(&generation) else {
         return;

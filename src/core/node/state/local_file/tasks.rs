@@ -27,7 +27,7 @@ pub enum Purpose {
         generation: Generation,
         tip: Tip,
     },
-    /// The same for the next generation's file.
+    /// Transactions were appended to the next generation's file, up to `tip`.
     AppendNext {
         generation: Generation,
         tip: Tip,
@@ -47,9 +47,9 @@ pub enum Purpose {
         fetch: u64,
         block: u64,
     },
-    /// The mark `recovering` is removed.
+    /// The marker file `recovering` is removed.
     Recovered,
-    /// The mark `rejoining` is removed.
+    /// The marker file `rejoining` is removed.
     Rejoined,
     /// The first promise of a new cluster is stored.
     Founded,
@@ -57,7 +57,7 @@ pub enum Purpose {
     Outdated,
     /// Damaged blocks are repaired.
     Mend,
-    /// Damaged blocks are restored from other damaged files.
+    /// Damaged blocks are reconstructed from other damaged files.
     Restore,
     /// The names of all files are checked.
     Names,
@@ -65,7 +65,7 @@ pub enum Purpose {
     Housekeeping,
 }
 
-/// The last note of how far the file is synced, and when it was written.
+/// The last marker of how far the file is synced, and when it was written.
 #[derive(Serialize, Deserialize)]
 pub struct LastSyncMarker {
     generation: Generation,
@@ -92,7 +92,7 @@ pub struct Tasks {
     ended: Now,
     /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of them.
     samples_ms: [u64; 5],
-    /// When the newest of them ended.
+    /// When the newest of the sampled appends ended.
     sampled: Now,
 }
 
@@ -114,7 +114,7 @@ impl Tasks {
         took_ms.saturating_sub(bytes_ms)
     }
 
-    /// Returns the number of the task.
+    /// Registers a task that is given to the disk, and returns its number.
     pub fn begin(&mut self, purpose: Purpose, work: &DiskTask, now: Now) -> u64 {
         self.begun += 1;
         let bytes = match work {
@@ -127,7 +127,7 @@ impl Tasks {
         self.begun
     }
 
-    /// Returns why the task was started; None if there is no such task.
+    /// Ends a task, and returns why it was started; None if there is no such task.
     pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<Purpose> {
         let task = self.under_way.remove(&task)?;
         self.ended = now;
@@ -224,7 +224,7 @@ pub fn note_synced_at_once(cx: &mut Context) {
     note_synced(cx);
 }
 
-/// Tells the machines once about all appends that the disk has finished in this round.
+/// Notifies the handlers once of all appends that the disk has finished in this round.
 pub fn poll_durable(cx: &mut Context) {
     if std::mem::take(&mut cx.file.durable_is_new) {
         cx.emit(Event::Durable);
@@ -235,19 +235,19 @@ pub fn remove(names: Vec<String>, cx: &mut Context) {
     cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
 }
 
-/// How long the disk has not finished its tasks, if that is too long.
+/// How long the disk or the Raft log has been late with a task, if that is long enough to count as stuck.
 pub fn stuck_ms(cx: &Context) -> Option<u64> {
     let log_ms = cx.raft.persist_since().map_or(0, |since| cx.now.since_ms(since));
     let late_ms = cx.tasks.late_ms(cx.now, cx.setup.timing.disk_bytes_per_s_min);
     Some(late_ms.max(log_ms)).filter(|ms| *ms >= DISK_STUCK_MS)
 }
 
-/// The disk has finished a task, or failed. None: it belongs to nobody.
+/// Ends a task that the disk has finished or failed, and returns its purpose; None if the task is unknown.
 pub fn end_task(task: u64, cx: &mut Context) -> Option<Purpose> {
     cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
 }
 
-/// How long appends take, if that is worth a report.
+/// How long appends take, if the disk is slow enough to be reported.
 pub fn slow_disk_ms(cx: &Context) -> Option<u64> {
     cx.tasks.slow_ms(cx.now).filter(|_| cx.setup.timing.reports_times)
 }

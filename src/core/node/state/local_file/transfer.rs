@@ -60,13 +60,13 @@ impl LocalFile {
         Ok(())
     }
 
-    /// The transaction after this node's tip, if it is arriving in pieces: its end, and how many bytes are here.
+    /// The transaction after this node's tip, if it is arriving in pieces: its end, and how many bytes have arrived.
     pub fn incoming_after_tip(&self) -> Option<(Tip, u64)> {
         let shelf = &self.shelf;
         self.incoming.after(shelf.generation(), shelf.base_hash(), &shelf.tip())
     }
 
-    /// The same for a reply to the master.
+    /// `incoming_after_tip`, encoded for a reply to the master.
     pub fn incoming_told(&self) -> Option<pb::Incoming> {
         let (end, bytes) = self.incoming_after_tip()?;
         Some(pb::Incoming { end: Some(wire::put_tip(&end)), bytes })

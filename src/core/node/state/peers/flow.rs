@@ -1,4 +1,4 @@
-//! Sends keepalives and probes, and tells `failover::flow` what this node observes.
+//! Sends keepalives and probes, and passes this node's observations to `failover::flow`.
 
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, FlowReport, Keepalive, Lane, Rot};
@@ -15,7 +15,7 @@ use crate::types::{NodeId, Now};
 
 /// A peer counts as heard if its last message is at most this many heartbeat intervals old.
 const HEARD_HEARTBEATS: u64 = 4;
-/// It does not depend on the configuration, which may differ between the two ends of a link.
+/// The interval of keepalives. It is independent of the configuration, which may differ between the ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
 /// The result of the last check.
@@ -29,7 +29,7 @@ pub(super) struct FlowCheck {
     pub(super) stalled: Vec<NodeId>,
 }
 
-/// For this node's heartbeats. None if it does not judge links.
+/// The state of the links, for this node's heartbeats. None if this node does not check links.
 pub fn flow_report(cx: &Context) -> Option<FlowReport> {
     let (timing, health) = (&cx.setup.timing, &cx.peers.health);
     let is_heard =
@@ -37,7 +37,7 @@ pub fn flow_report(cx: &Context) -> Option<FlowReport> {
     Some(cx.peers.flow.report(is_heard, FlowLimits::of(timing)?, cx.now))
 }
 
-/// To be called at every tick of Raft.
+/// Checks whether data flows on each link, and sends keepalives. To be called at every tick of Raft.
 pub fn check_flow(cx: &mut Context) {
     let Some((before, limits)) = flow_report(cx).zip(FlowLimits::of(&cx.setup.timing)) else {
         return;
@@ -84,7 +84,7 @@ fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
     }
 }
 
-/// What this node waits for from this peer. Nothing if its own disk or the master's can be the reason for a delay.
+/// The data that this node awaits from this peer. Nothing if its own disk or the master's could explain a delay.
 fn need(id: NodeId, beat: &Beat, cx: &Context) -> DataNeed {
     if cx.control.fencing().is_some() {
         return DataNeed::AsBefore;

@@ -1,6 +1,6 @@
 //! How a node that has lost its promise gets it back.
 //!
-//! The promise says below which epoch this node takes nothing. A node promises an epoch only after the epoch's fence was
+//! A node accepts nothing from epochs below its promise. It promises an epoch only after the epoch's fence was
 //! committed in Raft. So everything that earlier processes of this node can have promised is in the Raft log before any command
 //! that this process proposes. It proposes a barrier, and when its own state has applied it, it promises the epoch of that state.
 //! Until then it takes no part in elections of a master and acknowledges nothing. Its votes in Raft are in the Raft log, which it
@@ -8,8 +8,8 @@
 //!
 //! A new member has never acknowledged anything, so the promise is all that it needs.
 //!
-//! A disk without a promise may also have an older data file, for example if an administrator has restored only that one from a
-//! backup. So the end of the file does not count before the next epoch, as after a loss of data (`storage::loss`).
+//! A disk without a promise may also have an older data file, for example if only that file was put back from a backup.
+//! So the end of the file does not count before the next epoch, as after a loss of data (`storage::loss`).
 
 use packmaster_proto::control::Barrier;
 use packmaster_proto::control::command::Kind as CommandKind;

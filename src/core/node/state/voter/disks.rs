@@ -1,8 +1,8 @@
 //! Decides who is right when two nodes know different disks of a member.
 //!
-//! A node that was away has an old state. It accuses members whose disks were replaced since, and does not listen to them. Both end
-//! when the state of the accused member has a committed replacement of the very disk that the accuser knows, later than the accuser's
-//! state (`control::replacements`):
+//! A node that was away has an old state. It accuses members whose disks were replaced since, and ignores their
+//! messages. It stops doing both when the accused member's state has a committed replacement of exactly the disk that
+//! the accuser knows, later than the accuser's state (`control::replacements`):
 //!
 //! * The accused member ignores everything that the accuser says about it. This needs only what 0.2.0 sends as well.
 //! * The accuser finds the replacement in the member's heartbeats. It withdraws its claims, and listens to the new disk, which may be the
@@ -48,14 +48,14 @@ pub fn check_other_disk(
     beat: &Beat,
     cx: &mut Context,
 ) {
-    // Without a Raft log, it knows nothing of replacements.
+    // A sender without a Raft log knows nothing of replacements.
     if beat.rejoins {
         return;
     }
     let applied = cx.raft.driver().applied();
     let is_newer = match &beat.replacements {
         Some(theirs) => outdates(theirs, from, &known, applied),
-        // 0.2.0 does not tell. A disk that was replaced never applies its replacement, so it is ahead only after a rollback.
+        // 0.2.0 reports none. A replaced disk never applies its replacement, so it is ahead only after a rollback.
         None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
     };
     if is_newer && has_same_rescues(beat, cx) {
@@ -71,14 +71,14 @@ pub fn newer_disk(id: NodeId, cx: &Context) -> Option<[u8; 16]> {
     (cx.control.member(id)?.disk_uuid == Some(newer.replaces)).then_some(newer.uuid)
 }
 
-/// Names the disk that a view is about, or takes its claims out if that disk was replaced.
+/// Adds to a view the uuid of the disk that it is about, or removes the view's claims if that disk was replaced.
 pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
     let id = NodeId(view.node);
     if newer_disk(id, cx).is_some() {
         (view.promised, view.acked_epoch, view.acked_seq) = (0, 0, 0);
         return;
     }
-    // A node of 0.2.0 believes any accuser. So this one first hears what the member says about its disk.
+    // A node of 0.2.0 believes any accuser. So this node first waits for what the member reports about its disk.
     let answers = peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some();
     if answers || members::other_disk(id, cx).is_some() {
         let disk = cx.control.member(id).and_then(|member| member.disk_uuid);
@@ -86,7 +86,8 @@ pub(super) fn bind_to_disk(view: &mut PeerView, cx: &Context) {
     }
 }
 
-/// A member of 0.2.0 that knows a former disk of the Raft leader never listens to it. So a voter whose disk it knows must lead.
+/// Transfers Raft leadership to a voter whose disk a stale member knows. A member of 0.2.0 ignores a leader of which it
+/// knows only a former disk.
 pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
     if stale.replacements.is_some() || stale.quarantined.is_some() || !cx.raft.driver().is_leader()
     {
@@ -111,7 +112,7 @@ pub(super) fn find_leader_for(stale: &Beat, cx: &mut Context) {
     }
 }
 
-/// Raft indexes of a cluster and of its successor cannot be compared.
+/// Whether the sender knows the same rescues. Raft indexes of a cluster and of its successor cannot be compared.
 fn has_same_rescues(beat: &Beat, cx: &Context) -> bool {
     let ours = cx.control.rescues().iter().map(|id| &id[..]);
     beat.rescues.iter().map(|id| &id[..]).eq(ours)

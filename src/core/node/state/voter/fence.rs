@@ -65,15 +65,15 @@ pub fn is_plausible_epoch(
     false
 }
 
-/// For the only node of a cluster: if its file is not the one that the cluster has decided on, why the node cannot
-/// continue, and which command begins anew on this file. This is known only when the whole Raft log is applied,
-/// since a start repeats the fences of the past. In a cluster of several nodes, the others have the right file.
+/// For the only node of a cluster whose file is not the agreed one: why the node cannot continue, and which command
+/// creates a new cluster from this file. This is known only when the whole Raft log is applied, since a start
+/// replays past fences. In a cluster of several nodes, the others have the right file.
 pub fn other_file(cx: &Context) -> Option<String> {
     let alone = cx.control.voters() == [cx.setup.id] && cx.raft.driver().is_up_to_date();
     let current = cx.control.generation().filter(|_| alone)?;
     let file = cx.file.position();
     let is_older = file.generation < current.number;
-    // Beside a witness or a learner, the only voter has a blank file while it restores its own.
+    // With a witness or a learner, the only voter has a blank file while it reconstructs its own.
     let is_lost = cx.voter.recovering.is_some() && cx.file.shelf().is_placeholder();
     if is_older || is_lost || file.same_file(current.number, current.base_hash) {
         return None;
@@ -106,7 +106,7 @@ fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> boo
         return true;
     }
     let beat = cx.peers.health().beat(from).filter(|beat| beat.boot == report.boot.0);
-    let told = beat.and_then(|beat| beat.position.as_ref()).map(|it| it.generation);
+    let told = beat.and_then(|beat| beat.position.as_ref()).map(|position| position.generation);
     let theirs = report.position.generation.0;
     if let Some(ours) = told.filter(|told| *told != theirs) {
         let number = Implausible { what: "generation of its file", theirs, ours };

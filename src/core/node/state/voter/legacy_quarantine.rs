@@ -1,15 +1,15 @@
-//! Ends a quarantine that 0.2.0 has stored because of an accuser with an old state.
+//! Ends a quarantine that version 0.2.0 stored because the accusing node had an outdated state.
 //!
-//! That version believed a member that knew a former disk (`disks`), and its mark `AMNESIAC` does not say why it was made. If the other
-//! nodes have a Raft leader, the node comes back like any outdated one (`outdated`). If they need its vote for that, the mark is removed
-//! when all of this holds:
+//! That version believed a member that knew a former disk (`disks`), and its marker file `AMNESIAC` gives no reason.
+//! If the other nodes have a Raft leader, this node rejoins like any outdated node (`outdated`). If they need its vote
+//! to elect a leader, the marker is removed when all of this holds:
 //!
-//! * The disk has replaced another one, and the replicated state has it. No other disk was accused wrongly.
-//! * All other voters answer, and no member that answers accuses it. An accusation that stands confirms the mark, and so does this version
-//!   whenever it makes one (`CONFIRMED`). A confirmed mark ends only by a rejoin.
-//! * Its Raft log has everything that any of them has applied.
+//! * This disk has replaced another one, and the replicated state records that. No other disk was accused wrongly.
+//! * All other voters answer, and no member that answers accuses this node. An accepted accusation confirms the marker
+//!   (`CONFIRMED`), and this version confirms every marker that it writes. Only a rejoin removes a confirmed marker.
+//! * This node's Raft log has everything that any of the other voters has applied.
 //!
-//! An accuser forgets acknowledgements when it restarts, so the mark may be right all the same. Therefore the node counts as recovering
+//! An accuser forgets acknowledgements when it restarts, so the marker may still be right. Therefore the node counts as recovering
 //! until its file has as much as that of any voter that counts. No election can choose less meanwhile (`failover::election`).
 
 use packmaster_proto::control::Beat;
@@ -20,7 +20,7 @@ use crate::storage::loss::LossBound;
 use crate::storage::task::{AMNESIAC, DiskTask};
 use crate::types::NodeId;
 
-/// Ends the quarantine if its mark is not confirmed, and is disproved.
+/// Ends the quarantine if its marker file is unconfirmed and the other voters disprove it.
 pub fn end_quarantine_if_disproved(cx: &mut Context) {
     if cx.voter.is_rollback_confirmed() || cx.voter.is_unproved() || voter::is_accused(cx) {
         return;

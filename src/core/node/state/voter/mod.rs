@@ -33,7 +33,7 @@ pub const REMEDY: &str = "Leave this node running: it usually comes back by itse
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
 #[derive(Serialize, Deserialize)]
 pub struct Voter {
-    /// The newest epoch that this node has promised: it takes nothing of older epochs. A crash can undo everything
+    /// The newest epoch that this node has promised: it accepts nothing from older epochs. A crash can undo everything
     /// after `promise_durable`.
     promised: Epoch,
     promise_durable: Epoch,
@@ -44,10 +44,10 @@ pub struct Voter {
     raft_log: RaftMemory,
     /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does vote in Raft.
     lost_promise: Option<LostPromise>,
-    /// Runs after a start. Until it has ended, this node takes no part, since the others may know of promises that this
-    /// disk lacks.
+    /// The rollback check that runs after a start. Until it has ended, this node takes no part, since the others may
+    /// know of promises that are missing on this disk.
     amnesia_check: Option<RollbackCheck>,
-    /// This disk has lost data that this node may have acknowledged. Until all of it is restored, nothing that this
+    /// This disk has lost data that this node may have acknowledged. Until all of it is recovered, nothing that this
     /// node acknowledges counts.
     recovering: Option<LossBound>,
     /// While recovering: this node has everything that the master of this epoch has announced. Only a later epoch
@@ -55,9 +55,9 @@ pub struct Voter {
     awaits_epoch: Option<Epoch>,
     /// While recovering without a master: no node that answers has intact bytes for the damaged file at this offset.
     unrestored_at: Option<u64>,
-    /// Members that have lost their Raft log: the process whose `Rejoin` was applied here.
+    /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
     rejoined: BTreeMap<NodeId, BootId>,
-    /// On the leader: when each of them was last helped.
+    /// On the leader: when each rejoining member was last helped.
     rejoin_helped: BTreeMap<NodeId, Retry>,
     /// Members whose disks were replaced by commands that this node has not applied yet.
     newer_disks: BTreeMap<NodeId, NewerDisk>,
@@ -66,7 +66,7 @@ pub struct Voter {
 }
 
 impl Voter {
-    /// As the start has found the disk.
+    /// Creates the voter from the state found on the disk at startup.
     pub fn new(
         promised: Epoch,
         trust: Trust,
@@ -107,7 +107,7 @@ impl Voter {
         self.fence_asked_by = Some((epoch, leader));
     }
 
-    /// Until all of this loss is restored, nothing that this node acknowledges counts.
+    /// Begins recovery: until all the lost data is back, nothing that this node acknowledges counts.
     pub fn begin_recovery(&mut self, loss: LossBound) {
         self.recovering = Some(loss);
     }
@@ -116,12 +116,12 @@ impl Voter {
         (self.recovering, self.awaits_epoch) = (None, None);
     }
 
-    /// Returns whether that is news.
+    /// Sets the epoch that recovery awaits. Returns whether the value changed.
     pub fn note_awaits_epoch(&mut self, epoch: Option<Epoch>) -> bool {
         std::mem::replace(&mut self.awaits_epoch, epoch) != epoch
     }
 
-    /// Returns whether that is news.
+    /// Sets the offset for which no node has intact bytes. Returns whether the value changed.
     pub fn note_unrestored_at(&mut self, offset: Option<u64>) -> bool {
         std::mem::replace(&mut self.unrestored_at, offset) != offset
     }
@@ -137,7 +137,7 @@ pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
     cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
 }
 
-/// Applies a change that ends a reason for silence.
+/// Applies a change that removes one of the reasons why this node may not vote or acknowledge.
 fn take_part(change: Change, cx: &mut Context) {
     cx.voter.change(change);
     cx.raft.tick_now(cx.now);

@@ -1,4 +1,4 @@
-//! How a node begins whose disk has never taken part in a cluster.
+//! How a node starts when its disk has never taken part in a cluster.
 //!
 //! Its Raft log is empty, and it has no promise. That alone does not show that the cluster is new: an administrator may have
 //! replaced the disk of a member, or removed its directory. A vote of such a node could elect a Raft leader without committed
@@ -10,8 +10,8 @@
 //!   (`rejoin`, `barrier`), and fetches its data from the others. If the cluster knows another disk under its id, it waits until an
 //!   administrator says that this one replaces it (`ctl member replace`).
 //!
-//! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the node also waits for a
-//! moment (`FOUND_AFTER_MS`), and forms no cluster if a node connects that belongs to one.
+//! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the
+//! node also waits briefly (`FOUND_AFTER_MS`), and forms no cluster if a member of an existing cluster connects.
 //!
 //! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other member
 //! answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or all members still
@@ -47,12 +47,12 @@ pub fn poll_new_disk(cx: &mut Context) {
     }
 }
 
-/// The first members, if the cluster is new.
+/// The ids of the founding members, if the cluster is new.
 pub fn founders(cx: &Context) -> Vec<u64> {
     cx.control.members().map(|member| member.id.0).collect()
 }
 
-/// For the status: why the cluster cannot begin, if that is the configuration's fault.
+/// For the status: why the cluster cannot be formed, if the members' configurations list different members.
 pub fn other_founders(cx: &Context) -> Option<String> {
     let ours = founders(cx);
     let differs = |id: &NodeId| {
@@ -67,10 +67,10 @@ pub fn other_founders(cx: &Context) -> Option<String> {
     ))
 }
 
-/// The cluster is new, and this node remembers that it belongs to it, unless a member has connected in the meantime.
+/// The promise of epoch 0 is durable. This node takes part, unless a member of an existing cluster has connected since.
 pub fn on_founded(cx: &mut Context) {
     if cx.voter.raft_log == RaftMemory::Newcomer {
-        // With the promise, the next process would take the cluster for formed.
+        // If the promise stayed, the next process would assume that the cluster has been formed.
         cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![promise::NAME.into()] });
         return;
     }
@@ -78,7 +78,7 @@ pub fn on_founded(cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-/// A new disk does not begin a second cluster beside one that exists.
+/// Notes that a cluster exists already, so that a node with a new disk does not create a second one.
 pub fn on_cluster_found(name: &str, cx: &mut Context) {
     if cx.voter.raft_log == RaftMemory::New {
         cx.voter.change(Change::ClusterFound);

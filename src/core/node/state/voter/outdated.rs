@@ -1,14 +1,14 @@
-//! How a node comes back whose disk is an older copy of itself, or another one than the cluster knows under its id.
+//! How a node rejoins when its disk is an older copy of itself, or not the disk that the cluster knows under its id.
 //!
 //! Such a disk lacks votes, promises or acknowledgements that were given after the copy was made (`rollback_check`), and nothing on it
-//! can restore them. But the data in it is a beginning of the cluster's history, and the other nodes can go on without it. So as soon
-//! as they have a Raft leader, this node marks its disk and starts again: the next process puts the Raft log aside, forgets the promise,
-//! and comes back like a node that has lost both (`rejoin`, `barrier`). It keeps its file, and only fetches what that lacks.
+//! can recover them. But its data is a prefix of the cluster's history, and the other nodes can continue without it. So
+//! once they have a Raft leader, this node marks its disk and restarts: the next process sets the Raft log aside, forgets
+//! the promise, and rejoins like a node that has lost both (`rejoin`, `barrier`). It keeps its file and fetches the rest.
 //!
-//! The same happens to a node whose cluster has a successor, which began with `ctl rescue` on another member's disk.
+//! The same happens to a node whose cluster has a successor, created by `ctl rescue` from another member's disk.
 //!
-//! Without a leader among the others, this node stays silent and keeps everything. What it has may then be needed to restore the
-//! cluster.
+//! Without a leader among the others, this node stays silent and keeps everything. Its data may then be needed to
+//! recover the cluster.
 
 use packmaster_proto::control::{Beat, OddityKind};
 
@@ -21,7 +21,7 @@ use crate::replication::quorum::majority;
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::NodeId;
 
-/// Marks an outdated disk as soon as the other nodes can let this one in.
+/// Marks an outdated disk for a rejoin as soon as the other nodes can admit this node.
 pub fn poll_outdated(cx: &mut Context) {
     if !cx.voter.is_amnesiac() {
         return;
@@ -37,7 +37,7 @@ pub fn poll_outdated(cx: &mut Context) {
     }
 }
 
-/// The mark is on the disk.
+/// Restarts the node, now that the marker file `REJOINING` is on the disk.
 pub fn on_outdated_marked(cx: &mut Context) {
     let why = if matches!(cx.voter.trust, Trust::Superseded(_)) {
         "its cluster was given up, and has a successor"
@@ -47,25 +47,27 @@ pub fn on_outdated_marked(cx: &mut Context) {
     cx.start_again(&format!("{why}: it begins with an empty Raft log"));
 }
 
-/// A member's heartbeat is ignored (`admit`). Either its disk is new, or the member belongs to the cluster that an
-/// administrator has made from its data because this one was lost. Then this node must not bring the old cluster back. If the
-/// old cluster still works, somebody was mistaken, and it goes on until it needs a new Raft leader.
+/// Handles a member's heartbeat that is ignored (`admit`). Either the member's disk is new, or it belongs to a cluster
+/// that an administrator created from its data because this cluster was lost. Then this node must not revive the old
+/// cluster. If the old cluster still works, the rescue was a mistake, and it continues until it needs a new Raft leader.
 pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
-    // Without a leader, it can let nobody in.
+    // Without a leader, the successor cannot admit any node.
     if !is_of_successor(beat, cx) || beat.raft_leader == 0 {
         return;
     }
     // A learner never campaigns, so it remembers a leader that is long gone or has stepped down.
-    let leads = |id: NodeId| cx.peers.health().beat(id).is_none_or(|it| it.raft_leader == id.0);
+    let leads = |id: NodeId| {
+        cx.peers.health().beat(id).is_none_or(|heartbeat| heartbeat.raft_leader == id.0)
+    };
     let is_there = |id: NodeId| id == cx.setup.id || peers::is_heard(id, cx) && leads(id);
-    // Raft alone does not make it work: the nodes that have lost their data may still have their votes.
+    // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
     if cx.raft.driver().leader().is_some_and(is_there) && can_elect_without(from, cx) {
         let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must use only one of \
             the two: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
     }
     let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
-    // An earlier process may have ended between its two marks.
+    // An earlier process may have exited between writing its two marker files.
     if !stands || matches!(cx.voter.trust, Trust::Quarantined(_) | Trust::Superseded(_)) {
         return;
     }
@@ -79,12 +81,12 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     voter::mark_amnesiac(cx);
 }
 
-/// Whether the heartbeat comes from a cluster that has begun with a rescue from this node's one.
+/// Whether the heartbeat comes from a cluster that was created by a rescue from this node's cluster.
 pub fn is_of_successor(beat: &Beat, cx: &Context) -> bool {
     is_successor(&beat.rescues, cx.control.rescues())
 }
 
-/// Whether enough other voters may still have their data to elect a master. Only their own word says that they do not.
+/// Whether enough other voters may still have their data to elect a master. Only a voter's own report rules it out.
 fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
     let voters = cx.control.voters();
     let has_data = |id: &&NodeId| {
@@ -98,15 +100,15 @@ fn can_elect_without(gone: NodeId, cx: &Context) -> bool {
     others.filter(has_data).count() >= reports_needed(voters.len(), cx.control.may_shrink())
 }
 
-/// Whether a cluster has begun from this node's one, and could let this node in.
+/// Whether a cluster was created by a rescue from this node's cluster, and could admit this node.
 pub fn has_successor(cx: &Context) -> bool {
     let members = cx.control.members().filter(|member| peers::is_heard(member.id, cx));
     let mut beats = members.filter_map(|member| cx.peers.health().beat(member.id));
     beats.any(|beat| is_of_successor(beat, cx) && beat.raft_leader != 0)
 }
 
-/// The history of this file was given up by a rescue, and the file may be the only one that has its last transactions. The disk
-/// renames it before anything can remove it as a leftover.
+/// Moves a file whose history a rescue has discarded to `orphans/`, before anything can remove it as a leftover.
+/// It may be the only file that has the last transactions of that history.
 pub fn keep_given_up(name: String, cx: &mut Context) {
     if cx.control.rescues().is_empty() {
         return;

@@ -25,7 +25,7 @@ use crate::types::{BootId, NodeId};
 // ---- the Raft leader ----
 
 impl Voter {
-    /// On every node, since any of them may be the leader by the time the node is sent the state.
+    /// Records an applied `Rejoin`. Every node does, since any node may be the leader when the state is to be sent.
     pub fn on_rejoin(&mut self, rejoin: &Rejoin) {
         let node = NodeId(rejoin.node);
         self.rejoined.insert(node, BootId(rejoin.boot));
@@ -67,7 +67,7 @@ pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handle
     if snapshot.from != from.0 || snapshot.snapshot.is_none() {
         return bad(format!("node {from} sent no state of its own"));
     }
-    // One that is late was made for an earlier loss, and may lack what was acknowledged since.
+    // A late snapshot was made for an earlier loss, and may be missing what was acknowledged since.
     let is_late = !cx.voter.rejoins() || rejoined.boot != cx.setup.boot.0;
     // A second state would replace the first one before that is durable, and so on.
     if is_late || cx.raft.driver().installing() {
@@ -80,14 +80,14 @@ pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handle
     Ok(cx.raft.driver_mut().step_claimed(&snapshot)?)
 }
 
-/// The leader's state is durable here.
+/// The leader's state is durable here, so the marker file `REJOINING` can be removed.
 pub fn on_restored_after_loss(cx: &mut Context) {
     if cx.voter.rejoins() {
         cx.disk(Purpose::Rejoined, DiskTask::Remove { names: vec![REJOINING.into()] });
     }
 }
 
-/// The mark is removed.
+/// The marker file `REJOINING` is removed, so this node takes part again.
 pub fn on_rejoining_ended(cx: &mut Context) {
     if cx.voter.is_new() {
         slog::info!(cx.log, "this node was let in, and has the cluster's state")

@@ -4,11 +4,11 @@
 //! this node has forgotten what it promised and acknowledged since, and nothing on the disk shows that. But other nodes
 //! may know:
 //!
-//! * Every node tells in its heartbeats what it knows of each other node: the greatest epoch that the other has
+//! * Every node reports in its heartbeats what it knows of each other node: the greatest epoch that the other has
 //!   promised durably, and the greatest seq that it has acknowledged to the master of an epoch. A process forgets this
-//!   when it ends. Therefore each election names, through Raft, the members whose promises it was based on, and the
-//!   replicated state keeps the newest such election of each member. A node whose own disk is below any of this
-//!   quarantines itself, and leaves a file on the disk that tells later processes.
+//!   when it exits. Therefore each election names, through Raft, the members whose promises it was based on, and the
+//!   replicated state keeps the newest such election of each member. A node whose own disk is behind any of this
+//!   quarantines itself, and leaves a marker file on the disk for later processes.
 //! * After a start a node is *unproved*: it neither votes, promises nor acknowledges until it has heard every other
 //!   member once, and has applied as much of the Raft log as they had. Once it has heard a majority (itself included),
 //!   it waits for silent members only as long as it takes to consider a node dead. So a cluster starts with any
@@ -29,7 +29,7 @@
 //! one, and counts as recovering until the next.
 //!
 //! A node that knows that its file is damaged (`recovering`) is not accused of lacking what it acknowledged. It counts
-//! for nothing until it has restored everything, including what the others have heard of it in the current epoch.
+//! for nothing until it has recovered everything, including what the others have heard of it in the current epoch.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
 use crate::types::{Epoch, NodeId, Now, Seq};
 
-/// The check of a node that has just started.
+/// The state of the rollback check on a node that has just started.
 #[derive(Serialize, Deserialize)]
 pub struct RollbackCheck {
     since: Now,
@@ -66,12 +66,12 @@ enum View {
     Fine,
     /// This node must first apply more of the Raft log.
     Unsettled,
-    /// This disk lacks something that the peer has heard of. The text says what.
+    /// This disk is missing something that the peer has heard of. The text says what.
     Below(String),
 }
 
 impl Voter {
-    /// Whether the amnesia check after the start has not ended yet, so that this node takes no part.
+    /// Whether this node takes no part yet: the rollback check is running, or it has lost its promise or its Raft log.
     pub fn is_unproved(&self) -> bool {
         self.is_checking() || self.lost_promise.is_some() || self.rejoins()
     }
@@ -162,7 +162,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
             voter::find_leader_for(beat, cx);
             return View::Fine;
         }
-        // Without a Raft log, this node cannot tell an old state. The leader either sends the log, or makes the same claim.
+        // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the same claim.
         if cx.voter.rejoins() && beat.raft_leader != from.0 {
             return View::Unsettled;
         }
@@ -184,7 +184,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
     let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |proof| proof.had);
     let below = view.acked_epoch == promised
         // This uses the written position instead of the durable one: at a flip, the new file can be a few writes
-        // behind the old one, which has what was acknowledged (simulator, seed 543).
+        // behind the old one, which has what was acknowledged.
         && view.acked_seq > tip.0
         && (cx.voter.recovering.is_none() || mutants::broken(Mutant::RecoveringAccused))
         && !cx.file.cutting()
@@ -221,7 +221,7 @@ pub fn check_elected_on_me(cx: &mut Context) {
     }
 }
 
-/// The disk lacks something that this node has promised or acknowledged. `why` names it.
+/// Quarantines this node because its disk is missing something that it promised or acknowledged. `why` says what.
 pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
     let is_known = !matches!(cx.voter.trust, Trust::Sound | Trust::Suspected(_));
     if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
@@ -234,7 +234,7 @@ pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
     mark_amnesiac(cx);
 }
 
-/// Also tells the next process of this node. By then, the nodes that remember may have been restarted.
+/// Writes the rollback's marker files for the next process. By then, the nodes that remember it may have restarted.
 pub fn mark_amnesiac(cx: &mut Context) {
     for name in [CONFIRMED, AMNESIAC] {
         cx.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
@@ -242,7 +242,7 @@ pub fn mark_amnesiac(cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-/// Ends the amnesia check if this node may take part.
+/// Ends the rollback check if this node may take part.
 pub fn poll_rollback_check(cx: &mut Context) {
     let Some(proof) = &cx.voter.amnesia_check else { return };
     let heard = |id: NodeId| id == cx.setup.id || proof.heard.contains_key(&id);

@@ -1,7 +1,7 @@
 //! Why a node may take no part, and all transitions between these states ([`Voter::change`]).
 //!
-//! A disk loses its Raft log, its promise and its data separately, and each comes back in its own way and at its own time. The
-//! amnesia check runs meanwhile, and may end the trust in what is left. So these are separate states, and not one.
+//! A disk can lose its Raft log, its promise and its data separately, and each is recovered in its own way and time. The
+//! rollback check runs meanwhile, and may show that the rest cannot be trusted. So these are separate states, not one.
 
 use packmaster_proto::control::{Quarantine, QuarantineCause};
 use serde::{Deserialize, Serialize};
@@ -13,13 +13,13 @@ use crate::delays::Retry;
 #[derive(Serialize, Deserialize)]
 pub enum Trust {
     Sound,
-    /// Only this process knows of it.
+    /// Quarantined in memory only: no marker file records it.
     Quarantined(Quarantine),
-    /// The disk has the mark `AMNESIAC`, which may be a mistake of 0.2.0 (`legacy_quarantine`).
+    /// The disk has the marker file `AMNESIAC`, which 0.2.0 may have written by mistake (`legacy_quarantine`).
     Suspected(Quarantine),
-    /// It has forgotten what it promised or acknowledged. `AMNESIAC` and `CONFIRMED` tell later processes (`outdated`).
+    /// The disk has lost promises or acknowledgements. `AMNESIAC` and `CONFIRMED` record this (`outdated`).
     Amnesiac(Quarantine),
-    /// The same, because its cluster was given up, and has a successor.
+    /// Like `Amnesiac`, but because this node's cluster was abandoned and has a successor.
     Superseded(Quarantine),
 }
 
@@ -27,37 +27,37 @@ pub enum Trust {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftMemory {
     Kept,
-    /// It waits for the leader's state (`rejoin`).
+    /// The log is lost, and the node waits for the leader's state (`rejoin`).
     Lost,
     /// The disk has never taken part in a cluster, and may help to form one (`new_disk`).
     New,
-    /// The same, but there is a cluster already, so it waits to be let in.
+    /// The disk is new, but there is a cluster already, so the node waits to be admitted.
     Newcomer,
 }
 
 /// How far the replacement of a lost promise has come (`barrier`).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum LostPromise {
-    /// Raft has not yet shown which epoch it can have been for.
+    /// Raft has not yet shown which epoch the lost promise can have been for.
     Unknown { barrier_proposed: Retry },
-    /// A new one is being written.
+    /// A new promise is being written.
     Written,
 }
 
-/// What has happened. Texts are for administrators. Their part before the first colon or full stop must name the cause, since it is
-/// also shown alone.
+/// An event that changes the node's standing. Texts are for administrators. Their part before the first colon or full
+/// stop must name the cause, since it is also shown alone.
 pub enum Change {
-    /// The node was asked to cut off committed data. Marks on the disk stay.
+    /// The node was asked to cut off committed data. Marker files on the disk stay.
     Contradicted(String),
-    /// An accusation stands.
+    /// An accusation that this node has forgotten something was accepted.
     Forgot(String),
-    /// A rescue has begun another cluster from this one.
+    /// A rescue has created another cluster from this one.
     GivenUp(String),
-    /// A mark that was only suspected is disproved.
+    /// An unconfirmed marker file `AMNESIAC` is disproved.
     Acquitted,
-    /// The amnesia check has ended.
+    /// The rollback check has ended.
     Checked,
-    /// A node that belongs to a cluster has connected to this new one.
+    /// A member of an existing cluster has connected to this new node.
     ClusterFound,
     /// All members are new, and this one has stored its first promise.
     Founded,
@@ -109,15 +109,15 @@ impl Voter {
 
     /// The reason, for administrators. Empty if this node is not quarantined.
     pub fn why_quarantined(&self) -> &str {
-        self.quarantined().map_or("", |it| &it.why)
+        self.quarantined().map_or("", |quarantine| &quarantine.why)
     }
 
-    /// Whether the disk is to have the mark `AMNESIAC`.
+    /// Whether the disk should have the marker file `AMNESIAC`.
     pub fn is_amnesiac(&self) -> bool {
         !matches!(self.trust, Trust::Sound | Trust::Quarantined(_))
     }
 
-    /// Whether it is to have `CONFIRMED`, too.
+    /// Whether the disk should also have the marker file `CONFIRMED`.
     pub fn is_rollback_confirmed(&self) -> bool {
         matches!(self.trust, Trust::Amnesiac(_) | Trust::Superseded(_))
     }

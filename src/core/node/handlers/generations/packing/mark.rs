@@ -17,7 +17,7 @@ use crate::replication::wire;
 use crate::types::Generation;
 use crate::{mutants, shelf};
 
-/// After so many extensions of the mark the pack is cancelled: clients relink objects faster than the mark can follow.
+/// After this many extensions of the mark the pack is cancelled: clients relink objects faster than it can follow.
 const EXTENSIONS_MAX: u32 = 50;
 
 /// If more transactions or bytes than this were appended after the mark, the mark is extended again before they are
@@ -66,7 +66,7 @@ impl Generations {
         }
     }
 
-    /// The job that marks has ended.
+    /// The mark job has ended.
     pub fn on_mark_job(&mut self, done: JobDone, cx: &mut Context) {
         let MarkState::Running { extensions, .. } = std::mem::take(&mut self.pack.marking) else {
             return;

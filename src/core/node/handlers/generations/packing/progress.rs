@@ -21,7 +21,7 @@ fn is_held_back(cx: &Context) -> bool {
 }
 
 impl Generations {
-    /// For this node's heartbeats. None if there is no pack.
+    /// The progress of the pack, for this node's heartbeats. None if there is no pack.
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack.of?;
         let phase = match (&self.pack.marking, &self.pack.building) {
@@ -76,7 +76,7 @@ impl Generations {
         })
     }
 
-    /// How many bytes the present activity has done, and how many it has to do in all. Both are 0 while the node waits.
+    /// The bytes that the present activity has processed, and its total. Both are 0 while the node waits.
     fn pack_bytes(&self, cx: &Context) -> (u64, u64) {
         if let Some(fetch) =
             self.rebase_stats.report(cx.now).now.filter(|_| self.pack.fetching.is_some())
@@ -115,8 +115,8 @@ impl Generations {
         }
     }
 
-    /// The mark of a pack finds garbage that the index does not know: unreachable objects. This stays true for the
-    /// generation, even if the pack is cancelled.
+    /// Notes the garbage that the pack's mark has found and that the index does not know: unreachable objects. The
+    /// amount stays valid for the generation, even if the pack is cancelled.
     pub fn learn_garbage(&mut self, cx: &mut Context) {
         let Some(pack) = cx.control.pack() else { return };
         let Some(seal) = pack.seal.as_ref().filter(|seal| seal.file_bytes != 0) else { return };
@@ -128,9 +128,9 @@ impl Generations {
         }
     }
 
-    /// About how much of the current file a pack would drop. Known are replaced records, and what a mark of this
-    /// generation has found. Objects that have become unreachable since show in no other way. So they count with at least
-    /// the share that the last mark has found, applied to what was committed since the last pack.
+    /// Estimates how many bytes of the current file a pack would drop: replaced records and unreachable objects. Only a
+    /// mark of this generation finds the latter. To cover objects that became unreachable since, they count as at least
+    /// the share of garbage that the last mark found, applied to what was committed since the last pack.
     pub fn garbage_bytes(&self, cx: &Context) -> u64 {
         let (generation, dead) = self.dead_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };

@@ -1,8 +1,8 @@
-//! What differs if the pack is a restore (`control::restores`).
+//! The steps that differ when the pack is a restore (`control::restores`).
 //!
-//! The master seals at once, unless it must first find the *revived* oids: those of the earlier state that packs have removed
-//! since. If one of them has another object now, clients cannot tell the two apart, and all are disconnected. Otherwise the
-//! master lets none of them get one. A node that lacks the file with the earlier state fetches the base from one that has it.
+//! The master seals at once, unless it must first find the *revived* oids: oids of the earlier state that packs have
+//! freed since. If one now belongs to another object, clients cannot tell the two apart, and all are disconnected.
+//! Otherwise the master prevents the reuse of these oids. A node without the earlier state's file fetches the base.
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackBase, RestoreSource};
@@ -26,7 +26,7 @@ pub(super) fn source(cx: &Context) -> Option<RestoreSource> {
     cx.control.restoring()?.source.clone()
 }
 
-/// Those of `kept` that a base after `generation` lacks. None if one of these bases is not open.
+/// The oids in `kept` that are missing from a base after `generation`. None if one of these bases is not open.
 fn revived(kept: &RoaringTreemap, generation: Generation, cx: &Context) -> Option<RoaringTreemap> {
     let mut revived = RoaringTreemap::new();
     for later in (generation.0 + 1..=cx.file.generation().0).map(Generation) {
@@ -43,7 +43,7 @@ fn revived(kept: &RoaringTreemap, generation: Generation, cx: &Context) -> Optio
 }
 
 impl Generations {
-    /// On the master.
+    /// On the master: starts to mark the earlier state, or seals at once if a mark is not needed or not possible.
     pub(super) fn begin_restore_mark(&mut self, source: &RestoreSource, cx: &mut Context) {
         let generation = Generation(source.generation);
         if generation == cx.file.generation() {
@@ -59,7 +59,7 @@ impl Generations {
         self.pack.marking = MarkState::Running { job, extensions: 0 };
     }
 
-    /// `kept`: the objects of the earlier state; None if it could not be read here.
+    /// Seals the restore after its mark. `kept`: the objects of the earlier state; None if this node could not read it.
     pub(super) fn on_restore_marked(
         &mut self,
         source: &RestoreSource,
@@ -70,7 +70,7 @@ impl Generations {
         self.seal_restore(revived, cx);
     }
 
-    /// `revived`: None if any oid may be.
+    /// Proposes the seal of the restore. `revived` is None if any oid may be a revived one.
     fn seal_restore(&mut self, revived: Option<RoaringTreemap>, cx: &mut Context) {
         let unused = revived
             .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
@@ -117,7 +117,7 @@ impl Generations {
         }
     }
 
-    /// A base is open that was fetched before the election of its generation.
+    /// Continues the pack with an open base that was fetched before its generation was elected.
     pub fn on_fetched_early(&mut self, shelf: Shelf, cx: &mut Context) {
         let is_it = |pack: &&Pack| {
             pack.base_hash == Some(shelf.base_hash()) && self.pack.id() == Some(pack.id)
@@ -133,7 +133,7 @@ impl Generations {
         self.pack.building = BuildState::Following { proposed: Retry::default() };
     }
 
-    /// A node counts as ready only with the base that it has reported.
+    /// Reports a fetched base through Raft, since a node counts as ready only with a base that it has reported.
     pub(super) fn report_fetched(&self, pack: &Pack, cx: &mut Context) {
         let is_unreported = self.pack.fetching.is_some() && !pack.builds.contains_key(&cx.setup.id);
         let Some(mine) = self.pack.mine.filter(|_| is_unreported) else { return };
@@ -148,7 +148,7 @@ impl Generations {
         consensus::propose(CommandKind::PackBase(base), cx);
     }
 
-    /// The restore has ended. A fetch goes on as a rebase if the generation was elected.
+    /// Ends the base fetch of a restore that has ended. If the generation was elected, the fetch continues as a rebase.
     pub(super) fn end_early_fetch(&mut self, cx: &mut Context) {
         let Some((generation, base_hash)) = self.pack.fetching else { return };
         if cx

@@ -16,7 +16,7 @@ use crate::replication::wire;
 use crate::types::NodeId;
 
 impl BlockRepair {
-    /// Whether a root was agreed, but the list with this root is not here.
+    /// Whether the repair needs the base's block list: its root hash was agreed, but this node does not have the list.
     pub(super) fn wants_list(&self, cx: &Context) -> bool {
         let Some(case) = &self.case else { return false };
         let Some(shelf) = cx.file.shelf_of(case.generation) else { return false };
@@ -36,15 +36,15 @@ impl BlockRepair {
         let Some(case) = &mut self.case else { return };
         let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return };
         let mut busy = 0;
-        if let Some(it) = asked {
-            let waited_ms = now.since_ms(it.at);
-            busy = it.busy;
-            match it.rests {
+        if let Some(pending) = asked {
+            let waited_ms = now.since_ms(pending.at);
+            busy = pending.busy;
+            match pending.rests {
                 true if waited_ms < LENDER_BUSY_MS => return,
                 false if waited_ms < LENDER_PATIENCE_MS => return,
-                true if it.busy < BUSY_MAX => {}
+                true if pending.busy < BUSY_MAX => {}
                 _ => {
-                    not.insert(it.of);
+                    not.insert(pending.of);
                     (*parts, busy) = (None, 0);
                 }
             }

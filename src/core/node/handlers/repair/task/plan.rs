@@ -24,7 +24,7 @@ pub(super) fn agreed_root(generation: Generation, base: Chain, cx: &Context) -> 
     record.block_root.filter(|_| record.base_hash == base)
 }
 
-/// Finds the hashes that cover these blocks, and all doubtful blocks that they cover.
+/// Plans a repair task: finds the hashes that cover these blocks, and all suspect blocks that those hashes cover.
 pub fn new_case(
     generation: Generation,
     mut starts: BTreeSet<u64>,
@@ -87,7 +87,7 @@ pub fn new_case(
     })
 }
 
-/// The list of a base's blocks, if it is here and has the agreed root.
+/// The list of a base's blocks, if this node has it and its root hash is the agreed one.
 pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<Blocks>> {
     let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
     cx.file.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)

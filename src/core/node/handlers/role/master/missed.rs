@@ -1,5 +1,5 @@
-//! Has another thread bring the transactions that a slave has missed into the page cache, so that the core does not wait
-//! for the disk when it sends them.
+//! Prefetches the transactions that a slave has missed into the page cache on another thread, so that the core does not
+//! wait for the disk when it sends them.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,7 +10,7 @@ use crate::node::handlers::role::Role;
 use crate::node::state::{Action, Context};
 use crate::types::{ConnId, NodeId};
 
-/// A read has this number plus its slave's id. Those of clients are lower, and those of proxies higher.
+/// A read's number is this value plus the slave's id. The reads of clients have lower numbers, those of proxies higher.
 const FIRST_READ: u64 = 1 << 62;
 /// Bytes of one read.
 const READ_BYTES: u64 = 4 << 20;
@@ -28,13 +28,13 @@ struct Read {
 impl CatchUpReads {
     /// Whether the core may read these bytes for the slave now. Otherwise they are being fetched.
     pub(super) fn is_ready(&mut self, id: NodeId, range: Range<u64>, cx: &mut Context) -> bool {
-        // A file that is too short for a saved index is read in a moment.
+        // A file that is too short for a saved index is quick to read.
         if cx.file.tip().offset < cx.setup.index_bytes_min {
             return true;
         }
         match self.0.get(&id) {
             Some(Read { is_done: false, .. }) => return false,
-            // Even if they have left the cache again: the slave must get on.
+            // Read the bytes even if they have left the cache again: the slave must make progress.
             Some(read) if read.from == range.start => return true,
             _ if cx.file.shelf().is_cached(range.clone()) => return true,
             _ => {}

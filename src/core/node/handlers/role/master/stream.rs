@@ -1,4 +1,4 @@
-//! Sends each slave the transactions that it lacks, and the committed position.
+//! Sends each slave the transactions that it is missing, and the committed position.
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;
@@ -45,10 +45,9 @@ impl Role {
     /// Whether the slave must learn of a new committed position. This is sent even if transactions cannot be.
     fn must_announce_to(&self, id: NodeId, cx: &Context) -> bool {
         let Role::Master(master) = self else { return false };
-        master
-            .followers
-            .get(&id)
-            .is_some_and(|it| it.is_streaming() && it.has_update(cx.file.committed()))
+        master.followers.get(&id).is_some_and(|follower| {
+            follower.is_streaming() && follower.has_update(cx.file.committed())
+        })
     }
 
     /// Whether the data of this append can be read without waiting for the disk.
@@ -68,7 +67,7 @@ impl Role {
         self.master().is_some_and(|master| master.missed.is_ready(id, range, cx))
     }
 
-    /// Returns how many bytes of transactions were sent.
+    /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
     fn send_append(&mut self, id: NodeId, plan: Plan, cx: &mut Context) -> u64 {
         // A slave is never ahead of this node. But a guessed position may belong to a file that this node has replaced.
         let Ok(Some(prev)) = cx.file.shelf().tip_at(plan.prev.seq.min(cx.file.tip().seq)) else {

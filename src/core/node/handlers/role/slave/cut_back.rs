@@ -11,7 +11,7 @@ use crate::replication::{points, wire};
 use crate::types::NodeId;
 
 impl Role {
-    /// The master says where the two files part. This node cuts back its own, or shows more positions.
+    /// The master reports where the two files diverge. This node truncates its file, or sends more positions.
     pub fn on_common_point(
         &mut self,
         from: NodeId,
