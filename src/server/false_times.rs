@@ -27,7 +27,7 @@ pub const FUTURE_US: u64 = 30_000_000;
 const LOOK_AHEAD_US: u64 = 3_600_000_000;
 const STEP_BYTES: u64 = 1 << 20;
 
-/// The state at the wanted time is that after one of these transactions.
+/// The state at the wanted time is unknown: it is the state after one of the transactions from `first` to `last`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the state at that time is unknown, since the commits from then on have times of a wrong clock ({time}), or this host's \
@@ -48,7 +48,7 @@ struct TransactionTime {
     time_us: u64,
 }
 
-/// Takes the transactions of a file in their order.
+/// Looks for false times in the transactions of a file, which it is given in order.
 #[derive(Default)]
 struct TimeChecker {
     wanted_us: u64,
@@ -57,7 +57,7 @@ struct TimeChecker {
     previous: TransactionTime,
     /// The objects that were stored at the time of `previous`.
     stored: BTreeSet<Oid>,
-    /// If `previous` was held back: the transaction whose time it has got.
+    /// If `previous` was held back, the seq of the transaction whose time it has inherited.
     held_since: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `ahead_us`.
     before_jump: Option<TransactionTime>,

@@ -65,7 +65,7 @@ impl<'a> Input<'a> {
         Some(self.take(len)?.iter().rev().fold(0, |n, byte| n << 8 | u64::from(*byte)))
     }
 
-    /// Bytes preceded by their number, which has `width` bytes.
+    /// Reads bytes that are preceded by their length, which has `width` bytes.
     fn sized(&mut self, width: usize) -> Option<&'a [u8]> {
         let len = self.little(width)?;
         self.take(usize::try_from(len).ok()?)

@@ -11,7 +11,7 @@ use std::time::UNIX_EPOCH;
 use nix::unistd::User;
 use packmaster_core::storage::DiskError;
 
-/// Locks a mutex whose value stays valid if a thread panics. The log, for one, must still work after a panic.
+/// Locks a mutex, ignoring poisoning. For values that stay valid after a panic, such as the log, which must still work.
 pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -83,7 +83,7 @@ impl Account {
     }
 }
 
-/// The number if the user has no name.
+/// The name of the user with this uid, or the number if the user has no name.
 pub fn user_name(uid: u32) -> String {
     Account::with_uid(uid).map_or_else(|| uid.to_string(), |account| account.name)
 }

@@ -1,11 +1,11 @@
-//! The edge to terminals and logs. Texts may come from clients, other nodes or files, and control characters in them could command a
-//! terminal. All text leaves the process through [`escaped`]; the crates deny `println!`.
+//! Safe output to terminals and logs. Texts may come from clients, other nodes or files, and their control characters
+//! could control a terminal. All text leaves the process through [`escaped`]; the crates deny `println!`.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
 
-/// The text with control characters, and those that reorder a line, written as JSON does. So JSON keeps its meaning. The characters
-/// in `kept` stay.
+/// Escapes control characters, and characters that reorder a line, as JSON does. So JSON keeps its meaning. The
+/// characters in `kept` are not escaped.
 pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_unsafe = |c: char| {
         (c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
@@ -20,7 +20,7 @@ pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
         .into()
 }
 
-/// Escapes all but newlines and tabs. Each write must be whole characters, so a buffer belongs inside.
+/// Escapes control characters except newlines and tabs. Each write must be whole characters, so any buffer goes inside.
 pub struct EscapingWriter<W>(pub W);
 
 impl<W: Write> Write for EscapingWriter<W> {
@@ -34,7 +34,7 @@ impl<W: Write> Write for EscapingWriter<W> {
     }
 }
 
-/// Writes a line in one piece. A reader that has left, such as `head`, is no error.
+/// Writes a line in one piece. Errors are ignored, since a reader such as `head` may have closed the pipe.
 pub fn write_line(to: impl Write, line: std::fmt::Arguments<'_>) {
     let _ = EscapingWriter(to).write_all(format!("{line}\n").as_bytes());
 }

@@ -1,4 +1,4 @@
-//! Finds the folder that has the state that was asked for, or the reason why none has, and the way on.
+//! Finds the folder that has the requested state, or else the reason why none has it and what can be restored instead.
 
 use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::Moment;
@@ -11,7 +11,7 @@ use super::words;
 use crate::false_times::FUTURE_US;
 use crate::system::wall_us;
 
-/// A folder, and perhaps the piece at which its file is to end.
+/// A folder, and optionally the piece at which its file is to end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FolderPrefix {
     pub folder: FolderName,
@@ -47,7 +47,7 @@ impl std::fmt::Display for FolderPrefix {
 #[derive(Debug)]
 pub struct RestoreObstacle {
     pub why: String,
-    /// The newest whole state before it is in one of this many folders, from the oldest on.
+    /// The newest complete state before the requested one is in one of this many oldest folders.
     pub folders: usize,
 }
 
@@ -61,17 +61,17 @@ pub struct VerifiedState {
 }
 
 impl VerifiedState {
-    /// The options that restore it.
+    /// The command-line options that restore this state.
     pub fn options(&self) -> String {
         let seq = self.last.map(|last| format!(" --at-seq {}", last.seq));
         format!("--up-to {}{}", self.up_to, seq.unwrap_or_default())
     }
 }
 
-/// The index of a folder.
+/// The index of the chosen folder, or the reason why no folder has the state.
 pub type Choice = Result<usize, RestoreObstacle>;
 
-/// Without a moment: the newest state.
+/// Chooses the folder that has the state at `moment`, or the newest state if `moment` is None.
 pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, SourceError> {
     let folders = survey.folders.len();
     if let Some(why) = survey.tie() {
@@ -123,8 +123,8 @@ pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, Sou
     })))
 }
 
-/// The number of folders, from the oldest on, whose timelines had begun at that moment. Until a rollback, the database
-/// had the commits that it then gave up.
+/// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
+/// still had the commits that the rollback discarded.
 fn in_effect(survey: &mut Survey, moment: Moment) -> Result<usize, SourceError> {
     let Moment::Time(time_us) = moment else { return Ok(survey.folders.len()) };
     let mut folders = survey.folders.len();
@@ -159,10 +159,10 @@ fn is_before(moment: Moment, point: TransactionRef) -> bool {
     }
 }
 
-/// Whether the part of the file that is there reaches the moment.
+/// Whether the available part of the folder's file reaches `moment`.
 fn has(folder: &Folder, moment: Moment) -> bool {
     let summary = folder.summary();
-    // A writer with a fast clock has not seen the future.
+    // Ignore a time in the future, which a writer with a fast clock has recorded.
     let current_us = summary.current_us.filter(|current_us| *current_us <= wall_us() + FUTURE_US);
     summary.last().is_some_and(|last| match moment {
         Moment::Seq(seq) => seq.0 <= last.seq,
@@ -170,7 +170,7 @@ fn has(folder: &Folder, moment: Moment) -> bool {
     })
 }
 
-/// Why a sound folder that begins before the moment does not have it. `next` is where the next folder begins.
+/// Explains why an intact folder that begins before `moment` does not have it. `next` is where the next folder begins.
 fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> String {
     let summary = folder.summary();
     let Some(last) = summary.last() else {
@@ -200,7 +200,7 @@ fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> Stri
     }
 }
 
-/// The newest state in these folders that is whole. Reads all of its objects.
+/// The newest complete and intact state in these folders. Reads all of its objects.
 pub fn newest_whole(folders: &mut [Folder]) -> Result<Option<VerifiedState>, ReplicaError> {
     let mut best: Option<(u32, VerifiedState)> = None;
     for folder in folders.iter_mut().rev() {
@@ -229,7 +229,7 @@ fn seq_of(point: Option<TransactionRef>) -> Option<u64> {
     point.map(|point| point.seq)
 }
 
-/// The state at the end of the row; None if that is before the seal, which alone proves the base.
+/// The state at the end of the folder's row of pieces; None if the row ends before the seal, which verifies the base.
 pub fn whole_part(folder: &Folder) -> Option<VerifiedState> {
     let summary = folder.summary();
     let state = summary.state.as_ref()?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 const NEEDED: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const OPTIONAL: &str = "AWS_SESSION_TOKEN";
 
-/// The keys of a profile, under the names of their variables.
+/// Reads the keys of a profile, indexed by the names of the corresponding environment variables.
 pub(super) fn read(path: &str, profile: &str) -> Result<BTreeMap<String, String>, String> {
     parse(&std::fs::read_to_string(path).map_err(|error| error.to_string())?, profile)
 }

@@ -13,7 +13,7 @@ use super::encoding::Keys;
 use super::names::FolderName;
 use super::store::Store;
 
-/// Ends the name of an object that is being written.
+/// The name suffix of an object that is being written.
 const UNFINISHED: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
@@ -25,7 +25,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// `tidies`: removes abandoned unfinished objects while it lists them.
+    /// If `tidies` is set, a listing also removes abandoned unfinished objects.
     pub fn new(root: PathBuf, tidies: bool, keys: Keys) -> Directory {
         Directory { root, tidies, keys }
     }
@@ -129,7 +129,7 @@ impl Store for Directory {
                 Err(failed("remove from", &folder)(error))
             }
             _ => {
-                // Fails until it is empty.
+                // This fails harmlessly until the folder is empty.
                 let _ = fs::remove_dir(folder);
                 Ok(())
             }

@@ -25,11 +25,11 @@ const IDENTITY_FILE_BYTES_MAX: u64 = 1 << 20;
 type Recipient = Box<dyn age::Recipient + Send + Sync>;
 type Identity = Box<dyn age::Identity + Send + Sync>;
 
-/// To whom objects are encrypted, and with what they are decrypted. Either may be missing.
+/// The public keys that objects are encrypted to, and the secret keys that decrypt them. Either may be missing.
 #[derive(Default)]
 pub struct Keys {
     pub(super) recipients: Vec<Recipient>,
-    /// The `key_name` of each recipient, sorted.
+    /// The name of each recipient (see `key_names`), sorted.
     pub(super) names: Vec<String>,
     pub(super) identities: Vec<Identity>,
 }
@@ -41,8 +41,8 @@ pub struct IdentityOption {
     pub identity: Option<PathBuf>,
 }
 
-/// The names of the public keys in a list with commas, sorted. A post-quantum key has two thousand characters, so its
-/// name has only the first and the last ones.
+/// The sorted names of the public keys in a comma-separated list. A post-quantum key has two thousand characters, so
+/// its name has only the first and the last ones.
 pub(super) fn key_names(list: &str) -> Vec<String> {
     let name = |key: &str| match (key.get(..20), key.get(key.len().saturating_sub(12)..)) {
         (Some(head), Some(tail)) if key.len() > 100 => format!("{head}...{tail}"),
@@ -55,7 +55,7 @@ fn keys_in(list: &str) -> impl Iterator<Item = &str> {
     list.split_terminator(',').map(|key| key.trim().trim_start_matches("# public key:").trim())
 }
 
-/// Reads a public key. No error quotes it, since it may be a secret one.
+/// Parses a public key. No error quotes the text, since it may be a secret key.
 fn recipient(text: &str) -> Result<Recipient> {
     if text.to_ascii_uppercase().contains(IDENTITY_BEGINS) {
         bail!(
@@ -94,7 +94,7 @@ impl IdentityOption {
 fn identities(file: &Path) -> Result<Vec<Identity>> {
     let mut bytes = Vec::new();
     std::fs::File::open(file)?.take(IDENTITY_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-    // So it may be in UTF-16 as well.
+    // Dropping zero bytes lets the file be in UTF-16 as well.
     bytes.retain(|byte| *byte != 0);
     let text = String::from_utf8_lossy(&bytes);
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
@@ -108,7 +108,7 @@ fn identities(file: &Path) -> Result<Vec<Identity>> {
 }
 
 impl Keys {
-    /// For a writer. `list` has public keys with commas between them, or is empty.
+    /// Creates the keys of a writer. `list` is a comma-separated list of public keys, and may be empty.
     pub fn for_recipients(list: &str) -> Result<Keys> {
         let recipients = keys_in(list).map(recipient).collect::<Result<_>>()?;
         let keys = Keys { recipients, names: key_names(list), identities: Vec::new() };
@@ -122,7 +122,7 @@ impl Keys {
         !self.recipients.is_empty()
     }
 
-    /// Returns the name of the encoding as well.
+    /// Compresses `bytes`, and encrypts them if there are recipients. Returns the name of the encoding and the payload.
     pub(super) fn encode(&self, bytes: &[u8]) -> io::Result<(&'static str, Vec<u8>)> {
         let compressed = zstd::bulk::compress(bytes, LEVEL)?;
         if !self.encrypts() {
@@ -137,7 +137,7 @@ impl Keys {
         Ok((ENCRYPTED, out.finish()?))
     }
 
-    /// None if it is encrypted, and there is no identity. `len` is what the result must have. `name` is for errors.
+    /// Decodes a payload to `len` bytes. None if it is encrypted and there is no identity. `name` is for errors.
     pub(super) fn decode(
         &self,
         name: &str,

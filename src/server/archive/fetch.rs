@@ -1,7 +1,7 @@
-//! Reads a row of pieces like a file. Each piece is fetched whole and checked.
+//! Reads a row (a sequence of consecutive pieces) like a file. Each piece is fetched whole and checked.
 //!
-//! While the reading is sequential, more and more pieces are fetched ahead, each on a thread of its own. So the time of
-//! a request hardly counts, and a short look at the file fetches little.
+//! While reads are sequential, more and more pieces are fetched ahead, each on its own thread. So the latency of a
+//! request hardly matters, and a short read of the file fetches little.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -21,10 +21,10 @@ use super::store::Store;
 /// Limits of what is fetched ahead: pieces, and their bytes.
 const AHEAD_MAX: usize = 64;
 const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// Bytes of pieces that are kept after they were read, beside the last one. Scans step back a little.
+/// Bytes of pieces that are kept after they were read, in addition to the last piece. Scans step back a little.
 const KEPT_BYTES_MAX: u64 = 8 << 20;
 
-/// See the module.
+/// Reads the pieces of a folder as one file, with read-ahead.
 #[derive(Clone)]
 pub struct Fetcher(Arc<Shared>);
 
@@ -41,9 +41,9 @@ struct State {
     kept: VecDeque<Option<Bytes>>,
     kept_bytes: u64,
     next: usize,
-    /// The pieces from `next` on.
+    /// The running fetches of the pieces from `next` on.
     ahead: VecDeque<JoinHandle<Result<Option<Bytes>, ObjectError>>>,
-    /// Number of pieces that were read in a row.
+    /// Number of pieces that were read sequentially.
     run: usize,
     /// Number of pieces from the first on that were found sound.
     sound: usize,
@@ -58,7 +58,7 @@ impl Shared {
 }
 
 impl Fetcher {
-    /// The pieces cover a file from its first byte on, and may overlap.
+    /// The pieces in `row` must cover a file from its first byte on, and may overlap.
     pub fn new(store: Arc<dyn Store>, folder: FolderName, row: Arc<[Piece]>) -> Fetcher {
         Fetcher(Arc::new(Shared { store, folder, row, state: Mutex::default() }))
     }
@@ -71,7 +71,7 @@ impl Fetcher {
         Arc::new(ReadOnly(self.clone()))
     }
 
-    /// The piece that has made a read fail.
+    /// Takes the piece that has made a read fail, with its error.
     pub fn take_bad(&self) -> Option<(Piece, ObjectError)> {
         lock(&self.0.state).bad.take()
     }

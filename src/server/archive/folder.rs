@@ -1,4 +1,4 @@
-//! One folder of an archive: which of its pieces form its file, and whether that is all of it.
+//! One folder of an archive: which of its pieces form its file (the *row*), and whether that file is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use super::version_1;
 /// Which keys open the pieces of a folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Encryption {
-    /// Any one of these; none if it is not encrypted.
+    /// Any one of these keys opens the pieces. Empty if the folder is not encrypted.
     To(Vec<String>),
-    /// A version before 0.4.0 has not recorded the keys, or has changed them within the folder. These are known to be among them.
+    /// A version before 0.4.0 did not record the keys, or changed them within the folder. Lists those that are known.
     Unknown(Vec<String>),
 }
 
@@ -28,23 +28,23 @@ pub enum Encryption {
 pub struct Folder {
     pub name: FolderName,
     store: Arc<dyn Store>,
-    /// Without those that were found to be damaged or gone.
+    /// The listed pieces, without those that were found to be damaged or gone.
     pub pieces: BTreeSet<Piece>,
     pub lists_head: bool,
     pub lists_next: bool,
-    /// The folder before it names it, so it has been complete.
+    /// The previous folder names this one as its successor, so its first upload was completed.
     pub is_named: bool,
     /// The pieces that form the file from its first byte on, as far as that goes.
     row: Arc<[Piece]>,
-    /// None before `examine`.
+    /// The result of reading the head; None before `examine`.
     head: Option<Result<Head, ObjectError>>,
     /// The pieces that were taken out, each with the rest of a sentence that says why.
     bad: BTreeMap<Piece, String>,
     /// The row is known to have reached this offset.
     known_end: u64,
-    /// A piece beside the row that has other bytes than the row.
+    /// A piece outside the row whose bytes contradict the row.
     rival: Option<Piece>,
-    /// Of the last piece of the row.
+    /// The summary of the last piece of the row.
     summary: Summary,
     /// Pieces that have been read and found sound.
     sound: BTreeSet<Piece>,
@@ -69,7 +69,7 @@ impl Folder {
         }
     }
 
-    /// Takes an object's name from a listing. Names that are not ours are ignored.
+    /// Adds an object's name from a listing. Names that do not belong to the archive are ignored.
     pub fn add_listed(&mut self, name: &str) {
         self.lists_head |= name == HEAD;
         self.lists_next |= name == NEXT;
@@ -78,7 +78,7 @@ impl Folder {
         self.pieces.extend(piece.filter(|piece| !self.bad.contains_key(piece)));
     }
 
-    /// Whether its first upload has not ended. The first piece and the head come last.
+    /// Whether the folder's first upload has not ended. The first piece and the head are uploaded last.
     pub fn is_unfinished(&self) -> bool {
         let has_first = self.pieces.first().is_some_and(|piece| piece.from == 0);
         let was_finished =
@@ -94,7 +94,7 @@ impl Folder {
         self.head = Some(self.read_head()?);
         self.find_row()?;
         if self.fault().is_some() && !self.name.is_version_1() {
-            // A writer may have gone on since the listing.
+            // A writer may have added objects since the listing.
             let (store, name) = (self.store.clone(), self.name.clone());
             store.list(Some(name.as_str()), &mut |_, object| self.add_listed(object))?;
             self.find_row()?;
@@ -102,7 +102,7 @@ impl Folder {
         Ok(())
     }
 
-    /// The head as it is now. The outer error is that of the store.
+    /// Reads the head from the store. The outer error concerns the store, and the inner one the object.
     pub fn read_head(&self) -> Result<Result<Head, ObjectError>, SourceError> {
         if self.name.is_version_1() {
             return Ok(Err(ObjectError::Missing));
@@ -126,17 +126,17 @@ impl Folder {
         &self.row
     }
 
-    /// The length of the part of the file that is there.
+    /// The length of the available part of the file.
     pub fn end(&self) -> u64 {
         self.row.last().map_or(0, |piece| piece.to)
     }
 
-    /// About the part of the file that is there.
+    /// The summary of the available part of the file.
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// About the whole file, even if parts of it are lost, with its last piece.
+    /// The last piece and the summary of the whole file, even if parts of it are lost.
     pub fn furthest(&self) -> (Option<Piece>, &Summary) {
         match (self.head_piece(), self.head()) {
             (Some(piece), Some(head)) if piece.to > self.end() => (Some(piece), &head.summary),
@@ -171,7 +171,7 @@ impl Folder {
         self.rival.is_some()
     }
 
-    /// Why the row is not known to be the whole file.
+    /// Why the row may not be the whole file; None if it is known to be complete.
     pub fn fault(&self) -> Option<String> {
         let name = &self.name;
         if let Some(rival) = &self.rival {
@@ -182,7 +182,7 @@ impl Folder {
         if self.end() < self.known_end || self.row.is_empty() {
             return Some(self.gap());
         }
-        // Nothing can be lost of a single object unnoticed, so that needs no head.
+        // A folder with a single object cannot lose a part unnoticed, so it needs no head.
         let is_single =
             self.pieces.len() + self.bad.len() == 1 && self.summary.current_us.is_some();
         match &self.head {
@@ -224,8 +224,8 @@ impl Folder {
         Fetcher::new(self.store.clone(), self.name.clone(), self.row.clone())
     }
 
-    /// Takes note of what a reading has found, which has ended with this error. Returns the error unless the fault is
-    /// in the folder: then the row is another one now.
+    /// Records the findings of a read that has failed with `error`. If a piece is at fault, drops it and finds a new
+    /// row. Otherwise returns the error.
     pub fn learn(&mut self, fetcher: &Fetcher, error: ReplicaError) -> Result<(), ReplicaError> {
         self.note_sound(fetcher);
         let (piece, why) = match (fetcher.take_bad(), &error) {
@@ -291,7 +291,7 @@ impl Folder {
         }
     }
 
-    /// Forgets everything but this piece and those before it. Returns false if there is no such piece.
+    /// Forgets everything except `piece` and the pieces before it. Returns false if there is no such piece.
     pub fn end_at(&mut self, piece: &Piece) -> Result<bool, SourceError> {
         if !self.pieces.contains(piece) {
             return Ok(false);
@@ -306,7 +306,7 @@ impl Folder {
         Ok(true)
     }
 
-    /// Takes note of pieces that continue the row, and of the head that names the last of them.
+    /// Adds pieces that continue the row, and the head that names the last of them.
     pub fn extend(&mut self, pieces: &[Piece], summary: Summary, head: Option<Head>) {
         self.pieces.extend(pieces);
         self.bad.clear();
@@ -329,7 +329,7 @@ impl Folder {
             self.known_end = self.known_end.max(named).max(self.end());
             let fetcher = self.open();
             let read = self.read_summary(&fetcher).and_then(|summary| {
-                // A restore has the key, and compares them.
+                // Comparing the piece with the row needs the key, which a restore has.
                 let beside = beside.filter(|_| self.can_read(&summary));
                 Ok((summary, beside.map(|piece| is_in(&fetcher, &piece)).transpose()?))
             });
@@ -349,7 +349,7 @@ impl Folder {
         }
     }
 
-    /// Whether the bytes up to a piece with this summary can be had.
+    /// Whether the bytes up to a piece with this summary are readable: they are not encrypted, or there is an identity.
     pub fn can_read(&self, summary: &Summary) -> bool {
         !summary.encrypted || !self.store.keys().identities.is_empty()
     }
@@ -385,8 +385,8 @@ fn is_in(fetcher: &Fetcher, piece: &Piece) -> Result<bool, SourceError> {
     Ok(piece.has(&bytes))
 }
 
-/// The longest row in which each piece names the one before it, and the piece that reaches furthest beside it. Writers
-/// that overlap leave such branches.
+/// The longest row in which each piece names the one before it, and the furthest piece outside that row. Concurrent
+/// writers leave such branches.
 fn linked_row(pieces: &BTreeSet<Piece>) -> (Vec<Piece>, Option<Piece>) {
     let mut reached: BTreeMap<(u64, Chain), Piece> = BTreeMap::new();
     let parent_of = |piece: &Piece| (piece.from, piece.parent.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! What a cluster's status may say about its archive.
+//! Maintains the report about the archive that a cluster's status shows.
 //!
 //! The report passes from one archiver to the next, and each node keeps it on its disk. So an archiver knows what was
 //! written before it, and can tell a new archive from one that is gone. The writer and the reviews add what they find.
@@ -19,7 +19,7 @@ use super::words;
 use super::writer::{ExpectedEnd, Writer};
 use crate::system::lock;
 
-/// A longer text is cut, since every heartbeat's report carries it.
+/// Longer texts are truncated, since every heartbeat carries the report.
 const TEXT_CHARS_MAX: usize = 400;
 
 pub struct Health {
@@ -34,8 +34,8 @@ pub struct Review {
 }
 
 impl Review {
-    /// Also returns whether it is of all folders. If the store refuses to read an older one, as after a move to cold
-    /// storage, that is a fault, and the review is of the newer ones.
+    /// Reviews the archive, and also returns whether all folders were covered. If the store refuses to read an older
+    /// folder, as after a move to cold storage, that is a fault, and only the newer folders are reviewed.
     fn of(store: &Arc<dyn Store>) -> Result<(Review, bool), ReplicaError> {
         let mut survey = Survey::of(store)?;
         let refusal = match inspect_survey(store, &mut survey, false, &mut |_, _| {}) {
@@ -43,7 +43,7 @@ impl Review {
             Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
             Err(error) => return Err(error),
         };
-        // A folder is examined only once, also if that has failed.
+        // List again, because a folder is examined only once, even if that has failed.
         let mut survey = Survey::of(store)?;
         let is_refused =
             |folder: &mut Folder| folder.examine().and_then(|()| folder.encryption()).is_err();
@@ -58,13 +58,13 @@ impl Review {
         Ok((Review { survey, findings }, false))
     }
 
-    /// A folder can be removed when no moment before this time is kept. None: there is only one.
+    /// A folder becomes removable once no state before the returned time must be kept. None if there is only one folder.
     pub fn next_removal_us(&self) -> Option<u64> {
         let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
     }
 
-    /// Folder and name of the oldest piece, which a store's lifecycle rules take first.
+    /// Folder and name of the oldest piece, which a store's lifecycle rules would remove first.
     pub fn oldest_piece(&self) -> Option<(String, String)> {
         let folder = self.survey.folders.first()?;
         Some((folder.name.to_string(), folder.row().first()?.to_string()))
@@ -101,14 +101,14 @@ impl Health {
         ArchiveReport { fault, ..report.clone() }
     }
 
-    /// For the next update.
+    /// The folder and end that the next update should find in the archive; None if nothing was written yet.
     pub fn expected(&self) -> Option<ExpectedEnd> {
         let report = self.lock();
         let expected = ExpectedEnd { folder: FolderName::parse(&report.folder), end: report.end };
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
-    /// The archive has everything up to this generation and seq, which was all at `current_us`. Returns whether it had an error.
+    /// Records that the archive reaches this generation and seq, the newest at `current_us`. True if this clears an error.
     pub fn note_written(
         &self,
         writer: &Writer,
@@ -127,7 +127,7 @@ impl Health {
         !std::mem::take(&mut report.error).is_empty()
     }
 
-    /// Returns whether the last update had succeeded.
+    /// Records that an update has failed. Returns whether the previous update had succeeded.
     pub fn note_error(&self, why: &str) -> bool {
         std::mem::replace(&mut self.lock().error, shortened(why)).is_empty()
     }
@@ -136,7 +136,7 @@ impl Health {
         format!("packmaster ctl config set archive.url {}", quoted(&self.url))
     }
 
-    /// A directory lacks what was written, and may only be unmounted. Returns the text of the fault.
+    /// Records that the archive's directory is missing what was written; it may only be unmounted. Returns the message.
     pub fn note_missing(&self, why: &str) -> String {
         let text = format!(
             "{why}, so nothing is written. Mount it on every node. If it is gone for good, begin a new one: {}",
@@ -146,7 +146,7 @@ impl Health {
         text
     }
 
-    /// A store that all nodes share has lost what was written. Nothing that was known of it holds any more.
+    /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
     pub fn note_lost(&self, why: &str) {
         let lost = self.lost_text(&format!("{why}, so a new copy was begun"));
         let mut report = self.lock();
@@ -173,7 +173,7 @@ impl Health {
         self.lock().prune_error = text.unwrap_or_default();
     }
 
-    /// Lists the archive. Folders with only moments before `kept_since_us` may have been removed on purpose.
+    /// Lists the archive and updates the report. Folders that end before `kept_since_us` may have been pruned on purpose.
     pub fn review(
         &self,
         store: &Arc<dyn Store>,
@@ -209,7 +209,7 @@ impl Health {
         Ok(review)
     }
 
-    /// The status says how far back all folders are whole, can be read, and open with the present key.
+    /// Records for the status how far back all folders are complete, readable, and open with the present key.
     pub(super) fn note_reach(&self, review: &Review) {
         let mut report = self.lock();
         let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);
@@ -237,7 +237,7 @@ impl Health {
         probed
     }
 
-    /// It counts until a verification has got past that folder.
+    /// Records damage in a folder. It is reported until a verification has got past that folder.
     pub(super) fn note_damage(&self, folder: &str, offset: u64, why: &str) {
         let mut report = self.lock();
         let pass = report.verification.get_or_insert_default();

@@ -25,11 +25,11 @@ pub struct Range {
     pub cluster: Option<String>,
     pub origin: Option<String>,
     pub first: Option<TransactionRef>,
-    /// Its end; None if nothing can be restored.
+    /// The newest state of the range; None if nothing can be restored.
     pub whole: Option<VerifiedState>,
     pub current_us: Option<u64>,
     pub fault: Option<String>,
-    /// It is encrypted, and there is no identity.
+    /// The folder is encrypted, and no identity was given.
     pub needs_identity: bool,
     pub encryption: Encryption,
 }
@@ -39,7 +39,7 @@ pub struct Inventory {
     pub ranges: Vec<Range>,
     /// Faults of the archive as a whole.
     pub faults: Vec<String>,
-    /// What takes nothing away from any range.
+    /// Findings that do not limit any range.
     pub remarks: Vec<String>,
 }
 
@@ -54,7 +54,7 @@ pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Inventory, Rep
     inspect_with(store, reads_all, &mut |_, _| {})
 }
 
-/// `progress` is called with the bytes of a folder that were read, and with all of them.
+/// Inspects the archive. `progress` is called with the bytes read of a folder, and with that folder's total.
 pub fn inspect_with(
     store: &Arc<dyn Store>,
     reads_all: bool,
@@ -63,7 +63,7 @@ pub fn inspect_with(
     inspect_survey(store, &mut Survey::of(store)?, reads_all, progress)
 }
 
-/// There is one range for each folder of the survey.
+/// Inspects the folders of `survey`. The result has one range for each folder.
 pub(super) fn inspect_survey(
     store: &Arc<dyn Store>,
     survey: &mut Survey,
@@ -138,7 +138,7 @@ fn verify(folder: &mut Folder, progress: &mut dyn FnMut(u64, u64)) -> Result<(),
     folder.check_row()
 }
 
-/// Reads the pieces that are not in the row: those after a gap, and those of writers that have overlapped.
+/// Reports damaged pieces outside the row: those after a gap, and those of concurrent writers.
 fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, SourceError> {
     let mut damaged = Vec::new();
     for piece in folder.pieces.iter().filter(|piece| folder.row().binary_search(piece).is_err()) {
@@ -153,7 +153,7 @@ fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, Sou
     Ok(damaged)
 }
 
-/// The states that lie between two ranges and are in neither.
+/// If states between two ranges are in neither, the last transaction before that gap and the first one after it.
 pub fn gap(before: &Range, after: &Range) -> Option<(TransactionRef, TransactionRef)> {
     let (last, first) = (before.whole.as_ref()?.last?, after.first?);
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))

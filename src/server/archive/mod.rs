@@ -10,7 +10,7 @@
 //! * `prune`: removes old folders
 //! * `health`, `verification`: what a cluster's status may say about its archive
 //!
-//! Nothing else removes an object, and no clock decides which history is the newest.
+//! Only `prune` removes objects, and no clock decides which history is the newest.
 
 mod choice;
 

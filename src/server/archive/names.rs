@@ -7,28 +7,28 @@ use sha1::{Digest, Sha1};
 
 /// The version that this program writes, and the newest that it reads.
 pub const VERSION: u32 = 2;
-/// The object that says how far a folder goes.
+/// The name of the object that says how far a folder's file reaches.
 pub const HEAD: &str = "head";
-/// The object that names the folder after this one.
+/// The name of the object that names the next folder.
 pub const NEXT: &str = "next";
 
-/// The name of a folder, which holds one file of the database. They sort from the oldest to the newest.
+/// The name of a folder, which holds one file of the database. Names sort from the oldest folder to the newest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FolderName {
-    /// Each rollback begins the next one.
+    /// The number of the timeline. Each rollback begins a new timeline.
     pub timeline: u32,
     /// Counts the folders of the archive; 0 in version 1, whose names begin with the time.
     pub number: u32,
     text: String,
     pub base: Base,
-    /// 16 hexadecimal digits; None in version 1.
+    /// Identifies the database, in 16 hexadecimal digits; None in version 1.
     pub database: Option<String>,
 }
 
-/// What a file begins with.
+/// Identifies the base with which a file begins.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Base {
-    /// None if no seal follows the base directly.
+    /// The generation in the seal; None if no seal follows the base directly.
     pub generation: Option<u64>,
     /// The first 16 hexadecimal digits of its hash.
     pub hash: String,
@@ -57,7 +57,7 @@ impl FolderName {
         FolderName { timeline, number, text, base, database: Some(database) }
     }
 
-    /// None for the names of other folders, and of later versions.
+    /// Parses a folder's name. None for unrelated folders, and for those of later versions.
     pub fn parse(text: &str) -> Option<FolderName> {
         match text.split('-').collect::<Vec<_>>()[..] {
             [stamp, generation, hash] if stamp.len() == 16 && stamp.ends_with('Z') => {
@@ -84,7 +84,7 @@ impl FolderName {
         version.parse().ok().filter(|version| is_folder && *version > VERSION)
     }
 
-    /// Whether some version of packmaster has named it.
+    /// Whether this is a folder name of any version of packmaster.
     pub fn is_ours(text: &str) -> bool {
         FolderName::parse(text).is_some() || FolderName::later_version(text).is_some()
     }
@@ -123,7 +123,7 @@ impl Piece {
         Piece { from, to: from + bytes.len() as u64, parent, hash: hash_of(parent, bytes) }
     }
 
-    /// None for the names of other objects.
+    /// Parses a piece's name. None for the names of other objects.
     pub fn parse(name: &str) -> Option<Piece> {
         let (from, to, parent, hash) = match name.split('-').collect::<Vec<_>>()[..] {
             [from, to, hash] => (from, to, None, hash),
@@ -139,7 +139,7 @@ impl Piece {
         self.to - self.from
     }
 
-    /// Whether these are its bytes.
+    /// Whether `bytes` have the length and the hash of this piece.
     pub fn has(&self, bytes: &[u8]) -> bool {
         bytes.len() as u64 == self.len() && hash_of(self.parent, bytes) == self.hash
     }

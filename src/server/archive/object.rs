@@ -39,27 +39,27 @@ struct Header<T> {
 /// What a piece says about its database, and about its file up to its end.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
-    /// Of the cluster; None if the source has never been a node.
+    /// The origin of the cluster; None if the source has never been a node.
     pub origin: Option<String>,
     pub cluster: Option<String>,
     /// The seq of the first seal, and the first time that is not 0.
     pub first: Option<TransactionRef>,
-    /// None inside the base.
+    /// The last complete transaction; None if the piece ends inside the base.
     pub state: Option<State>,
     /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
     pub current_us: Option<u64>,
-    /// Its writer had recipients.
+    /// Whether the writer encrypted the piece.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
-    /// Their names. All pieces of the folder have the same ones. Before 0.4.0 they were not recorded, and could change.
+    /// The names of the recipients, the same in all pieces of a folder. Before 0.4.0 they were unrecorded and could change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
-    /// The settings of the cluster that were changed, if a node has written it.
+    /// The cluster's changed settings, if a node has written the piece.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
 }
 
-/// A transaction as people name it.
+/// A transaction as users identify it: by seq and time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TransactionRef {
     pub seq: u64,
@@ -129,7 +129,7 @@ impl State {
         State { end: reached.end, foreign: reached.foreign, chained }
     }
 
-    /// From where a scan can continue; None if a hash is malformed.
+    /// The state from which a scan can continue; None if a hash is malformed.
     pub fn reached(&self) -> Option<ScanState> {
         let mut reached =
             ScanState { end: self.end, foreign: self.foreign, ..ScanState::default() };
@@ -146,7 +146,7 @@ impl State {
     }
 }
 
-/// An object without a payload.
+/// Encodes an object that has no payload.
 pub fn encode(folder: &FolderName, name: &str, fields: &impl Serialize) -> Bytes {
     assemble(folder, name, fields, AS_IT_IS, &[])
 }
@@ -192,7 +192,7 @@ pub fn get<T: DeserializeOwned>(
     Ok(get_stored(store, folder, name)?.0.fields)
 }
 
-/// The summary of a piece of version 2, which takes no key.
+/// Reads the summary of a piece of version 2. This needs no key.
 pub fn get_summary(
     store: &dyn Store,
     folder: &FolderName,
@@ -201,7 +201,7 @@ pub fn get_summary(
     get(store, folder, &piece.to_string())
 }
 
-/// Its header, and its payload as it is stored.
+/// Reads and checks an object. Returns its header, and its payload as it is stored.
 fn get_stored<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,

@@ -1,7 +1,7 @@
-//! Removes the oldest folders of an archive, as far as no restore of a recent moment needs them.
+//! Removes the oldest folders of an archive, as far as no restore to a recent point in time needs them.
 //!
-//! The newest folder always stays. Nothing is removed unless the folder that then comes first has been read and found whole,
-//! and no later one lacks an object.
+//! The newest folder always stays. Nothing is removed unless the oldest remaining folder has been read and found intact,
+//! and no later folder is missing an object.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::object::TransactionRef;
 use super::store::Store;
 use super::survey::Survey;
 
-/// Keeps all moments from `since_us` on. Returns how many folders were removed, if any, and the first state that is left.
+/// Prunes all but the states from `since_us` on. Returns how many folders were removed, if any, and the first state left.
 pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
@@ -38,12 +38,12 @@ pub fn prune(
     Ok(Some((needless.len(), first)))
 }
 
-/// Whether a folder has only moments before `since_us`.
+/// Whether some folder has only states before `since_us`, so that `prune` would remove it.
 pub fn would_remove(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
     Ok(first_needed(&mut Survey::of(store)?.folders, since_us)?.is_some_and(|(kept, _)| kept > 0))
 }
 
-/// The index of the newest folder that has the state at that moment, and its first transaction.
+/// The index of the newest folder that has the state at `since_us`, and that folder's first transaction.
 fn first_needed(
     folders: &mut [Folder],
     since_us: u64,
@@ -77,11 +77,11 @@ fn first_needed(
     Ok(None)
 }
 
-/// Without its first three objects, the rest of a folder is an unfinished upload.
+/// Removes a folder. Once its first three objects are gone, the rest looks like an unfinished upload.
 fn remove(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
     let pieces = folder.pieces.iter().map(ToString::to_string);
     let mut names = Vec::from_iter([NEXT, HEAD].map(str::to_owned).into_iter().chain(pieces));
-    // The folder has forgotten those that it has found damaged.
+    // `folder.pieces` omits the pieces that were found damaged.
     store.list(Some(folder.name.as_str()), &mut |_, name| {
         if super::names::Piece::parse(name).is_some_and(|piece| !folder.pieces.contains(&piece)) {
             names.push(name.to_owned());

@@ -31,14 +31,14 @@ const HASH_BYTES: u64 = 1 << 20;
 pub struct RestorePoint {
     pub moment: Option<Moment>,
     pub up_to: Option<FolderPrefix>,
-    /// The replica exists, and may need the files from before packs.
+    /// Whether to offer older folders too, because an existing replica may need the files from before packs.
     pub with_older: bool,
 }
 
 /// Why a restore has failed.
 #[derive(Debug)]
 pub enum RestoreError {
-    /// The archive lacks the state. `whole` is the newest one before it that it has.
+    /// The archive does not have the requested state. `whole` is the newest complete state before it.
     Lacks {
         why: String,
         whole: Option<Box<VerifiedState>>,
@@ -52,13 +52,13 @@ impl<E: Into<ReplicaError>> From<E> for RestoreError {
     }
 }
 
-/// See the module.
+/// Offers the folders of an archive as files from which a replica can be updated.
 pub struct Reader {
     store: Arc<dyn Store>,
-    /// As the user has named it.
+    /// The location of the archive, as the user has named it.
     place: String,
     restore_point: RestorePoint,
-    /// None: the next list of files comes from a new listing.
+    /// The last listing of the archive. If None, the next list of files comes from a new listing.
     survey: Option<Survey>,
     /// The offered folders by their index in the survey, the newest first.
     offered: Vec<(usize, Fetcher)>,
@@ -123,7 +123,7 @@ impl Reader {
         };
         let chosen = match choice::choose(survey, self.restore_point.moment)? {
             Ok(chosen) => chosen,
-            // A follower waits: the writer may be in the middle of an upload, or mend the archive.
+            // A follower waits: the writer may be in the middle of an upload, or may repair the archive.
             Err(lack) => return Err(SourceError::Lost(self.lack.insert(lack).why.clone())),
         };
         let folder = &survey.folders[chosen];
@@ -146,7 +146,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Returns the error unless it has shown a fault in the archive. Then the next list of files avoids that.
+    /// Returns `error` unless it was caused by a bad piece, which the next list of files then avoids.
     fn learn(&mut self, mut error: ReplicaError) -> Result<(), ReplicaError> {
         let Some(survey) = &mut self.survey else { return Err(error) };
         for (nth, fetcher) in &self.offered {
@@ -163,13 +163,13 @@ impl Reader {
         offered.ok_or_else(|| self.refused("that file was not listed"))
     }
 
-    /// About the end of the folder that was offered.
+    /// The summary at the end of the folder that was offered.
     pub fn summary(&self) -> Summary {
         let chosen = self.survey.as_ref().zip(self.offered.first());
         chosen.map(|(survey, (nth, _))| survey.folders[*nth].summary().clone()).unwrap_or_default()
     }
 
-    /// What people should know about the state that was offered.
+    /// A remark for the user about the state that was offered, if there is something to point out.
     pub fn remark(&self) -> Option<String> {
         let survey = self.survey.as_ref()?;
         let (chosen, newest) =
@@ -188,8 +188,8 @@ impl Reader {
     }
 }
 
-/// One round with an archive as the source. If an object turns out to be damaged, the round is repeated without it.
-/// `tell` is called with the cause of a refusal, before the search for a whole state, which reads all of that.
+/// Runs one round of `replica` with an archive as the source, and repeats it without any object that is found damaged.
+/// `tell` gets the cause of a refusal before the search for the newest complete state, which reads all its objects.
 pub fn restore(
     reader: &Arc<Mutex<Reader>>,
     replica: &mut Replica,

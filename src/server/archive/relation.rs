@@ -14,15 +14,15 @@ use super::upload;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
-    /// The file begins with all that the folder has.
+    /// The file begins with everything that the folder has.
     Continues,
-    /// The file has come from the folder's by one or more packs.
+    /// The file was derived from the folder's file by one or more packs.
     Follows,
-    /// The folder goes further.
+    /// The folder reaches further than the file.
     Older,
-    /// The file has commits of an earlier timeline that the folder's has left behind.
+    /// The file has commits of an earlier timeline that a rollback has discarded.
     GivenUp,
-    /// Nothing proves one of the others.
+    /// None of the other relations can be proved.
     Unproved,
 }
 
@@ -30,7 +30,7 @@ pub enum Relation {
 pub struct Candidate<'a> {
     pub held: &'a ReplicaFile,
     pub base: &'a Base,
-    /// As `ReplicaFile::archived`, or a later object.
+    /// The last archived object, as in `ReplicaFile::archived`, or a later one.
     pub archived: Option<&'a str>,
     /// The folder's pieces up to this offset have been compared with the file.
     pub compared: u64,
@@ -47,12 +47,12 @@ pub fn contains(held: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError>
 }
 
 impl Candidate<'_> {
-    /// The identity of a timeline that this file begins.
+    /// The database id in the folder names of a timeline that begins with this file.
     pub fn database(&self) -> String {
         self.held.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
     }
 
-    /// Until a new timeline has commits of its own, the history that it has left behind seems to continue it.
+    /// Whether a rollback has discarded commits of this file, which may still seem to continue a timeline without commits.
     pub fn was_given_up(&self, folder: &Folder) -> bool {
         self.archived_object().filter(|(old, _)| old.timeline < folder.name.timeline).is_some_and(
             |(old, piece)| {
@@ -70,7 +70,7 @@ impl Candidate<'_> {
         if is_same_base {
             return self.compare(folder, &last_piece);
         }
-        // The replica has had the folder's whole file, and has since only followed packs.
+        // The replica once had the folder's whole file, and has since only followed packs.
         let has_had = self.archived == Some(&format!("{}/{last_piece}", folder.name));
         let origin = self.held.origin.map(|origin| origin.to_string());
         let is_same_cluster = origin.is_some() && origin == summary.origin;
@@ -102,7 +102,7 @@ impl Candidate<'_> {
         FolderName::parse(folder).zip(Piece::parse(piece))
     }
 
-    /// For a folder of which nothing is left that could contradict the file.
+    /// Decides by the folder's name alone, if nothing is left in the folder that could contradict the file.
     fn relation_by_name(&self, name: &FolderName) -> Relation {
         let was_in = self.archived_object().map(|(folder, _)| folder);
         let was_in = was_in.filter(|folder| folder.timeline == name.timeline);
@@ -118,11 +118,11 @@ impl Candidate<'_> {
         }
     }
 
-    /// For a folder with the same base.
+    /// Compares the file with a folder that has the same base.
     fn compare(&self, folder: &Folder, last_piece: &Piece) -> Result<Relation, ReplicaError> {
         let held = self.held;
         let summary = folder.furthest().1;
-        // A chain stands for all bytes before it.
+        // A chain covers all bytes before it, so those need no comparison.
         let chain_end = summary.state.as_ref().filter(|state| state.foreign.is_none());
         let chain_end = chain_end.and_then(|state| Some(state.chained.as_ref()?.offset));
         let proved =
@@ -138,8 +138,8 @@ impl Candidate<'_> {
         Ok(if last_piece.to <= held.end { Relation::Continues } else { Relation::Older })
     }
 
-    /// For the generation after the folder's, if the folder reaches its cut. The transactions after the cut are in both
-    /// files. Chained onto the cut of the old one, they must give the folder's last chain.
+    /// Decides for a file of the next generation whose cut the folder reaches. The transactions after the cut are in
+    /// both files. Re-chained onto the cut of the old file, they must give the folder's last chain.
     fn overlap(&self, seal: &SealInfo, last: &ChainEnd) -> Result<Relation, ReplicaError> {
         let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
         let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();

@@ -22,22 +22,22 @@ use crate::system::lock;
 
 /// A request fails when nothing has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// The buffers of sockets and proxies take an object at once, and hide how it drains. So an upload counts as silent
-/// only after it could have drained at this rate, in bytes per second.
+/// The buffers of sockets and proxies accept an object at once, and hide its progress. So an upload counts as silent
+/// only after it could have been sent at this rate, in bytes per second.
 const DRAIN_RATE_MIN: u64 = 32 << 10;
 /// About the length of one page of a listing, which arrives as a whole.
 const PAGE_BYTES: u64 = 512 << 10;
-/// Length of the service's own words in an error.
+/// Greatest number of characters of the service's own message that an error quotes.
 const DETAIL_CHARS_MAX: usize = 300;
 
 pub struct S3 {
     settings: Settings,
-    /// Without the settings and the keys.
+    /// The client's builder, before the settings and the keys are applied.
     builder: AmazonS3Builder,
     client: Mutex<Client>,
     root: Path,
     runtime: Runtime,
-    /// Without keys, the client asks for those of the machine's role.
+    /// No keys are given, so the client asks for those of this machine's role.
     asks_machine: bool,
     proxy_variable: Option<&'static str>,
     keys: Keys,
@@ -101,7 +101,7 @@ impl S3 {
         Ok(S3 { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
     }
 
-    /// With the present keys of the credentials file. While that is being replaced, the former ones stay in use.
+    /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in use.
     fn client(&self, needs_checksums: bool) -> Result<AmazonS3, SourceError> {
         let mut client = lock(&self.client);
         let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.keys_in_file.clone());
@@ -120,7 +120,7 @@ impl S3 {
         }
     }
 
-    /// None if there is no such object.
+    /// Starts a GET request without reading the body. None if there is no such object.
     fn begin_get(&self, folder: &str, name: &str) -> Result<Option<GetResult>, SourceError> {
         match self.wait(0, self.client(false)?.get(&self.path(folder, name)))? {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -128,7 +128,7 @@ impl S3 {
         }
     }
 
-    /// Waits for one step of a request, in which `bytes` may travel unseen.
+    /// Waits for one step of a request. The timeout allows for `bytes` that are transferred without visible progress.
     fn wait<T>(
         &self,
         bytes: u64,
@@ -244,7 +244,7 @@ impl Store for S3 {
         Ok(Some(bytes.freeze()))
     }
 
-    /// HEAD would succeed for an object in Glacier. The body is not read.
+    /// Uses GET without reading the body, because HEAD would succeed for an object in Glacier.
     fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
         Ok(self.begin_get(folder, name)?.is_some())
     }

@@ -9,7 +9,7 @@ use reqwest::Url;
 use super::credentials;
 
 pub const NO_KEYS: &str = "no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
-/// Each of the first variables is of no use without the second. The library would silently ask for the machine's role.
+/// Pairs whose first variable is useless without the second: the library would silently use the machine's role.
 const PAIRS: [(&str, &str); 5] = [
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
     ("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"),
@@ -39,7 +39,7 @@ impl Settings {
         Ok(Settings(settings))
     }
 
-    /// The keys that the credentials file has now, under the names of their variables; none if no such file is in use.
+    /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
     pub fn keys_in_file(&self) -> Result<BTreeMap<String, String>, String> {
         let Some(path) = self.credentials_file() else { return Ok(BTreeMap::new()) };
         credentials::read(path, self.get("AWS_PROFILE").unwrap_or("default"))
@@ -64,7 +64,7 @@ impl Settings {
         builder
     }
 
-    /// The name of the variable whose proxy the requests go through. Its value may have a password.
+    /// The name of the variable that sets the proxy for requests. Its value is not returned, since it may have a password.
     pub fn proxy_variable(&self, endpoint: Option<&Url>) -> Option<&'static str> {
         if self.get("AWS_PROXY_URL").is_some() {
             return Some("AWS_PROXY_URL");

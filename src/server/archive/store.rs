@@ -12,7 +12,7 @@ use super::encoding::Keys;
 use super::s3::S3;
 use crate::disk::destination::check_local;
 
-/// Objects by folder and name. Calls block, and several threads may make them at once.
+/// Stores objects by folder and name. Calls block, and several threads may make them at once.
 pub trait Store: Send + Sync {
     /// Calls `found` with folder and name of each object in this folder, or in any folder directly below the root.
     fn list(
@@ -20,7 +20,7 @@ pub trait Store: Send + Sync {
         folder: Option<&str>,
         found: &mut dyn FnMut(&str, &str),
     ) -> Result<(), SourceError>;
-    /// None if there is no such object.
+    /// Reads an object. None if there is no such object.
     fn get(&self, folder: &str, name: &str) -> Result<Option<Bytes>, SourceError>;
     /// Whether an object exists and can be read.
     fn probe(&self, folder: &str, name: &str) -> Result<bool, SourceError> {
@@ -29,10 +29,10 @@ pub trait Store: Send + Sync {
     /// Creates or replaces an object, durably and in one step.
     fn put(&self, folder: &str, name: &str, bytes: Bytes) -> Result<(), SourceError>;
 
-    /// It is no error if the object is missing.
+    /// Removes an object. It is not an error if the object is missing.
     fn remove(&self, folder: &str, name: &str) -> Result<(), SourceError>;
 
-    /// For the payloads of its objects.
+    /// The keys that encrypt and decrypt the payloads of objects.
     fn keys(&self) -> &Keys;
 
     /// Whether a reader should fetch objects before it needs them, which takes threads and memory.

@@ -11,9 +11,9 @@ use super::object::ObjectError;
 use super::store::Store;
 
 pub struct Survey {
-    /// Oldest first. The newest may be one that is only named by the one before it, and has no objects.
+    /// The folders, oldest first. The newest may have no objects, and be known only because its predecessor names it.
     pub folders: Vec<Folder>,
-    /// Those whose first upload has not ended. They are no part of the history.
+    /// The folders whose first upload has not ended. They are not part of the history.
     pub unfinished: Vec<Folder>,
     /// Number of objects that were listed.
     pub objects: usize,
@@ -49,7 +49,7 @@ impl Survey {
         Ok(survey)
     }
 
-    /// If the last folder names another one, that has been complete, whatever is left of it.
+    /// Adds the successor that the last folder names, if any. That folder was once complete, whatever is left of it.
     fn find_lost_folder(&mut self, store: &Arc<dyn Store>) -> Result<(), SourceError> {
         let Some(last) = self.folders.last().filter(|last| last.lists_next) else { return Ok(()) };
         let next = last.read_next()?.and_then(|next| {
@@ -76,7 +76,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Why it is unknown which history is the newest: two writers have begun folders at the same time.
+    /// If two writers have created folders at the same time, a message that the newest history is unknown.
     pub fn tie(&self) -> Option<String> {
         let last = &self.folders.last()?.name;
         let is_rival = |other: &&FolderName| {

@@ -13,15 +13,15 @@ use super::names::{FolderName, Piece};
 use super::object::{self, ObjectError, State, Summary, TransactionRef, get_piece};
 use super::store::Store;
 
-/// The pieces that a folder lacks.
+/// The pieces that are missing from a folder.
 pub struct Plan {
     pub pieces: Vec<(Piece, Summary)>,
-    /// The time of the first transaction that is later than the one that was asked about.
+    /// The time of the first transaction after the `later_than_us` that was passed to `plan`.
     pub later_us: Option<u64>,
 }
 
-/// `after` is the last piece that the folder has. `summary` is its own, or that of an empty file. Pieces end at
-/// multiples of `piece_bytes`, so that an interrupted upload, or that of another writer, has the same ones.
+/// Plans the pieces that follow `after`, the folder's last piece. `summary` is that piece's, or that of an empty file.
+/// Pieces end at multiples of `piece_bytes`, so that an interrupted upload, or another writer's, has the same ones.
 pub fn plan(
     held: &ReplicaFile,
     after: Option<Piece>,
@@ -41,7 +41,7 @@ pub fn plan(
     // The states before and after the scan's last step.
     let (mut before, mut now) = (scan.reached(), scan.reached());
     let (mut first, mut previous) = (summary.first, after);
-    // Until a restore has taken effect, the file before it has the states.
+    // Until a restore has taken effect, the states are those of the previous file.
     let restore = seal_of(&held.file)?.map(|(_, meta, _)| meta).filter(TxMeta::is_restore);
     while from < held.end {
         let to = held.end.min((from / piece_bytes + 1) * piece_bytes);
@@ -82,18 +82,18 @@ pub fn read(held: &ReplicaFile, from: u64, to: u64) -> Result<Vec<u8>, ReplicaEr
     Ok(bytes)
 }
 
-/// Where pieces go.
+/// An upload of pieces to one folder.
 pub struct Upload<'a> {
     pub store: &'a dyn Store,
     pub folder: &'a FolderName,
-    /// Pieces that the folder lists. If one of them is sound, it is not written again.
+    /// The pieces that the folder already lists. An intact one is not written again.
     pub listed: &'a BTreeSet<Piece>,
     /// Number of pieces that are written at once.
     pub lanes: usize,
 }
 
 impl Upload<'_> {
-    /// Returns the number of bytes that were new. The first piece of a file is written last.
+    /// Uploads `pieces`, and returns the number of new bytes. The first piece of a file is written last.
     pub fn run(
         &self,
         held: &ReplicaFile,

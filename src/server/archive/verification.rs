@@ -12,10 +12,10 @@ use super::object::{ObjectError, get_piece};
 use super::store::Store;
 
 const DAY_US: u64 = 86_400_000_000;
-/// The budget of a day: this many requests, and more for each update of the day before that had new data.
+/// The daily budget of requests: this many, plus some for each update of the previous day that had new data.
 const REQUESTS: u64 = 300;
 const REQUESTS_PER_UPLOAD: u64 = 4;
-/// And this many times the length of the newest file, or the minimum.
+/// The daily budget of bytes: this many times the length of the newest file, but at least `BYTES_MIN`.
 const FILE_LENGTHS: u64 = 4;
 const BYTES_MIN: u64 = 256 << 20;
 
@@ -80,7 +80,7 @@ impl Health {
                 }
             }
             self.change_pass(|pass| {
-                // A pass that continued in this folder has not seen what a probe has found at its beginning.
+                // A pass that resumed within this folder has not read the damage that a probe found at its beginning.
                 if pass.fault_folder == folder.name.as_str() && from <= pass.fault_offset {
                     (pass.fault, pass.fault_folder) = Default::default();
                 }
@@ -101,7 +101,7 @@ impl Health {
         Ok(())
     }
 
-    /// Returns whether the piece is sound.
+    /// Reads a piece, charges it to the budget, and returns whether it is intact.
     fn read(
         &self,
         store: &dyn Store,

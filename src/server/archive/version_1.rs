@@ -28,7 +28,7 @@ pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
     }
 }
 
-/// Reads from the file what a piece of version 2 says in its header.
+/// Builds from the file's content the summary that a piece of version 2 has in its header.
 pub fn summary(name: &FolderName, row: &[Piece], file: &Fetcher) -> Result<Summary, SourceError> {
     let seal = match seal_of(&file.as_file()) {
         Ok(seal) => seal,

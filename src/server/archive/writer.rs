@@ -26,7 +26,7 @@ type Result<T, E = SourceError> = std::result::Result<T, E>;
 
 const PIECE_BYTES: u64 = 4 << 20;
 const LANES: usize = 4;
-/// Objects in one page of a listing. The archive is listed so often that each update costs about one page.
+/// Objects in one page of a listing. Listings are spaced so that each update costs about one page on average.
 const PAGE: usize = 1000;
 
 /// A file to archive, and what is known about its source.
@@ -36,11 +36,11 @@ pub struct Update {
     pub cluster: Option<String>,
     /// As in `Provenance`.
     pub rollback: Option<Epoch>,
-    /// When the source had nothing more than the file.
+    /// A time at which the source had nothing newer than the file.
     pub current: Option<CurrentState>,
     /// The user has asked for a rollback.
     pub rebase: bool,
-    /// The replica has since been replaced by another copy, so this one does not begin an archive.
+    /// The file has since been replaced by another copy of the replica, so it must not start a new archive.
     pub is_replaced: bool,
 }
 
@@ -52,7 +52,7 @@ pub struct CurrentState {
 }
 
 impl CurrentState {
-    /// To be taken before the source is asked.
+    /// The present time. Call this before the source is asked for its state.
     pub fn now() -> CurrentState {
         CurrentState { at: Instant::now(), wall_us: wall_us() }
     }
@@ -63,7 +63,7 @@ pub enum WriteOutcome {
     /// The archive has the whole file; this many bytes were new.
     Added(u64),
     /// The file does not continue the archive, but another writer may just have been faster. The next call decides,
-    /// if its file was current after this one has returned.
+    /// provided that its file was current after this call returned.
     Undecided,
 }
 
@@ -74,7 +74,7 @@ pub enum WriteError {
     NeedsRebase(String),
     #[error("{0}: give this database an archive of its own")]
     OtherDatabase(String),
-    /// It lacks what `Writer::expected` names.
+    /// The archive is missing what `Writer::expected` names.
     #[error("{0}")]
     Missing(String),
     #[error(transparent)]
@@ -89,13 +89,13 @@ impl From<SourceError> for WriteError {
 
 /// How far some writer is known to have brought the archive.
 pub struct ExpectedEnd {
-    /// None if that writer has not recorded it.
+    /// The folder that was written last; None if that writer has not recorded it.
     pub(super) folder: Option<FolderName>,
     pub(super) end: u64,
 }
 
 impl ExpectedEnd {
-    /// Why this is not that archive any more. One that has only lost some objects of its newest folder still is.
+    /// Why `survey` is not the expected archive. The loss of only some objects of the newest folder does not count.
     fn why_missing(&self, survey: &Survey) -> Option<String> {
         let Some(newest) = survey.folders.last() else {
             return Some("it is empty, although it was written before".to_owned());
@@ -108,35 +108,35 @@ impl ExpectedEnd {
     }
 }
 
-/// See the module.
+/// Uploads the new parts of a replica's file to an archive.
 pub struct Writer {
     store: Arc<dyn Store>,
     pub piece_bytes: u64,
     pub lanes: usize,
     /// Until an update has succeeded, all pieces of the newest folder are read, so that damaged ones are written again.
     pub verifies_all: bool,
-    /// Those of the cluster. None: the archive keeps what it has.
+    /// The cluster's settings, to be stored in the archive. If None, the archive keeps the settings that it has.
     pub settings: Option<BTreeMap<String, String>>,
     /// The database was restored from this archive, and may begin a timeline under any name.
     pub takes_over: bool,
-    /// If the archive lacks this, nothing is written. None: an empty or older archive is simply written again.
+    /// If the archive does not reach this end, nothing is written. If None, an empty or older archive is written again.
     pub expected: Option<ExpectedEnd>,
     /// The newest time in the archive when it was first listed.
     first_seen_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
     clock: Option<(JumpFilter, Instant)>,
-    /// None: the next update lists the archive.
+    /// The known state of the archive. If None, the next update lists the archive.
     survey: Option<Survey>,
-    /// When the archive had all that the survey says.
+    /// The time at which the archive had everything in `survey`.
     seen: Instant,
     updates_since_listing: usize,
     is_undecided: bool,
     has_failed: bool,
-    /// The last file, and its base.
+    /// The file of the last update, and its base.
     base: Option<(Arc<dyn DiskFile>, Base)>,
-    /// The last piece of the archive that a file of the replica has had, with the number of its copy.
+    /// The last piece of the archive that a file of the replica contained, with the number of that copy.
     archived: Option<(u64, FolderName, Piece)>,
-    /// That was the last file, so it need not be compared again up to there.
+    /// `archived` refers to the file of the last update, which need not be compared again up to that piece.
     is_compared: bool,
     remarks: Vec<String>,
 }
@@ -165,7 +165,7 @@ impl Writer {
         }
     }
 
-    /// For `Replica::note_archived`.
+    /// The number of the replica's copy and the name of its last archived piece, for `Replica::note_archived`.
     pub fn archived(&self) -> Option<(u64, String)> {
         self.archived.as_ref().map(|(copy, folder, piece)| (*copy, format!("{folder}/{piece}")))
     }
@@ -175,7 +175,7 @@ impl Writer {
         self.archived.as_ref().map(|(_, folder, piece)| (folder.to_string(), piece.to))
     }
 
-    /// The number of objects before the newest folder, at the last listing; None if one is due.
+    /// The number of objects before the newest folder at the last listing; None if a new listing is due.
     pub fn older_objects(&self) -> Option<usize> {
         let (_, older) = self.survey.as_ref()?.folders.split_last()?;
         let objects = |folder: &Folder| {
@@ -184,8 +184,8 @@ impl Writer {
         Some(older.iter().map(objects).sum())
     }
 
-    /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. That is believed as far
-    /// as the times of the archive and of the newest commit, `last_us`, confirm it.
+    /// Removes what no restore within `keep_us` needs, for a writer that has only its own clock. The clock is trusted
+    /// only as far as the times in the archive and that of the newest commit, `last_us`, confirm it.
     pub fn prune(&mut self, keep_us: u64, last_us: u64) -> Result<(), ReplicaError> {
         let mut now = Now { mono_us: 0, wall_us: wall_us() };
         let first_seen_us = self.first_seen_us.unwrap_or(0);
@@ -215,7 +215,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Generation and seq with which the archive ends, if it is that of this cluster.
+    /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
     pub fn end_of(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
         let mut survey = Survey::of(&self.store)?;
         let Some(newest) = survey.folders.last_mut() else { return Ok(None) };
@@ -225,13 +225,13 @@ impl Writer {
         Ok(summary.chained().filter(|_| is_ours).map(|last| (last.generation, last.seq)))
     }
 
-    /// Sentences for people about what updates have found.
+    /// Takes the messages for the user about what updates have found.
     pub fn take_remarks(&mut self) -> Vec<String> {
         std::mem::take(&mut self.remarks)
     }
 
-    /// Adds what the archive lacks. If nothing is new, the head is written only to say that the archive is current at
-    /// least `idle_us` later than it says now.
+    /// Uploads what the archive is missing. If nothing is new, the head is only rewritten if that moves the time at
+    /// which the archive was current forward by more than `idle_us`.
     pub fn update(&mut self, update: &Update, idle_us: u64) -> Result<WriteOutcome, WriteError> {
         let written =
             self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
@@ -241,7 +241,7 @@ impl Writer {
         written
     }
 
-    /// What the archive has now. While the last update is undecided, what it had then.
+    /// The present state of the archive or, after an undecided update, the state that this update saw.
     fn look(&mut self, update: &Update) -> Result<Survey, WriteError> {
         self.updates_since_listing += 1;
         if let Some(mut survey) = self.survey.take() {
@@ -413,7 +413,7 @@ impl Writer {
         let said_us = folder.summary().current_us.unwrap_or(0);
         let current_us = summary.current_us.unwrap_or(0);
         let is_worth_saying = current_us > said_us.saturating_add(idle_us)
-            // A writer with a fast clock has said it.
+            // The recorded time comes from a writer with a fast clock.
             || current_us > 0 && said_us > current_us + START_GRACE_US
             || summary.settings != folder.summary().settings;
         let mut added = 0;
@@ -505,7 +505,7 @@ impl Writer {
         update: &Update,
         pieces: &[(Piece, Summary)],
     ) -> Result<u64, ReplicaError> {
-        // On a very slow line, a piece arrives in time only if it has the line to itself.
+        // On a very slow link, a piece arrives in time only if it has the link to itself.
         let lanes = if self.has_failed { 1 } else { self.lanes };
         Upload { store: &*self.store, folder: &folder.name, listed: &folder.pieces, lanes }
             .run(&update.held, pieces)
@@ -524,7 +524,7 @@ impl Writer {
         }
     }
 
-    /// Does not replace the head of a writer that has come further.
+    /// Writes the folder's head, unless another writer's head already reaches further.
     fn put_head(&self, folder: &Folder, last: &Piece, summary: &Summary) -> Result<Head> {
         let head = Head { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
@@ -535,7 +535,7 @@ impl Writer {
         Ok(head)
     }
 
-    /// Makes the folder before the newest name that one, so that its loss is noticed.
+    /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is noticed.
     fn finish(&mut self, mut survey: Survey, update: &Update, since_us: Option<u64>) -> Result<()> {
         if let [.., before, newest] = &mut survey.folders[..]
             && !before.lists_next
@@ -554,7 +554,7 @@ impl Writer {
     }
 }
 
-/// Brings the survey of a large archive up to date without a listing. Returns false if that takes one.
+/// Brings the survey of a large archive up to date without a listing. Returns false if a listing is needed.
 fn look_at_head(survey: &mut Survey) -> Result<bool> {
     let Some(folder) = survey.folders.last_mut() else { return Ok(false) };
     let (Ok(head), Err(object::ObjectError::Missing)) = (folder.read_head()?, folder.read_next()?)
@@ -563,7 +563,7 @@ fn look_at_head(survey: &mut Survey) -> Result<bool> {
     };
     match Piece::parse(&head.piece) {
         Some(piece) if folder.row().last() == Some(&piece) => Ok(true),
-        // Another writer has gone on. Its chain stands for the pieces in between.
+        // Another writer has appended. The chain in its head covers the pieces in between.
         Some(piece)
             if piece.to > folder.end()
                 && head.summary.chained().is_some_and(|last| last.offset == piece.to) =>

@@ -8,7 +8,7 @@ use std::str::FromStr;
 /// Longest name of a Unix socket in bytes. The address has one more byte: the zero at the end of a path, or the one
 /// that marks an abstract name.
 const UNIX_NAME_BYTES_MAX: usize = 107;
-/// The ports of a host that is named without one.
+/// The default ports, for a host that is named without a port.
 pub const DURUS_PORT: u16 = 2972;
 pub const PEER_PORT: u16 = 3972;
 pub const HTTP_PORT: u16 = 4972;
@@ -92,7 +92,7 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     .map(|host| (host, port))
 }
 
-/// The entries of a list, between commas or spaces. The name of a socket may contain both, and ends at a comma and a space.
+/// Splits a list at commas or spaces. A socket's name may contain either, so it ends only at a comma followed by a space.
 pub fn split_list(text: &str) -> Vec<String> {
     let (mut entries, mut rest) = (Vec::new(), text);
     let is_separator = |c: char| c == ',' || c.is_whitespace();

@@ -140,7 +140,7 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
 }
 
 fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<Listen> {
-    // No address without rules is opened by default beside those with rules.
+    // With `[[listener]]` tables, the default address is not opened, since it would have none of their rules.
     let usual = if has_listeners { Vec::new() } else { vec![me.durus.clone()] };
     let durus = raw.durus.map_or(usual, |given| given.0);
     if durus.is_empty() && !has_listeners {
@@ -196,7 +196,7 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     }
 }
 
-/// [::] includes IPv4, so binding 0.0.0.0 with the same port would fail.
+/// Rejects [::] together with 0.0.0.0 on the same port: [::] includes IPv4, so binding both would fail.
 fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
     let tcp = |address: &DurusAddress| match address {
         DurusAddress::Tcp(address) => {
@@ -316,7 +316,7 @@ fn check_durability(durability: &str) -> Result<()> {
     Err(invalid("durability", why))
 }
 
-/// Names are used in file names, status lines and scripts.
+/// Checks that a name is fit for use in file names, status lines and scripts.
 fn check_name(key: &str, name: &str) -> Result<()> {
     packmaster_core::control::check_name(name).map_err(|why| invalid(key, why.to_string()))
 }

@@ -7,10 +7,10 @@ use toml::{Table, Value};
 
 use super::{ConfigError, peer_addresses, raw};
 
-/// Far more than seven members need.
+/// The size limit of a configuration file, far more than seven members need.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The text, without a byte order mark.
+/// Reads the text of a configuration file, without a byte order mark.
 pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -24,8 +24,8 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Where `ctl` reaches the cluster of this node: its socket if that exists, and the peer addresses, its own first. Keys may be
-/// missing, since `--set` can give them.
+/// The addresses at which `ctl` reaches this node's cluster: the node's socket if it exists, then the peer addresses,
+/// the node's own first. Keys may be missing from the file, since `--set` can give them.
 pub fn addresses_in(path: &Path) -> Result<Vec<String>, ConfigError> {
     let table: Table = raw::parse(&read(path)?, &path.display().to_string(), &[])?;
     let text = |value: Option<&Value>| value.and_then(Value::as_str).map(str::to_owned);

@@ -25,11 +25,11 @@ pub struct RawHook {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hook {
-    /// Log and history show only this, since URLs and arguments may contain secrets.
+    /// The hook's name. The log and the history show only this, since URLs and arguments may contain secrets.
     pub name: String,
     pub on: Vec<EventKind>,
     pub action: HookAction,
-    /// For one attempt.
+    /// The time limit for one attempt.
     pub timeout: Duration,
     pub retries: u8,
 }

@@ -9,9 +9,9 @@ use crate::security::{Files, Role};
 
 #[derive(Debug, PartialEq)]
 pub enum Finding {
-    /// It cannot work: the node does not start.
+    /// The configuration cannot work, so the node does not start.
     Wrong(String),
-    /// It may be intended.
+    /// The configuration is questionable, but may be intended.
     Odd(String),
 }
 
@@ -32,7 +32,7 @@ impl Host {
         }
     }
 
-    /// Not read from /proc/sys, which the systemd units hide.
+    /// The name of this host. It is not read from /proc/sys, which the systemd units hide.
     pub fn name() -> String {
         nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned()
     }
@@ -59,7 +59,7 @@ impl Host {
         })
     }
 
-    /// Recognises numeric addresses, and names in /etc/hosts.
+    /// Whether `host` is a loopback address. Recognises numeric addresses, and names in /etc/hosts.
     pub(super) fn is_loopback(&self, host: &str) -> bool {
         let address = host.parse().ok().or_else(|| self.address_of(host));
         address.is_some_and(|address: IpAddr| address.is_loopback())
@@ -116,11 +116,11 @@ impl Config {
             Ok(keys) => keys,
             Err(error) => return found.push(Finding::Wrong(format!("tls: {error}"))),
         };
-        let (it, me) = (&keys.identity, &self.me().name);
+        let (identity, me) = (&keys.identity, &self.me().name);
         let cert = files.cert.display();
-        if (it.role, &it.cluster, &it.name) != (Role::Node, &self.cluster, me) {
+        if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
             found.push(Finding::Wrong(format!(
-                "tls.cert: {cert} is the certificate of {it}, but this is node {me} of cluster {}. To make the right one: \
+                "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To make the right one: \
                  packmaster cert node {me}",
                 self.cluster
             )));
@@ -193,7 +193,7 @@ impl Config {
             |address: &str| host_and_port(address).is_some_and(|(name, _)| !host.is_loopback(name));
         let others = || self.members.iter().filter(|member| member.id != self.node);
         if host.is_loopback(listens) && others().any(|member| is_remote(&member.peer)) {
-            let address = host.address_of(listens).map_or(String::new(), |it| format!(" ({it})"));
+            let address = host.address_of(listens).map_or(String::new(), |ip| format!(" ({ip})"));
             found.push(Finding::Wrong(format!(
                 "listen.peer: {listens}{address} is this host's loopback address, so members on other hosts cannot \
                  reach this node. (On Debian, /etc/hosts maps the host's own name to 127.0.1.1.) Set listen.peer to \

@@ -1,4 +1,4 @@
-//! A configuration with `join` describes only its own node. The cluster tells it the members.
+//! A configuration with `join` describes only its own node, which learns the members from the cluster.
 
 use std::net::IpAddr;
 
@@ -47,7 +47,10 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
     Ok(vec![RawMember {
         id: 1,
         name: raw.node.clone(),
-        durus: own("listen.durus", durus.or(raw.listener.first().map(|it| &it.address)))?,
+        durus: own(
+            "listen.durus",
+            durus.or(raw.listener.first().map(|listener| &listener.address)),
+        )?,
         peer: own("listen.peer", listen.peer.as_ref())?,
         http: own("listen.http", listen.http.as_ref())?,
         priority: 0,
@@ -56,7 +59,7 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
     }])
 }
 
-/// The address for others: `host` replaces 0.0.0.0 and [::]. None if it is needed and missing.
+/// The address to advertise: `host` replaces 0.0.0.0 and [::] in `listens`. None if `host` is needed and missing.
 fn advertised(listens: &str, host: Option<&str>) -> Option<String> {
     let is_any = |host: &str| host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     match host_and_port(listens) {

@@ -134,7 +134,7 @@ fn check_queue_fits(limits: &durus::Limits, queue: u64, members: usize) -> Resul
     Ok(())
 }
 
-/// A limit that can never be reached because of another one is a mistake.
+/// Rejects a limit that can never be reached because another limit is lower.
 fn check_limits_fit(limits: &durus::Limits) -> Result<()> {
     let session = ("session_bytes_max", limits.session_bytes_max);
     let clients = ("clients_bytes_max", limits.clients_bytes_max);

@@ -59,7 +59,7 @@ pub enum ConfigError {
     Invalid { key: String, why: String },
 }
 
-/// Messages quote what was given, which may be long. The middle of a long line is left out, since the end has the reason.
+/// Shortens a message that quotes long input. The middle of a long line is left out, since the end has the reason.
 fn brief(text: &str) -> String {
     const KEPT: usize = 400;
     let line = |line: &str| match (
@@ -107,7 +107,7 @@ pub struct Config {
 pub struct Listen {
     /// Empty only if there are `Config::listeners`. Sockets passed by systemd replace them.
     pub durus: Vec<DurusAddress>,
-    /// The two addresses are HOST:PORT.
+    /// The address for other nodes, as HOST:PORT. `http` has the same form.
     pub peer: String,
     pub http: String,
     pub unix: UnixSockets,
@@ -117,10 +117,10 @@ pub struct Listen {
 /// How the peer port is protected.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Tls {
-    /// Not at all. Only allowed if no other host can connect.
+    /// No protection is configured. This is only allowed if no other host can connect.
     #[default]
     Absent,
-    /// Not at all, although other hosts can connect.
+    /// Explicitly unprotected, although other hosts can connect.
     Unprotected,
     /// Connections without TLS work as well, while a running cluster changes to TLS.
     Both(Files),
@@ -140,7 +140,7 @@ pub struct UnixSockets {
 /// The Unix socket for `packmaster ctl` on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HostSocket {
-    /// None: in the directory that systemd has made for the service, or in the data directory.
+    /// The socket's path. If None, it is in the directory that systemd has made for the service, or in the data directory.
     pub path: Option<PathBuf>,
     /// Names or numbers of groups, and the role of their users.
     pub roles: Vec<(String, Role)>,
@@ -159,7 +159,7 @@ pub struct Member {
     /// Between candidates with equal data, the greater priority becomes master.
     pub priority: i64,
     pub may_be_master: bool,
-    /// Counts only when the cluster is formed, or the node is added.
+    /// The initial role, used only when the cluster is formed or the node is added.
     pub role: control::Role,
 }
 
@@ -169,7 +169,7 @@ pub struct Log {
     pub format: LogFormat,
     /// The log is appended to this file; None: standard error.
     pub file: Option<PathBuf>,
-    /// None: no traces are exported.
+    /// Where traces are exported to; None if they are not exported.
     pub otlp: Option<Otlp>,
 }
 
@@ -187,7 +187,7 @@ impl Config {
         Config::parse(&file::read(path)?, &path.display().to_string(), overrides)
     }
 
-    /// `origin` names the source of the text in error messages.
+    /// Parses and checks a configuration. `origin` names the source of the text in error messages.
     pub fn parse(text: &str, origin: &str, overrides: &[String]) -> Result<Config, ConfigError> {
         RawConfig::parse(text, origin, overrides)?.check()
     }

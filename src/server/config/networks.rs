@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::check::invalid;
 use super::{ConfigError, OneOrMore, RawAllow};
 
-/// Whose connections each port accepts.
+/// The networks from which each port accepts connections.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Allow {
     pub durus: Networks,
@@ -15,18 +15,18 @@ pub struct Allow {
     pub http: Networks,
 }
 
-/// None: all of them.
+/// A list of allowed networks. None allows every address.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Networks(Option<Vec<IpNet>>);
 
 impl Networks {
-    /// An IPv4 address counts as such, also if the connection came through an IPv6 socket.
+    /// Whether `address` is allowed. An IPv4 address counts as IPv4 even if it came through an IPv6 socket.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.as_ref().is_none_or(|all| all.iter().any(|network| network.contains(&address)))
     }
 
-    /// Whether there is no list.
+    /// Whether there is no list, so that every address is allowed.
     pub fn is_everybody(&self) -> bool {
         self.0.is_none()
     }

@@ -10,7 +10,7 @@ use super::raw::RawLog;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Otlp {
     pub endpoint: Url,
-    /// 0: no commits.
+    /// One in this many commits is traced; with 0, none is.
     pub commits_one_in: u64,
 }
 

@@ -8,7 +8,7 @@ use super::check::{check_durus, invalid};
 use super::{Allow, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
 use crate::security::PortFiles;
 
-/// The pages without chains, hashes, addresses and history.
+/// The pages that may be open to everybody, because they show no chains, hashes, addresses or history.
 const MAY_BE_OPEN: [&str; 5] = ["/health", "/ready", "/master", "/slave", "/metrics"];
 
 /// An address for Durus clients with rules of its own.
@@ -17,7 +17,7 @@ pub struct Listener {
     pub address: DurusAddress,
     pub allow: Networks,
     pub access: Access,
-    /// Its clients count for the node's limit as well.
+    /// The limit of clients on this listener. They count towards the node's limit as well.
     pub clients_max: Option<usize>,
     pub tls: Option<PortFiles>,
 }
@@ -27,7 +27,7 @@ pub struct Listener {
 pub struct Http {
     /// Paths for everybody who may connect. All others are for administrators.
     pub open: Vec<String>,
-    /// Readers from here are administrators without a certificate.
+    /// Readers from these networks are administrators without a certificate.
     pub administrators: Networks,
     pub tls: Option<PortFiles>,
 }
@@ -78,7 +78,7 @@ pub(super) fn check_listeners(
     Ok(all)
 }
 
-/// A listener can only lower a limit of the node.
+/// Checks a listener's limit, which may only be lower than or equal to the node's.
 fn at_most<T>(key: String, given: Option<T>, node: T) -> Result<Option<T>, ConfigError>
 where
     T: PartialOrd + Display + From<u8>,

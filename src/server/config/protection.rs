@@ -13,10 +13,10 @@ use crate::security::{Callers, PortFiles, PortTls};
 impl Config {
     pub(super) fn inspect_ports(&self, host: &Host, found: &mut Vec<Finding>) {
         found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
-        for it in &self.listeners {
-            if let Some(files) = &it.tls {
+        for listener in &self.listeners {
+            if let Some(files) = &listener.tls {
                 found.extend(self.inspect_tls(
-                    &format!("listener \"{}\", tls", it.address),
+                    &format!("listener \"{}\", tls", listener.address),
                     files,
                     Callers::Clients,
                 ));
@@ -43,14 +43,14 @@ impl Config {
     }
 
     pub(super) fn inspect_permissions(&self, found: &mut Vec<Finding>) {
-        let allows = |path: &Path, bits| path.metadata().is_ok_and(|it| it.mode() & bits != 0);
+        let allows = |path: &Path, bits| path.metadata().is_ok_and(|meta| meta.mode() & bits != 0);
         if allows(&self.data, 0o077) {
             let data = quoted(&self.data.to_string_lossy());
             found.push(Finding::Odd(format!(
                 "data: other users have access to this directory: chmod 700 {data}"
             )));
         }
-        let ports = self.listeners.iter().flat_map(|it| &it.tls).chain(&self.http.tls);
+        let ports = self.listeners.iter().flat_map(|listener| &listener.tls).chain(&self.http.tls);
         let mut authorities: BTreeSet<_> = ports.flat_map(|files| &files.ca).collect();
         if let Tls::Both(files) | Tls::Required(files) = &self.tls {
             authorities.insert(&files.ca);
@@ -82,17 +82,18 @@ pub(super) fn all_exposed(
 ) -> Vec<Finding> {
     let plain = plain.iter().filter(|_| allow.durus.is_everybody());
     let mut found: Vec<_> =
-        plain.filter_map(|it| exposed("listen.allow.durus", it, false, host)).collect();
-    for it in listeners {
-        if it.allow.is_everybody() && it.tls.as_ref().is_none_or(|tls| tls.ca.is_none()) {
-            let key = format!("listener \"{}\", allow", it.address);
-            found.extend(exposed(&key, &it.address, it.access.read_only, host));
+        plain.filter_map(|address| exposed("listen.allow.durus", address, false, host)).collect();
+    for listener in listeners {
+        if listener.allow.is_everybody() && listener.tls.as_ref().is_none_or(|tls| tls.ca.is_none())
+        {
+            let key = format!("listener \"{}\", allow", listener.address);
+            found.extend(exposed(&key, &listener.address, listener.access.read_only, host));
         }
     }
     found
 }
 
-/// For an address without a list of networks and without certificates of clients.
+/// The warning for an address without allowed networks or client certificates; None if only this host can reach it.
 fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> Option<Finding> {
     let DurusAddress::Tcp(address) = address else { return None };
     let (name, _) = host_and_port(address)?;

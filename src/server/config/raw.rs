@@ -177,7 +177,7 @@ fn is_empty<T: Default + PartialEq>(table: &T) -> bool {
 }
 
 impl RawConfig {
-    /// `origin` names the source of the text in error messages.
+    /// Parses a configuration without checking it. `origin` names the source of the text in error messages.
     pub fn parse(text: &str, origin: &str, overrides: &[String]) -> Result<RawConfig, ConfigError> {
         parse(text, origin, overrides)
     }

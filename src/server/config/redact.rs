@@ -23,7 +23,7 @@ fn redact_table(table: &mut Table, public: &[&str]) {
 fn redact(value: &mut Value, public: &[&str]) {
     match value {
         Value::String(text) => *text = LEFT_OUT.into(),
-        Value::Array(values) => values.iter_mut().for_each(|it| redact(it, public)),
+        Value::Array(values) => values.iter_mut().for_each(|item| redact(item, public)),
         Value::Table(table) => redact_table(table, public),
         _ => {}
     }

@@ -158,12 +158,12 @@ pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
     })
 }
 
-/// The node may be started in any directory.
+/// Makes a path absolute, because the node may be started in any directory.
 fn absolute(key: &str, path: &Path) -> Result<PathBuf, ConfigError> {
     normalised(path).map_err(|error| invalid(key, error.to_string()))
 }
 
-/// As for stock Durus, the path of a socket may be relative.
+/// Makes a relative socket path absolute, since stock Durus accepts those. Other addresses are returned unchanged.
 pub fn socket(given: &str) -> Result<String, ConfigError> {
     if given.starts_with(['/', '@']) || given.is_empty() || host_and_port(given).is_some() {
         return Ok(given.to_owned());

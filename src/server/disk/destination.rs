@@ -1,4 +1,4 @@
-//! Checks the paths to which people send copies, so that none ends up in a place that was not meant.
+//! Checks the destination paths that users give for copies, so that no copy ends up in an unintended place.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ pub fn check_new_file(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a path that cannot be the name of a file, which may exist.
+/// Refuses a path that cannot be the name of a file. The file may already exist.
 pub fn check_file(path: &Path) -> Result<()> {
     check_local(path)?;
     let text = path.to_string_lossy();
@@ -60,7 +60,7 @@ pub fn check_local(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// As for scp, a colon before the first slash ends a host or a scheme. A colon between digits is that of a time.
+/// Whether a colon before the first slash ends a host or a scheme, as for scp. A colon in a time of day does not count.
 fn looks_remote(text: &str) -> bool {
     let first = text.split('/').next().unwrap_or_default();
     first.split_once(':').is_some_and(|(before, after)| {

@@ -16,7 +16,7 @@ enum Task {
     Hash(Sender<Chain>),
 }
 
-/// See the module. The thread ends when this is dropped.
+/// A SHA-1 hasher that works on its own thread. The thread ends when this is dropped.
 pub struct HashBehind {
     gathered: Vec<u8>,
     tasks: SyncSender<Task>,
@@ -25,7 +25,7 @@ pub struct HashBehind {
 }
 
 impl HashBehind {
-    /// If no thread can be started, the hash is computed directly.
+    /// Starts the hashing thread. If no thread can be started, the hash is computed on the caller's thread.
     pub fn start() -> Box<dyn Hashing> {
         let (tasks, to_do) = sync_channel(WAITING_MAX);
         let (done, free) = channel();

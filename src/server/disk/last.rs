@@ -1,4 +1,4 @@
-//! Says how a chained file ends, from its last bytes alone. Nothing is verified.
+//! Reads the last transaction of a chained file from its final bytes alone. Nothing is verified.
 
 use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, parse_chain_record};
@@ -17,8 +17,8 @@ pub struct Last {
 }
 
 impl Last {
-    /// For the first `len` bytes of a file; None if they do not end with a chain record. `read` fills a buffer from an
-    /// offset.
+    /// Reads the transaction that ends at offset `len`; None if no chain record ends there. `read` fills a buffer from
+    /// an offset of the file.
     pub fn read<E>(
         len: u64,
         read: impl FnOnce(u64, &mut [u8]) -> Result<(), E>,
@@ -32,7 +32,7 @@ impl Last {
         }))
     }
 
-    /// For the first `len` bytes of a source's file.
+    /// Like `read`, for a file that `source` offers.
     pub fn offered(
         source: &mut dyn Source,
         file: &FileOffer,

@@ -18,7 +18,7 @@ use crate::system::lock;
 pub(super) struct Owner(Mutex<Option<((u64, u64), String)>>);
 
 impl Owner {
-    /// To be called before each change of a name in the directory `root`.
+    /// Fails if another node's directory has appeared at `root`. Call this before each change of a name in it.
     pub fn check(&self, root: &Path, directory: &Metadata) -> io::Result<()> {
         let text = std::fs::read_to_string(root.join(identity::NAME)).unwrap_or_default();
         let Some(disk) = text.lines().find(|line| line.starts_with("disk")) else {

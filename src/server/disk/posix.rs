@@ -10,7 +10,7 @@
 //! share one: `open` looks up device and inode among the open files. If the last handle of the same file is just being
 //! closed, `open` waits until its lock is released.
 //!
-//! **Lost names.** A file that has lost its name while it is open (`storage::names`) is copied. Then the shared
+//! **Lost names.** A file that has lost its name while it is open (`storage::file_check`) is copied. Then the shared
 //! description is replaced, so that all handles use the copy.
 //!
 //! **Reads from memory.** `read_cached` is preadv2 with RWF_NOWAIT, which ext4, XFS and Btrfs support. On other file
@@ -41,12 +41,12 @@ use rustix::io::{Errno, ReadWriteFlags};
 use super::write_behind::WriteBehind;
 use super::{private, release};
 
-/// Is told the name of each file that this process syncs, and how long that took.
+/// A callback that receives the name of each file that this process syncs, and how long the sync took.
 pub(crate) static SYNC_OBSERVER: OnceLock<fn(&str, Duration)> = OnceLock::new();
 
 /// The file whose lock shows that a process uses this directory.
 const LOCK: &str = "lock";
-/// A removed file of this length is closed on another thread.
+/// A removed file of at least this length is closed on another thread.
 const LARGE_BYTES: u64 = 16 << 20;
 
 /// A directory as a `Disk`.
@@ -105,7 +105,7 @@ impl Drop for DirLock {
 }
 
 impl PosixDisk {
-    /// The directory must exist. Files are opened for reading and writing, and locked against other processes.
+    /// Uses an existing directory. Files are opened for reading and writing, and locked against other processes.
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
         let shared = Arc::new(Shared { root: root.clone(), ..Shared::default() });
@@ -140,8 +140,8 @@ impl PosixDisk {
         DirBuilder::new().recursive(true).mode(mode).create(path)
     }
 
-    /// For reading only. It takes no locks, so it works beside a running node or Durus server, and without permission
-    /// to write. All changes fail.
+    /// Opens a directory for reading only. This takes no locks, so it works beside a running node or Durus server, and
+    /// without permission to write. All changes fail.
     pub fn read_only(root: impl Into<PathBuf>) -> PosixDisk {
         PosixDisk { read_only: true, ..PosixDisk::new(root) }
     }
@@ -258,7 +258,7 @@ impl PosixDisk {
         }
     }
 
-    /// Returns the error, and whether changes may be lost. They are not if the directory could not be opened.
+    /// Syncs a directory. An error also says whether changes may be lost, which they are not if opening it has failed.
     fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
         let dir = File::open(dir).map_err(|error| (false, error))?;
         match dir.sync_all() {
@@ -429,7 +429,7 @@ impl Shared {
         self.syncing.lock().expect("a thread panicked while it synced a directory")
     }
 
-    /// Closes a file, on another thread if that may free much space. The lock of a file without a name hinders nobody.
+    /// Closes a file, on another thread if that may free much space. Until then, a nameless file's lock blocks nobody.
     fn close(&self, file: Arc<File>) {
         if file.metadata().is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= LARGE_BYTES) {
             self.reached(Moment::ClosingBehind, Path::new(""));
@@ -481,7 +481,7 @@ impl OpenFile {
         self.opened.read().unwrap_or_else(PoisonError::into_inner).key
     }
 
-    /// Returns the previous key.
+    /// Makes all handles use `file`. Returns the previous key.
     fn replace(&self, file: File, key: (u64, u64)) -> (u64, u64) {
         let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
         let before = opened.key;
@@ -506,7 +506,7 @@ impl Drop for OpenFile {
 
 struct PosixFile {
     name: String,
-    /// For errors.
+    /// The full path, for error messages.
     path: PathBuf,
     inner: Arc<OpenFile>,
 }
@@ -634,13 +634,13 @@ fn flock(file: &File, path: &Path, held: &'static str) -> Result<(), DiskError> 
     })
 }
 
-/// Closing a file is not enough: a child that another thread is starting shares the lock until it runs its program.
+/// Unlocks explicitly. Closing is not enough: a child that another thread is starting shares the lock until its exec.
 fn unlock(file: &File) {
     // If this fails, the lock still ends when the file is closed.
     let _ = file.unlock();
 }
 
-/// The error names the whole path.
+/// Returns a function that converts an I/O error into a `DiskError` with the whole path.
 fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
     move |source| {
         let name = path.display().to_string();

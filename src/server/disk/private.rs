@@ -62,7 +62,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether the file system lacks this call, as SMB and FUSE shares lack locks or the sync of a directory.
+/// Whether `error` means an unsupported call, such as a lock or a directory sync on an SMB or FUSE share.
 pub fn is_unsupported(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     error.kind() == io::ErrorKind::Unsupported

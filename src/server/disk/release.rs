@@ -14,12 +14,12 @@ use rustix::fs::{Advice, fadvise};
 
 /// Bytes that are dropped from the page cache at a time.
 const PIECE_BYTES: u64 = 4 << 20;
-/// After each piece, the thread sleeps so many times as long as the piece took.
+/// After each piece, the thread sleeps this many times as long as the piece took.
 const REST_TIMES: u32 = 3;
-/// A piece that took long has waited for a processor, and the space should be free soon.
+/// The longest sleep. A piece that took long has waited for a processor, and the space should be free soon.
 const REST_MAX: Duration = Duration::from_millis(3);
 
-/// Drops a value. The thread has the normal priority, since it takes locks of the allocator that others wait for.
+/// Drops a value on another thread. That has normal priority, since it takes allocator locks that others wait for.
 pub(crate) fn drop_behind(large: Box<dyn Send>) {
     behind(move || drop(large));
 }

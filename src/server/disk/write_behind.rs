@@ -28,9 +28,9 @@ pub(super) struct WriteBehind {
 struct Writer {
     /// The name of the file, for errors.
     name: String,
-    /// None after an error or the end.
+    /// The queue of the writing thread; None after an error, or when the file is dropped.
     tasks: Option<SyncSender<Task>>,
-    /// None after its error was returned.
+    /// The writing thread; None after its error was returned.
     thread: Option<JoinHandle<Result<(), DiskError>>>,
     /// Buffers that can be used again.
     free: Receiver<Vec<u8>>,

@@ -13,7 +13,7 @@ pub const LOOPBACK: &str = "127.0.0.1";
 /// Distances of a node's other ports from its port for clients.
 pub const PEER_PLUS: u16 = 1000;
 pub const HTTP_PLUS: u16 = 2000;
-/// The ports for clients that nodes try, and those of a proxy that cannot have the usual one.
+/// The client ports that a node tries. A proxy that cannot have the usual port tries `PROXY_PORTS`.
 pub const NODE_PORTS: Range<u16> = DURUS_PORT..2990;
 pub const PROXY_PORTS: Range<u16> = 2990..2999;
 
@@ -43,7 +43,7 @@ pub(crate) fn reachable() -> Option<IpAddr> {
     })
 }
 
-/// HOST:PORT.
+/// Formats a host and a port as HOST:PORT.
 pub fn joined(host: &str, port: u16) -> String {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.parse()
@@ -69,7 +69,7 @@ pub fn advertised_host(text: &str) -> Result<String> {
     }
 }
 
-/// Where a node listens that others reach at `host`. A name, or an address that is forwarded, may lead to any interface.
+/// The listening address of a node that others reach at `host`. A name or forwarded address may lead to any interface.
 pub fn listening(host: &str, port: u16) -> String {
     let any = if UdpSocket::bind("[::]:0").is_ok() { "::" } else { "0.0.0.0" };
     match host.parse::<IpAddr>() {
@@ -87,6 +87,6 @@ pub fn free_port(
 ) -> u16 {
     let is_free =
         |port: &u16| addresses(*port).iter().all(|address| TcpListener::bind(address).is_ok());
-    // If none is free, the start says why.
+    // If no port is free, the start will fail and report why.
     ports.into_iter().find(is_free).unwrap_or(DURUS_PORT)
 }

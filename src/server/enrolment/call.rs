@@ -1,4 +1,4 @@
-//! One request to the port of entry of a node. It blocks.
+//! Sends one blocking request to a node's enrolment endpoint.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, TcpStream, ToSocketAddrs};
@@ -20,7 +20,7 @@ use crate::security::{Identity, explain};
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// Also returns the address of this host on the way there. A refusal is an error.
+/// Sends a request, and returns the reply and this host's local address on that connection. A refusal is an error.
 pub(crate) fn call(
     address: &str,
     tls: &Arc<ClientConfig>,
@@ -29,7 +29,7 @@ pub(crate) fn call(
     answer(address, exchange(address, tls, None, &Request { kind: Some(request) }, ANSWER_WITHIN))
 }
 
-/// The same for a request between nodes. With a `name`, nothing is sent to a node that has another one.
+/// Like `call`, for a request between nodes. If `name` is given, nothing is sent to a node with another name.
 pub(crate) fn call_node(
     address: &str,
     tls: &Arc<ClientConfig>,

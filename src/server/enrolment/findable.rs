@@ -4,18 +4,18 @@
 use std::collections::BTreeSet;
 
 const PREFIX: &str = "packmaster-node/";
-/// Of the names of the cluster and of the node, so that all fits into the address of a socket.
+/// Longest cluster or node name within a socket's name, so that the whole name fits into a socket address.
 const NAME_MAX: usize = 38;
 
 /// A node that runs on this host.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LocalNode {
     pub cluster: String,
-    /// As `--node` takes it.
+    /// The address of the node's socket, in the form that `--node` takes.
     pub address: String,
 }
 
-/// Without the @.
+/// The abstract socket name for this process, without the leading @.
 pub(crate) fn name(cluster: &str, node: &str) -> String {
     format!("{PREFIX}{cluster:.NAME_MAX$}/{node:.NAME_MAX$}/{}", std::process::id())
 }

@@ -32,26 +32,26 @@ const HEAD: &str = "# Written by packmaster. It keeps the keys that you add or c
 #[derive(Clone, Debug)]
 pub struct Home(PathBuf);
 
-/// What the configuration and the certificate do not say.
+/// Enrolment metadata that is in neither the configuration nor the certificate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Note {
-    /// SHA-256 of the secret of its invitation, in hexadecimal.
+    /// SHA-256 of the secret of the redeemed invitation, in hexadecimal.
     pub invitation: String,
-    /// As in that invitation, in hexadecimal. Empty in directories of 0.3.0.
+    /// The cluster id from that invitation, in hexadecimal. Empty in directories of 0.3.0.
     pub cluster_id: String,
-    /// The peer addresses of the members, as it last heard them.
+    /// The last known peer addresses of the members.
     pub nodes: Vec<String>,
-    /// The address of this host on the way to the node that has invited it.
+    /// This host's local address on its connection to the inviting node.
     pub own_address: Option<std::net::IpAddr>,
-    /// A node that was invited, until it has its role.
+    /// True for an invited node until it has its role.
     pub is_joining: bool,
-    /// A node that `serve` has begun, until its first invitation.
+    /// True for a node that `serve` has created, until its first invitation.
     pub is_private: bool,
     pub original: Option<Original>,
-    /// `serve --gcbytes`, until it is a setting of the cluster.
+    /// The value of `serve --gcbytes`, kept until it is a setting of the cluster.
     pub pack_bytes: Option<u64>,
-    /// Those of the cluster that `serve --restore` has taken from the archive, until they are settings of this one.
+    /// The settings that `serve --restore` has taken from the archive, kept until they are settings of this cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<(String, String)>,
 }
@@ -61,7 +61,7 @@ impl Home {
         normalised(directory).map(Home).map_err(|source| failed(directory, source))
     }
 
-    /// None if these files of a certificate are not in a home.
+    /// The home that contains these certificate files; None if they are not in a home.
     pub fn of(files: &Files) -> Option<Home> {
         let tls =
             files.cert.parent().filter(|tls| tls.ends_with(TLS) && tls.join(NOTE).exists())?;
@@ -79,7 +79,7 @@ impl Home {
         &self.0
     }
 
-    /// Also if one of the paths leads through a link.
+    /// Whether both are the same directory, even if one of the paths leads through a link.
     pub fn is_same(&self, other: &Home) -> bool {
         self.0 == other.0
             || self
@@ -100,7 +100,7 @@ impl Home {
         self.0.join(DIRECTORY)
     }
 
-    /// It is written last, so a home with it is complete.
+    /// The path of the configuration file. It is written last, so a home that has it is complete.
     pub fn configuration(&self) -> PathBuf {
         self.0.join(CONFIGURATION)
     }
@@ -132,17 +132,17 @@ impl Home {
         })
     }
 
-    /// By its certificate.
+    /// The role in this home's certificate.
     pub fn role(&self) -> Option<Role> {
         Some(self.identity().ok()?.role)
     }
 
-    /// Whose certificate it has, valid or not.
+    /// The identity in this home's certificate, whether or not the certificate is valid.
     pub fn identity(&self) -> Result<Identity> {
         Ok(CertificateFields::read(&self.files().cert)?.identity)
     }
 
-    /// Such as "n2 of shop".
+    /// A name for messages, such as "n2 of shop".
     pub fn title(&self) -> String {
         match self.identity() {
             Ok(identity) => format!("{} of {}", identity.name, identity.cluster),
@@ -154,7 +154,7 @@ impl Home {
         self.role() == Some(Role::Node)
     }
 
-    /// False also if this user cannot read one of the two.
+    /// Whether both homes trust a common CA. Also false if this user cannot read one of them.
     pub fn shares_authority(&self, other: &Home) -> bool {
         let [own, theirs] = [self, other].map(|home| Bundle::read(&home.tls()).ok());
         own.zip(theirs).is_some_and(|(own, theirs)| own.shares_root(&theirs))
@@ -173,7 +173,7 @@ impl Home {
         read_json(&self.tls().join(NOTE))
     }
 
-    /// Writes the note if `change` has changed it. Threads take turns.
+    /// Applies `change` to the `Note`, and writes it if it has changed. Calls from several threads are serialised.
     pub fn change_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
         static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _turn = crate::system::lock(&TURN);
@@ -198,7 +198,7 @@ impl Home {
         Ok(RawConfig::parse(&file::read(&path)?, &path.display().to_string(), &[])?)
     }
 
-    /// Writes it if it is valid, and differs from the present one.
+    /// Checks a node's configuration, and writes it if it differs from the present one.
     pub fn write_node(&self, raw: &RawConfig) -> Result<()> {
         raw.clone().check()?;
         let text = raw.to_toml();
@@ -229,7 +229,7 @@ pub(crate) fn failed(path: &Path, source: io::Error) -> EnrolmentError {
     EnrolmentError::File { path: path.to_owned(), source }
 }
 
-/// The default if the file is missing.
+/// Reads a JSON file. Returns the default value if the file is missing.
 pub(super) fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
     match std::fs::read(path) {
         Ok(json) => serde_json::from_slice(&json).map_err(|error| failed(path, error.into())),

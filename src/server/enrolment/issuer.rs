@@ -1,7 +1,7 @@
-//! What a node does with the authority's key. Every call reads the files again, since administrators copy and edit them.
+//! What a node does with the CA key. Every call reads the files again, since administrators copy and edit them.
 //!
-//! A new authority comes in three steps, so that no connection is refused on the way: all trust both, all get new
-//! certificates, and all drop the old one. The nodes report each step in the status.
+//! The CA is replaced in three steps, so that no connection is refused meanwhile: all trust both CAs, all get new
+//! certificates, and all drop the old CA. The nodes report each step in the status.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -25,9 +25,9 @@ use crate::security::issuing::{Bundle, CertificateFields, check_name, own_key, r
 use crate::security::{Authority, Role};
 use crate::system::{wall_us, with_suffix};
 
-/// The longest life of an invitation, in seconds.
+/// The longest validity of an invitation, in seconds.
 pub const VALID_S_MAX: u64 = 7 * 86_400;
-/// Proxies do not report the steps of a change, so each step lasts until they have asked twice.
+/// The least duration of a step of a CA change. Proxies do not report their progress, so they get time to ask twice.
 const STEP: Duration = REFRESH_EVERY.saturating_mul(2).saturating_add(Duration::from_secs(2));
 
 /// The answer to `packmaster invite`.
@@ -36,21 +36,21 @@ pub struct NewInvitation {
     pub token: String,
     pub name: String,
     pub role: String,
-    /// RFC 3339.
+    /// The time of expiry, in RFC 3339 format.
     pub expires: Option<String>,
     /// The peer address that the token leads to.
     pub address: String,
 }
 
-/// One for each process, behind a lock.
+/// Issues invitations and certificates. Each process has one, behind a lock.
 pub struct Issuer {
     home: Home,
-    /// Since when all members trust the new authority, and since when all are certified by it.
+    /// Since when all members trust the new CA. `certified` is since when all have certificates from it.
     trusted: Option<Instant>,
     certified: Option<Instant>,
 }
 
-/// Makes an authority in a new home, and the certificate of its first node. It can be interrupted and repeated.
+/// Creates a CA in a new home, and issues the certificate of its first node. It can be interrupted and repeated.
 pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
     let key = own_key(&home.tls())?;
     create(home, cluster, 0)?.write(&home.tls())?;
@@ -58,7 +58,7 @@ pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
     Ok(replace(&home.files().cert, &certificate, 0o644)?)
 }
 
-/// The new CA is newer than one that became valid at `earlier_s`.
+/// Creates a CA that is newer than one that became valid at `earlier_s`, and moves an existing CA aside.
 fn create(home: &Home, cluster: &str, earlier_s: u64) -> Result<Bundle> {
     put_aside(home)?;
     Authority::create_after(&home.authority(), cluster, earlier_s)?;
@@ -75,7 +75,7 @@ fn put_aside(home: &Home) -> Result<()> {
     }
 }
 
-/// The first name with the usual prefix of this role, a number and `suffix` that nobody has had.
+/// The first never-used name that consists of the usual prefix of this role, a number and `suffix`.
 pub(crate) fn free_name(
     ledger: &Ledger,
     role: entry::Role,
@@ -104,12 +104,12 @@ impl Issuer {
         Issuer { home, trusted: None, certified: None }
     }
 
-    /// Whether this node has the key of the newest authority that it trusts.
+    /// Whether this node has the key of the newest CA that it trusts.
     pub fn has_key(&self) -> bool {
         self.open().is_ok()
     }
 
-    /// Why a directory with a CA key does not count. None if it counts, is missing, or is that of a replaced CA.
+    /// Why the CA key in this home cannot be used. None if it is usable, missing, or that of a replaced CA.
     pub(crate) fn key_error(&self) -> Option<String> {
         match self.open() {
             Err(EnrolmentError::Security(error)) if self.home.authority().exists() => {
@@ -124,7 +124,7 @@ impl Issuer {
         Ok(self.open()?.0.key())
     }
 
-    /// Takes the CA key from another member.
+    /// Stores the CA key that was received from another member.
     pub(crate) fn store_key(&self, key: &str) -> Result<()> {
         if self.has_key() {
             return Ok(());
@@ -136,7 +136,7 @@ impl Issuer {
         renamed.map_err(|source| failed(&directory, source))
     }
 
-    /// The authority, and what everybody is to trust.
+    /// Opens the CA. Also returns the bundle that everybody is to trust.
     fn open(&self) -> Result<(Authority, Bundle)> {
         let (trusted, own) =
             (Bundle::read(&self.home.tls())?, Bundle::read(&self.home.authority())?);
@@ -146,8 +146,8 @@ impl Issuer {
         Ok((Authority::open(&self.home.authority())?, trusted.joined(own)))
     }
 
-    /// For the start of a node whose certificate cannot be used, such as after a year without running. Returns whether
-    /// it has a new one, which needs the authority's key.
+    /// Renews this node's certificate if it is not valid now, as at a start after a year without running. Returns
+    /// whether it was renewed, which needs the CA key.
     pub(crate) fn renew_own(&self) -> Result<bool> {
         let files = self.home.files();
         let (Ok(own), Ok((authority, bundle))) =
@@ -166,7 +166,7 @@ impl Issuer {
         Ledger::change(&self.home, change)
     }
 
-    /// `address` is the peer address of this node.
+    /// Issues an invitation. `address` is the peer address of this node.
     pub fn invite(
         &self,
         invite: &Invite,
@@ -243,7 +243,7 @@ impl Issuer {
         Ok(all.iter().filter(|invitation| !invitation.is_unsent).map(listed).collect())
     }
 
-    /// Returns false if this node knows no invitation with that name.
+    /// Withdraws an open invitation. Returns false if this node knows no invitation with that name.
     pub fn withdraw(&self, name: &str) -> Result<bool> {
         self.with_ledger(|ledger| {
             if ledger.withdraw(name, now_s()) {
@@ -282,7 +282,7 @@ impl Issuer {
         Ok(Reply { certificate, ..reply_with(&bundle) })
     }
 
-    /// The role for which a node was invited, and by whom; None if it has been let in already.
+    /// The role for which a node was invited, and by whom; None if it has been admitted already.
     pub(crate) fn awaited_role(
         &self,
         caller: &CertificateFields,
@@ -301,7 +301,7 @@ impl Issuer {
         }
     }
 
-    /// The caller has become a member.
+    /// Records that the caller has become a member.
     pub(crate) fn on_admitted(&self, caller: &CertificateFields, status: &Status) -> Result<()> {
         self.with_ledger(|ledger| {
             ledger.on_admitted(status, &caller.identity.name, &caller.serial);
@@ -309,7 +309,7 @@ impl Issuer {
         })
     }
 
-    /// `lists` are the caller's. Those of a node may have what another holder of the key has revoked.
+    /// Answers a refresh. The caller's revocation `lists` may, for a member, have entries from another holder of the key.
     pub(crate) fn refresh(
         &self,
         caller: &CertificateFields,
@@ -353,7 +353,7 @@ impl Issuer {
         Ok(Reply { certificate: authority.renew_once(old)?, ..reply_with(&bundle) })
     }
 
-    /// Follows the members in the ledger. With the CA key, it also signs the revocations, and takes the steps of a
+    /// Updates the ledger from the members in `status`. With the CA key, it also signs the revocations, and advances a
     /// change of the CA.
     pub(crate) fn follow(&mut self, status: &Status) -> Result<()> {
         let opened = self.open().ok();
@@ -376,7 +376,7 @@ impl Issuer {
             ours.filter(|told| is_done(told)).map(|_| before.unwrap_or_else(Instant::now))
         };
         let is_left = |name: &String| ledger.left_behind.contains(name);
-        // The old CA may be the only thing that still lets a revoked member in.
+        // The old CA may be the only reason why a revoked member is still accepted.
         let is_revoked =
             |name: &String| status.node(name).is_some_and(|node| ledger.has_revoked(node));
         let is_awaited = |name: &String| !is_left(name) && !is_revoked(name);
@@ -394,7 +394,7 @@ impl Issuer {
         let (files, trusted) = (self.home.files(), Bundle::read(&self.home.tls())?);
         let own = CertificateFields::read(&files.cert)?;
         let has_expired =
-            |node: &NodeStatus| node.certificate.as_ref().is_some_and(|it| it.days_left < 0);
+            |node: &NodeStatus| node.certificate.as_ref().is_some_and(|cert| cert.days_left < 0);
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
         if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(

@@ -18,23 +18,23 @@ use crate::security::entry::sha256;
 use crate::system::{lock, wall_us};
 
 const FILE: &str = "ledger.json";
-/// Invitations that can still be used.
+/// Greatest number of invitations that may be open at a time.
 pub(super) const OPEN_MAX: usize = 256;
-/// For so long after its end an invitation is listed, and refused with its true reason.
+/// For this long after its expiry, an invitation is still listed, and a refusal still gives the true reason.
 const KEPT_S: u64 = 7 * 86_400;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ledger {
     pub invitations: Vec<Invitation>,
-    /// Of all members that there have been, and of all that have used an invitation. They are not given again by
-    /// default.
+    /// The names of all past and present members, and of all who have used an invitation. By default they are not
+    /// given out again.
     pub names: BTreeSet<String>,
     /// The owner's name for the serial number of each certificate. Serial numbers are hexadecimal.
     pub issued: BTreeMap<String, String>,
     /// Serial numbers that a member with the CA key must put on the revocation list.
     pub revoked: BTreeSet<String>,
-    /// Those among them that belong to removed members.
+    /// The serial numbers in `revoked` that belong to removed members.
     pub removed: BTreeSet<String>,
     /// What this node has seen of the members, by their ids. It is not shared.
     members: BTreeMap<u64, CertifiedName>,
@@ -48,18 +48,18 @@ pub(crate) struct Invitation {
     pub name: String,
     /// A number of `entry::Role`.
     pub role: i32,
-    /// SHA-256 in hexadecimal, like `key`.
+    /// SHA-256 of the invitation's secret, in hexadecimal.
     pub secret: String,
     pub expires_s: u64,
     pub asked_by: String,
-    /// The public key for which it was used.
+    /// SHA-256 of the public key for which the invitation was redeemed, in hexadecimal.
     pub key: Option<String>,
-    /// That of the certificate that was issued for it.
+    /// The serial number of the certificate that was issued for this invitation.
     pub serial: Option<String>,
     pub is_withdrawn: bool,
-    /// It was withdrawn before anybody has seen its token, because its name was not safe.
+    /// The invitation was withdrawn before anybody saw its token, because its name might not have been unique.
     pub is_unsent: bool,
-    /// Its node has been a member. After a removal, it does not let that node in again.
+    /// The invited node has been a member. After a removal, this invitation does not admit it again.
     pub is_admitted: bool,
 }
 
@@ -67,9 +67,9 @@ pub(crate) struct Invitation {
 #[serde(default)]
 struct CertifiedName {
     serials: BTreeSet<String>,
-    /// The one that the member has last reported.
+    /// The serial number that the member has last reported.
     current: Option<String>,
-    /// The number of a decision at which it was a member.
+    /// The number of a cluster decision at which this node was a member.
     decision: u64,
 }
 
@@ -80,7 +80,7 @@ pub struct InvitationRow {
     pub role: String,
     /// `open`, `used`, `expired` or `withdrawn`.
     pub state: String,
-    /// RFC 3339.
+    /// The time of expiry, in RFC 3339 format.
     pub expires: Option<String>,
     pub asked_by: String,
 }
@@ -124,7 +124,7 @@ impl Ledger {
         let (_turn, file) = (lock(&TURN), home.tls().join(FILE));
         let before: Ledger = read_json(&file)?;
         let mut ledger = before.clone();
-        // 0.3.0 has kept it beside the CA key. That copy may belong to another user, which `key_error` reports.
+        // 0.3.0 kept the ledger beside the CA key. That copy may belong to another user, which `key_error` reports.
         if let Ok(old) = read_json::<Ledger>(&home.authority().join(FILE)) {
             if !file.exists() {
                 ledger.members.clone_from(&old.members);
@@ -168,7 +168,7 @@ impl Ledger {
         self.issued.extend(other.issued);
         self.revoked.extend(other.revoked);
         self.removed.extend(other.removed);
-        // One member has withdrawn it while another one, which did not know that yet, has accepted it.
+        // One member may have withdrawn an invitation while another, which did not know that yet, accepted it.
         let withdrawn = self.invitations.iter().filter(|invitation| invitation.is_withdrawn);
         self.revoked.extend(withdrawn.filter_map(|invitation| invitation.serial.clone()));
     }
@@ -234,7 +234,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Binds the invitation to the key. The same key may come again, also later, since an answer can be lost.
+    /// Binds the invitation to the key. The same key may redeem it again at any time, since an answer can be lost.
     pub fn redeem(&mut self, secret: &[u8], public_key: &[u8], now_s: u64) -> Result<Invitation> {
         const REMEDY: &str = "`packmaster invite` makes another one";
         let (secret, key) = (hash(secret), hash(public_key));
@@ -287,12 +287,12 @@ impl Ledger {
         removed.retain(|serial| self.members.values().all(|known| !known.serials.contains(serial)));
         self.revoked.extend(removed.iter().cloned());
         self.removed.extend(removed);
-        // The clock may be ahead for a moment, so the invitations of the last week that had any are kept.
+        // The clock may be ahead for a while, so ages are measured at most up to the newest invitation's expiry.
         let newest_s = self.invitations.iter().map(|invitation| invitation.expires_s).max();
         self.invitations.retain(|old| old.is_kept(now_s.min(newest_s.unwrap_or(0))));
     }
 
-    /// A node has been added. It may be removed before it has reported its certificate.
+    /// Records the certificate of a node that was just added, since it may be removed before it reports that itself.
     pub fn on_admitted(&mut self, status: &Status, name: &str, serial: &str) {
         self.mark_admitted(name);
         if let Some(node) = status.node(name) {

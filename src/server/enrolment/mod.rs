@@ -1,6 +1,6 @@
-//! Clusters that `packmaster serve`, `invite` and `join` set up, with an authority of their own.
+//! Clusters that `packmaster serve`, `invite` and `join` set up, with a CA of their own.
 //!
-//! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) makes invitations,
+//! Each node, proxy and administrator has a directory (`home`). A node with the CA key (`issuer`) issues invitations,
 //! and all members keep them in their `ledger`; `names` says when a name is safe to give out. A `token` lets its holder
 //! `call` that node and `redeem` it. From then on its `renewal` fetches revocation lists and new certificates. `address`
 //! chooses addresses, `findable` lets commands find the nodes of their host, and `original` watches an imported file.
@@ -31,15 +31,15 @@ use crate::security::SecurityError;
 /// A unit of `packmaster service` sets this variable to the path of its environment file.
 pub const ENVIRONMENT_FILE: &str = "PACKMASTER_ENVIRONMENT_FILE";
 
-/// Begins the status that a node gives to systemd while the members refuse to admit it.
+/// The prefix of the status that a node reports to systemd while the members refuse to admit it.
 pub const CANNOT_JOIN: &str = "cannot join yet";
 
-/// Why an invitation or a certificate cannot be had. The text says what to do.
+/// Why an invitation or a certificate cannot be obtained. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolmentError {
     #[error("{0}")]
     Refused(String),
-    /// It may work later.
+    /// A temporary failure: the same request may work later.
     #[error("{0}")]
     NotNow(String),
     #[error("{}: {source}", path.display())]

@@ -1,9 +1,9 @@
-//! Keeps two members with the CA key from giving out one name.
+//! Keeps two members with the CA key from giving out the same name.
 //!
 //! A member first writes its invitation into its own ledger, and then merges that with the ledgers of the members that
 //! it reaches. Of two members that do so with the same name, at least one finds the other's invitation, provided that
 //! they have a ledger in common. They do if each has reached a majority of the voters, or all members that may have the
-//! key. A member that reaches neither adds its own name to the new one, which no other member does.
+//! key. A member that reaches neither appends its own name to the invited name, which makes that name unique.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The file that `packmaster serve` has imported. Whoever goes on using it sees old data, and writes past the cluster.
+//! Watches the file that `packmaster serve` has imported. Whoever still uses it sees old data and bypasses the cluster.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct Original {
     pub path: PathBuf,
     len: u64,
-    /// Seconds and nanoseconds.
+    /// The modification time, in seconds and nanoseconds.
     modified: (i64, i64),
 }
 
 impl Original {
-    /// None if it does not exist.
+    /// The present state of the file; None if it does not exist.
     pub fn of(path: &Path) -> Option<Original> {
         let file = path.metadata().ok()?;
         Some(Original {
@@ -30,18 +30,18 @@ impl Original {
         Original { path: path.to_owned(), len: 0, modified: (0, 0) }
     }
 
-    /// Whatever their paths are.
+    /// Whether both have the same length and modification time, whatever their paths are.
     pub fn is_same_version(&self, other: &Original) -> bool {
         (self.len, self.modified) == (other.len, other.modified)
     }
 
-    /// Whether it was written since, or a program has it open for writing. Renaming or removing it ends this.
+    /// Whether the file has changed since the import, or a program has it open for writing. False if it was moved away.
     pub fn is_used(&self) -> bool {
         Original::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
     }
 }
 
-/// Whether stock Durus has locked the file. Trying the lock could make that program fail.
+/// Whether stock Durus has locked the file. Reads /proc/locks, since trying the lock could make that program fail.
 fn is_held(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
     let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));

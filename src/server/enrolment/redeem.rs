@@ -1,4 +1,4 @@
-//! Turns a token into a key and a certificate. It can be interrupted and repeated: the key is durable before it is shown.
+//! Turns a token into a key and a certificate. It can be interrupted and repeated: the key is durable before it is used.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use crate::errln;
 use crate::security::issuing::{Bundle, CertificateFields, own_key, replace};
 use crate::security::{Files, Role, entry};
 
-/// For so long a node is waited for that does not answer, as when all containers start at once.
+/// How long to wait for a node that does not answer, as when all containers start at once.
 const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -38,7 +38,7 @@ pub fn belongs_to(home: &Home, token: &Token) -> bool {
         && check_owner(home, token).is_ok()
 }
 
-/// A home that has a certificate gets a new key as well, since the old one may be revoked. It keeps both until then.
+/// Redeems a token with a new key, since an existing key may be revoked. The old key stays until that has succeeded.
 pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     check_owner(home, token)?;
     let invitation = hash(&token.secret);
@@ -71,7 +71,7 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     home.change_note(|note| {
         note.invitation = invitation;
         note.cluster_id = HEXLOWER.encode(&token.cluster_id);
-        // The inviter may have moved, and have no majority to agree on that.
+        // The inviter may have moved while there is no majority to record its new address.
         let moved = token.addresses.iter().filter(|address| !reply.nodes.contains(address));
         note.nodes = moved.chain(&reply.nodes).cloned().collect();
         note.own_address = Some(own);
@@ -80,7 +80,7 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
     std::fs::remove_dir_all(&pending).map_err(|source| failed(&pending, source))
 }
 
-/// A home is not given to another cluster, to another kind of owner, or to another node.
+/// Refuses a token if the home belongs to another cluster, to another kind of owner, or to another node.
 fn check_owner(home: &Home, token: &Token) -> Result<()> {
     let path = quoted(&home.path().to_string_lossy());
     let Ok(CertificateFields { identity, .. }) = CertificateFields::read(&home.files().cert) else {
@@ -112,13 +112,13 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
     ))
 }
 
-/// A rescue changes a cluster's id, and a replacement changes its authority. One of the two must be the same.
+/// Whether home and token share the CA or the cluster id. A rescue changes the id, and a CA replacement the CA.
 fn is_same_cluster(home: &Home, token: &Token) -> Result<bool> {
     if Bundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
         return Ok(true);
     }
     if token.cluster_id.is_empty() {
-        // A token of 0.3.0. Nodes must be able to return after the authority was lost.
+        // A token of 0.3.0 has no cluster id. Nodes must be able to return after the CA was lost.
         return Ok(home.is_node());
     }
     let state = known_state(&PosixDisk::read_only(home.path())).ok().flatten();

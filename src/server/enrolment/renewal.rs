@@ -1,4 +1,4 @@
-//! Keeps the files of a certificate current: asks a holder of the authority's key, and writes what has changed.
+//! Keeps the files of a certificate current: asks a holder of the CA key, and writes what has changed.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,12 +14,12 @@ use crate::config::host_and_port;
 use crate::security::issuing::{Bundle, CertificateFields, replace};
 use crate::security::{Files, KeysInUse, entry};
 
-/// So often nodes and proxies ask. A revocation takes this long to reach them.
+/// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
 pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
-/// More than a cluster has members.
+/// Greatest number of addresses that one refresh tries; more than a cluster has members.
 const ADDRESSES_MAX: usize = 32;
 
-/// Takes a holder's answer. Returns whether it had a new certificate.
+/// Stores the reply of a holder of the CA key. Returns whether it had a new certificate.
 pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
     let (present, files) = (Bundle::read(&home.tls())?, home.files());
     let bundle = present.clone().updated(Bundle::parse(&reply.authorities, &reply.lists)?);
@@ -39,7 +39,7 @@ pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
     Ok(!reply.certificate.is_empty())
 }
 
-/// Asks the node at this address.
+/// Asks the node at this address for a refresh.
 pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
     let (tls, lists) =
         (entry::certified(&home.files().load()?), Bundle::read(&home.tls())?.lists());
@@ -51,7 +51,7 @@ pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
     .0)
 }
 
-/// Asks the known members until one has the key. Returns whether there is a new certificate.
+/// Asks the known members until one has the CA key. Returns whether there is a new certificate.
 fn refresh(home: &Home) -> Result<bool> {
     let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
     let mut failure =
@@ -84,7 +84,7 @@ pub fn renew_if_due(files: &Files) -> Result<()> {
     }
 }
 
-/// For the thread of a proxy. It never returns.
+/// Keeps a proxy's certificate current, on a thread of its own. Never returns.
 pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
     let mut failures = Failures::default();
     loop {
@@ -94,7 +94,7 @@ pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
     }
 }
 
-/// New connections use the files from now on, without waiting for the watch to notice.
+/// Reloads a renewed certificate at once for new connections, without waiting for the file watch to notice.
 pub(crate) fn use_files(keys: &KeysInUse, is_new: bool, log: &Logger) -> Result<()> {
     if is_new {
         info!(log, "the certificate was renewed"; "valid_days" => keys.reload()?.days_left());

@@ -16,7 +16,7 @@ use crate::security::issuing::check_name;
 pub const VARIABLE: &str = "PACKMASTER_TOKEN";
 const PREFIX: &str = "pm1_";
 pub(super) const SECRET_BYTES: usize = 16;
-/// Far more than a token with the words around it.
+/// The most text that is read: far more than a token with the words around it.
 const TEXT_BYTES_MAX: u64 = 16 << 10;
 
 /// The first 8 bytes of a hexadecimal id, which keep the token short.
@@ -31,7 +31,7 @@ pub fn encode(token: &Token) -> String {
     format!("{PREFIX}{}", BASE32_DNSSEC.encode(&bytes))
 }
 
-/// Takes a token as people paste it: with the command before it, in quotes, or broken into lines. No error quotes it.
+/// Parses a token as people paste it: after the command, in quotes, or broken into lines. No error quotes the token.
 pub fn decode(text: &str) -> Result<Token> {
     let Some((_, rest)) = text.split_once(PREFIX) else {
         return refuse(format!(
@@ -54,7 +54,7 @@ pub fn decode(text: &str) -> Result<Token> {
     refuse("this token is incomplete or mistyped: copy all of it again")
 }
 
-/// Its names become those of files, and go into messages.
+/// Whether the token's fields are valid. Its names must be safe, since they go into file names and messages.
 fn is_sound(token: &Token) -> bool {
     let is_name = |name: &&String| check_name("", name).is_ok() && !name.starts_with(['.', '-']);
     [&token.cluster, &token.issuer, &token.name].iter().all(is_name)
@@ -64,7 +64,7 @@ fn is_sound(token: &Token) -> bool {
         && token.addresses.iter().all(|address| host_and_port(address).is_some())
 }
 
-/// `given` is a token, the name of a file with one, or - for standard input.
+/// Reads a token. `given` is the token itself, the name of a file that has it, or - for standard input.
 pub fn read(given: &str) -> Result<Token> {
     let path = Path::new(given);
     if given == "-" {
@@ -75,7 +75,7 @@ pub fn read(given: &str) -> Result<Token> {
     }
     match std::fs::File::open(path) {
         Ok(file) => read_from(file, path),
-        // What was given may be most of a token.
+        // The error does not quote `given`, which may be most of a token.
         Err(error) => refuse(format!(
             "this is neither a token, which begins with {PREFIX}, nor a file that can be read ({error}): `packmaster invite` prints one"
         )),
@@ -86,12 +86,12 @@ fn read_from(source: impl Read, name: &Path) -> Result<Token> {
     let mut bytes = Vec::new();
     let read = source.take(TEXT_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|source| EnrolmentError::File { path: name.to_owned(), source })?;
-    // So it may be in UTF-16 as well.
+    // Dropping zero bytes lets the text be in UTF-16 as well.
     bytes.retain(|byte| *byte != 0);
     decode(&String::from_utf8_lossy(&bytes))
 }
 
-/// As options and lists have it.
+/// The name of a role, as options and lists spell it.
 pub fn role_name(role: Role) -> String {
     role.as_str_name().to_lowercase()
 }

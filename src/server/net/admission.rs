@@ -41,7 +41,7 @@ struct Rule {
     networks: Networks,
     denied: AtomicU64,
     lines: LogThrottle,
-    /// Separate, so that a scanner does not hide why an application is refused.
+    /// Throttles TLS refusals separately, so that a scanner does not hide why an application is refused.
     tls_lines: LogThrottle,
 }
 
@@ -57,7 +57,7 @@ impl Admission {
         self.admits_by(port, from, networks, &format_args!("listen.allow.{}", port.name()))
     }
 
-    /// The same by a listener's own list, which the log calls `list`.
+    /// Like `admits`, with a listener's own `networks`, which the log calls `list`.
     pub fn admits_by(
         &self,
         port: Port,
@@ -76,7 +76,7 @@ impl Admission {
         false
     }
 
-    /// A connection has no TLS that this port accepts.
+    /// Counts and logs a connection that is denied because it has no TLS that this port accepts.
     pub fn deny(&self, port: Port, from: &str, why: &str) {
         self.count(port);
         if let Some(left_out) = self.rules[port as usize].tls_lines.line() {

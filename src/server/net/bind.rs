@@ -69,11 +69,11 @@ pub async fn tcp(key: &'static str, address: &str) -> Result<TcpListener, BindEr
     TcpListener::bind(address).await.map_err(failed)
 }
 
-/// Fails if HOST in HOST:PORT is no address of this machine now, as after a boot without a network. Leaves the port alone.
+/// Fails if HOST in HOST:PORT is not an address of this machine now, as after a boot without a network. Ignores PORT.
 pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
     let bind_any_port = || {
         let mut found = Vec::from_iter(address.to_socket_addrs()?);
-        found.iter_mut().for_each(|it| it.set_port(0));
+        found.iter_mut().for_each(|address| address.set_port(0));
         std::net::UdpSocket::bind(found.as_slice()).map(drop)
     };
     bind_any_port().map_err(|source| BindError::Socket { key, name: address.to_string(), source })
@@ -147,8 +147,8 @@ pub fn inherited(name: String, socket: OwnedFd) -> io::Result<Bound> {
 impl AsFd for Bound {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.socket {
-            Socket::Tcp(it) => it.as_fd(),
-            Socket::Unix(it) => it.as_fd(),
+            Socket::Tcp(listener) => listener.as_fd(),
+            Socket::Unix(listener) => listener.as_fd(),
         }
     }
 }
@@ -190,7 +190,7 @@ impl Bound {
     }
 }
 
-/// A connection of which nothing was read yet.
+/// An accepted connection from which nothing was read yet.
 pub enum Accepted {
     Tcp(TcpStream),
     Unix(UnixStream),

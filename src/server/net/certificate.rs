@@ -18,28 +18,28 @@ use tokio::time::sleep;
 use crate::runtime::reactor::InputSender;
 use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
 
-/// Changed files are read when they have stayed the same from one look to the next, since several of them are copied one
-/// after the other.
+/// The interval between polls. Changed files are read only once they are the same in two consecutive polls, since
+/// several files are copied one after the other.
 pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 
 pub struct CertificateWatch {
     keys: Arc<KeysInUse>,
-    /// The files when they were last read, and at the last look.
+    /// The stamp of the files when they were last read. `seen` is their stamp at the last poll.
     read: Stamp,
     seen: Stamp,
     /// Why the present files are not in use; empty if they are.
     unused: String,
-    /// The last warning that the certificate expires.
+    /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
 
-/// What a look has found.
+/// What a poll of the files has found.
 #[derive(Debug, PartialEq)]
 enum CertificateChange {
     Nothing,
     /// The files are in use now.
     Used,
-    /// They cannot be used, for a reason that is not known yet.
+    /// The files cannot be used, and the reason is to be reported.
     Unusable,
 }
 
@@ -54,7 +54,7 @@ impl CertificateWatch {
         Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))
     }
 
-    /// For a process that has not checked its configuration as a node does.
+    /// Logs the warnings about the certificate, for a process that has not checked its configuration as a node does.
     pub fn warn_at_start(&self, log: &Logger) {
         warn_of_expiry(&self.keys, log);
         self.keys.get().unused_lists.iter().for_each(|list| warn!(log, "{}", list));
@@ -137,7 +137,7 @@ impl CertificateWatch {
         }
     }
 
-    /// Once a day while the certificate expires soon.
+    /// Whether to warn now: true once a day while the certificate is about to expire.
     fn must_warn(&mut self, now: Instant) -> bool {
         let is_due = self.warned.is_none_or(|last| now.duration_since(last) >= DAY);
         let warns = is_due && expires_soon(&self.keys);

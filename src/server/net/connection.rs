@@ -1,6 +1,6 @@
-//! The connection of a link, on which two writers take turns: the core's thread, and the link's task while something
-//! waits. With TLS the order of the encrypted bytes matters. So whoever encrypts something also has to send it, or
-//! leaves the rest to the task, which sends it first.
+//! The connection of a link. Two writers take turns: the core's thread, and the link's task while data is queued.
+//! With TLS the order of the encrypted bytes matters. So whoever encrypts something also has to send it, or leaves
+//! the rest to the task, which sends it first.
 
 use std::io;
 use std::sync::Mutex;
@@ -12,7 +12,7 @@ use crate::security::{Records, Socket};
 
 pub struct Connection {
     stream: TcpStream,
-    /// None: without TLS.
+    /// Encrypts what is sent; None for a connection without TLS.
     sealer: Option<Mutex<Records>>,
 }
 
@@ -20,9 +20,9 @@ pub struct Connection {
 #[derive(Debug, PartialEq)]
 pub enum UnsentBytes {
     Nothing,
-    /// Everything, as it was given.
+    /// Nothing was sent. These are the frames as they were given.
     All(Bytes),
-    /// The rest, in the form in which this connection carries it. It is useless for any other.
+    /// The unsent rest, encrypted if this connection uses TLS. It cannot be sent on any other connection.
     Rest(Bytes),
 }
 
@@ -73,13 +73,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Nothing follows.
+    /// Shuts down the sending side of the connection.
     pub fn close(&self) {
         // Only closing is left to do, and its result does not matter.
         let _ = rustix::net::shutdown(&self.stream, rustix::net::Shutdown::Write);
     }
 
-    /// The other side sends nothing after its hello. Returns why the connection ends.
+    /// Waits until the connection ends, and returns why. The other side must send nothing after its hello.
     pub async fn read_nothing(&self) -> String {
         loop {
             if let Err(error) = self.stream.readable().await {

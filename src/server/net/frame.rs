@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Greatest length of a hello.
 pub const HELLO_BYTES_MAX: u32 = 4 << 10;
-/// A commit of a client is one message. Half of this length is for its records, the rest for what surrounds them and
-/// the list of objects that the client may have read.
+/// Greatest length of a frame that may carry a client's commit, which is one message. Half of it is for the records,
+/// the rest for their framing and the list of objects that the client may have read.
 const LIVE_BYTES_MAX: u32 = 2 * TRANSACTION_BYTES_MOST as u32;
 const BYTES_MAX: u32 = 16 << 20;
 
@@ -111,7 +111,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 pub enum Taken {
     /// A frame without its length. It has been removed from the buffer.
     Frame(Bytes),
-    /// A part of a frame, which lacks at least this many bytes.
+    /// An incomplete frame, of which at least this many bytes are missing.
     Missing(usize),
 }
 

@@ -17,7 +17,7 @@ use crate::runtime::threads::stand_back;
 use crate::security::{Guard, HandshakeError, Socket};
 use crate::system::lock;
 
-/// Enough for all lanes of all members, twice.
+/// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
 const ORDINARY_PER_S: u32 = 64;
 /// Handshakes that may wait for the thread. Far fewer than `strangers::PLACES`, so that they do not lose their places meanwhile.
 const WAITING_MAX: usize = 16;
@@ -26,7 +26,7 @@ const NICE: i32 = 10;
 
 /// Decides where the handshakes of one port run.
 pub struct Handshakes {
-    /// When the present second began, and the number of handshakes since. All connections count here.
+    /// When the present second began, and the number of handshakes since then, over all connections.
     second: Mutex<(Instant, u32)>,
     waiting: Arc<Semaphore>,
 }
@@ -81,7 +81,7 @@ impl Handshakes {
     }
 }
 
-/// Starts with the first storm. Sockets stay registered with the runtime that has accepted them.
+/// The low-priority runtime, started by the first storm. Sockets stay registered with the runtime that accepted them.
 fn low_priority() -> Option<&'static Runtime> {
     static RUNTIME: OnceLock<Option<Runtime>> = OnceLock::new();
     let start = || {

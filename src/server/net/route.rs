@@ -24,7 +24,7 @@ const NEXT_AFTER: Duration = Duration::from_millis(250);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 /// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
-/// The same limit if a working address is known.
+/// The time limit for resolving a name if a working address is already known.
 const LOOK_UP_BESIDE: Duration = Duration::from_millis(200);
 /// Number of remembered addresses at which no packmaster node answers.
 const MUTE_MAX: usize = 8;
@@ -34,7 +34,7 @@ const MUTE_MAX: usize = 8;
 pub enum Failure {
     /// All addresses of the peer refuse, so it is not running.
     Refused,
-    /// A new process answers, which has no core yet. So the one before it has ended.
+    /// A new process answers, which has no core yet. So the previous process has exited.
     Starting,
     /// The connection was accepted and then closed without an answer.
     Reset(String),
@@ -77,7 +77,7 @@ pub struct Route {
 
 #[derive(Default)]
 struct State {
-    /// It may take longer than one attempt waits for it.
+    /// A name look-up in progress. It may take longer than one attempt to connect waits for it.
     look_up: Option<LookUp>,
     /// The address of the last connection.
     good: Option<SocketAddr>,
@@ -99,9 +99,9 @@ impl Route {
         Ok(stream)
     }
 
-    /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second one asks whether
-    /// the port refuses. The first may have been dropped, which TCP repeats after a second. Or it uses the same ports as an earlier
-    /// connection in TIME_WAIT, which delays the refusal by 10 ms.
+    /// Runs an attempt to connect to a peer whose connection was just lost. If it takes long, a second attempt checks
+    /// whether the port refuses. The first one's packet may have been dropped, and TCP resends it only after a second.
+    /// Or it may use the same ports as an earlier connection in TIME_WAIT, which delays the refusal by 10 ms.
     pub async fn unless_refused<T>(
         &self,
         attempt: impl Future<Output = Result<T, Failure>>,
@@ -116,7 +116,7 @@ impl Route {
         }
     }
 
-    /// There was no hello on the last connection.
+    /// Records that the last connection got no hello, so that its address is tried last from now on.
     pub fn is_mute(&self) {
         let mut state = lock(&self.state);
         let Some(address) = state.good.take() else { return };
@@ -127,7 +127,7 @@ impl Route {
         }
     }
 
-    /// The peer answered on the last connection.
+    /// Records that the peer answered on the last connection, and forgets the addresses that sent no hello.
     pub fn is_right(&self) {
         lock(&self.state).mute.clear();
     }

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 /// Number of places on one port.
 pub const PLACES: usize = 128;
 
-/// The share of its places that each port may use, in thousandths. It belongs to the process, like the limit for open files.
+/// The share of its places that each port may use, in thousandths. It is process-wide, like the limit for open files.
 static SHARE_PERMILLE: AtomicUsize = AtomicUsize::new(1000);
 
 /// Gives all ports fewer places, because the process may not open enough files.
@@ -47,9 +47,9 @@ impl Places {
         let full =
             self.held.len() >= (self.max * SHARE_PERMILLE.load(Ordering::Relaxed) / 1000).max(1);
         if full && let Some(oldest) = self.held.pop_front() {
-            // Fails only if it has just closed.
+            // Fails only if that connection has just closed.
             let _ = oldest.send(());
-            // Its task closes it. A port with a long queue would else accept many more before that task has a turn.
+            // Let that connection's task close it. Otherwise a port with a long queue would accept many more before then.
             tokio::task::yield_now().await;
         }
         let (wanted, place) = oneshot::channel();

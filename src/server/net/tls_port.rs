@@ -36,7 +36,7 @@ pub fn open(
     Ok(Some(tls))
 }
 
-/// None if the connection is lost or denied. `from` describes it for the log.
+/// Performs a TLS handshake. None if the connection is lost or denied. `from` describes it for the log.
 pub async fn handshake(
     tls: &PortTls,
     stream: TcpStream,

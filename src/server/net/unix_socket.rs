@@ -14,7 +14,7 @@ use rustix::process::umask;
 
 use crate::config::UnixSockets;
 
-/// The reason, and the remedy.
+/// Why a Unix socket cannot be opened. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum UnixError {
     #[error("another process listens on it: stop that process, or choose another path")]

@@ -69,8 +69,8 @@ use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
 use futures_util::FutureExt;
 
-/// Greatest size of a commit that is repeated in full, in bytes. For a longer one the node first asks by its id, on the
-/// same lane.
+/// Greatest size of a commit that is resent in full, in bytes. For a longer commit the node first asks for the outcome
+/// by id, on the same lane.
 const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
 
 /// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
@@ -119,7 +119,7 @@ pub(super) enum NodeError {
 }
 
 pub fn run(args: Args) -> ExitCode {
-    // Once an upgrade has replaced the file, the kernel no longer tells its path.
+    // Once an upgrade has replaced the executable, the kernel no longer reports its path.
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let begun =
         Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
@@ -143,7 +143,7 @@ pub fn run(args: Args) -> ExitCode {
     let is_removed = || {
         let Some(notice) = home.as_ref().and_then(Home::removal_notice) else { return false };
         errln!("packmaster: {notice}");
-        // systemd restarts a service that ends before it was ready.
+        // systemd restarts a service that exits before it was ready.
         systemd::waiting(&notice);
         true
     };
@@ -210,14 +210,15 @@ pub(super) struct StartedNode {
 /// When a node with an empty data directory forms a cluster.
 #[derive(Clone, Copy)]
 pub(super) enum FormationRule {
-    /// An administrator has said so.
+    /// At once, because an administrator has requested it.
     Now,
     /// If all members in its list are new as well.
     WithAllListed,
     Never,
 }
 
-/// `forming` and the uuid `new_disk` are for an empty data directory. `kept` is from an earlier core of this process.
+/// Prepares the data directory and starts a core. `forming` and the uuid `new_disk` apply to an empty data directory.
+/// `kept` comes from an earlier core of this process.
 pub(super) fn begin(
     config: &Config,
     process: &control::Process,
@@ -268,11 +269,11 @@ pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), Secu
     Ok((Guard::Tls { keys, also_plain }, Some(watch)))
 }
 
-/// What stays when the node starts again in the same process.
+/// The state that survives when the node restarts within the same process.
 struct ProcessState {
     runtime: Runtime,
     hung_up: Arc<Notify>,
-    /// Given to the signals when the first core is ready. Until then, a signal ends the process.
+    /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
     stop: Option<Arc<Stop>>,
     early_signals: EarlySignals,
     last_signals: LastSignals,
@@ -330,7 +331,7 @@ fn run_node(
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
-        // Such a node changes its configuration while it runs.
+        // A node with a `Home` changes its configuration while it runs.
         if Home::of_node(&config).is_some() {
             config = Config::load(&args.config, &args.overrides)?;
         }
@@ -366,7 +367,7 @@ fn run_core(
         new_disk = runtime.block_on(join::complete(&mut config, new_disk, &guard, log))?;
     }
     let open = config.peer_port_is_open(&host).then(|| (config.node, config.listen.peer.clone()));
-    let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();
+    let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
     config.limits.clients.clients_max =
         limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
     let limits = Limits::new(&config.limits, log.clone());
@@ -484,7 +485,7 @@ fn run_core(
     Ok(exit)
 }
 
-/// Finds what is wrong with this host before the data file is read, which can take minutes.
+/// Checks this host for problems before the data file is read, which can take minutes.
 fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
     let host = Host::this();
     for finding in config.findings(&host) {
@@ -505,7 +506,7 @@ fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
     }
 }
 
-/// Records that the next start need not write the data again. If this fails, it will.
+/// Records that all data is synced, so that the next start need not write it again. If this fails, that start does.
 fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
     let len = disk.open(CURRENT).and_then(|file| file.len());
     if let Err(error) = len.and_then(|len| synced::end(disk, generation, len)) {
@@ -523,7 +524,7 @@ fn setup(
     forming: FormationRule,
     log: &Logger,
 ) -> Setup {
-    // The configuration may list other members by now. What it says about the first ones only matters until they have started.
+    // The configuration may list other members by now. Its details of the founders matter only until they have started.
     let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
         Some(member) => address_book::message(member),
         None => control::Member {

@@ -1,9 +1,9 @@
 //! Lets a node with a full disk wait at its start until there is free space.
 //!
-//! The start of a node writes files (an incomplete transaction that is kept aside, records, logs), and may find the
-//! disk full. So may the write for which the previous process has stopped (`storage::disk_space`). Repeated restarts
-//! would not help, and would use up the restarts that a supervisor allows. So the process stays: it reports once how
-//! much space is needed and where, tells whoever asks (`starting`), checks the free space every second, and
+//! The start of a node writes files (an incomplete transaction that is set aside, records, logs), and may find the disk
+//! full. So may the write that stopped the previous process (`storage::disk_space`). Repeated restarts would not help,
+//! and would use up the restarts that a supervisor allows. So the process keeps running: it logs once how much space is
+//! needed and where, reports that on request (`starting`), checks the free space every second, and
 //! tries again when there is enough. If the start fails although there is enough space (because of inodes or a quota),
 //! it tries less and less often, since each attempt reads the whole file.
 //!

@@ -37,10 +37,13 @@ Example: packmaster cluster init --config /etc/packmaster/packmaster.toml")]
 
 /// Exit status: 0 if the cluster was formed, otherwise 1.
 pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
-    match Config::load(&config, &overrides).map_err(anyhow::Error::from).and_then(|it| init(&it)) {
+    match Config::load(&config, &overrides)
+        .map_err(anyhow::Error::from)
+        .and_then(|loaded| init(&loaded))
+    {
         Ok(()) => {
             let sets: String =
-                overrides.iter().map(|it| format!(" --set {}", quoted(it))).collect();
+                overrides.iter().map(|setting| format!(" --set {}", quoted(setting))).collect();
             outln!(
                 "The cluster is formed. Start its first node, with systemd or with: packmaster node --config {}{sets}\n\
                  Then start the others. `packmaster ctl status` shows the command that adds each one.",
@@ -52,7 +55,7 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
     }
 }
 
-/// Imports the file of a single node now. A service could not: its sandbox lets it leave no marker beside the file.
+/// Imports the file of a single node now. A service could not: its sandbox forbids writing the marker beside the file.
 pub fn import_now(config: &Config) -> Result<()> {
     let log = Log { level: slog::Level::Warning, file: None, otlp: None, ..config.log.clone() };
     let logging = telemetry::start(&log, &config.me().name)?;

@@ -1,4 +1,4 @@
-//! The node as a process: the core decides everything but performs nothing; this module does.
+//! The node as a process. The core makes all decisions, and this module carries them out.
 //!
 //! `command` reads the configuration and starts the node, and `init` forms a cluster with it. `disk_space` waits if the
 //! disk is full. `server` connects the parts: the data directory (`datadir`), `clients`, `peers` and `admin`.

@@ -28,9 +28,9 @@ use crate::node::peers::agreed::timing;
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::run_loop::Machine;
 
-/// The first error of a series is the one that explains it, so later ones do not replace its recording.
+/// Least time between recordings for logged errors. The first error of a series explains it, so its recording stays.
 const ALARM_EVERY_US: u64 = 3_600_000_000;
-/// A recording must not be what fills the disk.
+/// No recording is saved with less free space than this, so that recordings never fill the disk.
 const FREE_BYTES_MIN: u64 = 2 << 30;
 const PART_BYTES: usize = 1 << 20;
 /// How long a panic's message has to reach the log.
@@ -55,7 +55,7 @@ pub struct RecordedCore {
     log: Logger,
 }
 
-/// The log for the core, whose errors are alarms.
+/// Wraps the core's log, so that an error logged during a step saves a recording.
 pub fn watched(log: &Logger) -> Logger {
     let noting = log.clone().filter(|record| {
         HAS_LOGGED_ERROR.set(
@@ -66,7 +66,7 @@ pub fn watched(log: &Logger) -> Logger {
     Logger::root(noting.ignore_res(), o!())
 }
 
-/// A panic on any thread is a bug. The process ends at once, which the other nodes notice immediately, instead of
+/// A panic on any thread is a bug. The process exits at once, which the other nodes notice immediately, instead of
 /// continuing without that thread. After a panic in a step, the recording is saved first.
 pub fn end_on_panic(log: Logger) {
     let print = std::panic::take_hook();
@@ -124,7 +124,7 @@ impl RecordedCore {
         self.recorder.recording(&Head { version, node: self.node.clone(), reason: reason.into() })
     }
 
-    /// None if the request is for the core.
+    /// Answers requests for the configuration or a recording. None if the request is for the core.
     fn answer(&mut self, request: &AdminRequest, now: Now) -> Option<AdminReply> {
         let reply = match request.verb.as_ref()? {
             Verb::NodeConfig(_) => self.config.clone(),
@@ -209,7 +209,7 @@ fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
     }
     let dir = data.join("recordings");
     DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
-    // The name is fixed, so that processes that end meanwhile leave only one such file.
+    // The temporary name is fixed, so that processes that exit while writing leave only one such file.
     let _ = std::fs::remove_file(dir.join(format!("{name}.new")));
     let mut file =
         tempfile::Builder::new().prefix(name).rand_bytes(0).suffix(".new").tempfile_in(&dir)?;

@@ -1,8 +1,8 @@
 //! Connects the parts of a node: sockets, disks, and the core between them.
 //!
 //! The core runs on the thread that calls `serve`. Its actions go to queues that never block it, for a socket's task or
-//! a thread of `threads`. The order at the end is: stop the core, accept no new connections, send all messages,
-//! complete all writes. Each has a time limit.
+//! a thread of `threads`. The order at shutdown is: stop the core, accept no new connections, send all messages,
+//! complete all writes. Each step has a time limit.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -171,7 +171,7 @@ pub fn runtime() -> Result<Runtime, ServeError> {
         .map_err(|source| ServeError::Start { what: "the sockets' threads", source })
 }
 
-/// SIGTERM and SIGINT give `stop`. The second signal ends the process at once.
+/// SIGTERM and SIGINT trigger `stop`. At the second signal the process exits at once.
 pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Result<(), ServeError> {
     let failed = |source| ServeError::Start { what: "to listen for signals", source };
     let _inside = runtime.enter();
@@ -217,8 +217,8 @@ pub fn mind_signals(
     Ok(())
 }
 
-/// The end of standard input gives `stop`, and ends the process if the node does not stop: the program that started this
-/// node is gone and can no longer do that. A process that `is_starting` ends at once.
+/// Triggers `stop` when standard input ends, and exits if the node does not stop in time: the program that started the
+/// node is gone and can no longer kill it. A process that `is_starting` exits at once.
 pub fn stop_with_stdin(
     stop: Arc<Stop>,
     is_starting: impl Fn() -> bool + Send + 'static,
@@ -356,8 +356,8 @@ impl Outlets {
         })
     }
 
-    /// With `finish` it waits for the disks; after a failure there is nothing to wait for. Returns whether all data that was to be
-    /// written is durable, and the tasks that still send what waits.
+    /// Closes all outlets, and with `finish` waits for the disks; after a failure there is nothing to wait for. Returns
+    /// whether all data that was to be written is durable, and the tasks that still send queued messages.
     fn close(mut self, finish: bool) -> (bool, JoinSet<()>) {
         self.jobs.cancel_all();
         self.clients.close_all();
@@ -383,7 +383,7 @@ impl Outlet<Exit> for Outlets {
                 let moved = has_moved(&members, &self.config);
                 self.book.update(members, &self.config);
                 self.links.connect(&self.book);
-                // After the members: a new one must not be told that it was removed.
+                // Only after the members are updated: otherwise a new member would conclude that it was removed.
                 self.links.set_hello_fields(last_node, moved);
             }
             Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
@@ -474,8 +474,8 @@ pub(crate) async fn serve_pages(
 ) {
     let stopped = stop.clone();
     let serving = readers.serve(pages, async move { stopped.seen().await });
-    // A reader that does not read its page must not keep the node running, so serving ends a moment after the node was
-    // told to stop.
+    // A client that does not read its page must not keep the node running, so serving ends shortly after the node was
+    // asked to stop.
     let result = tokio::select! {
         result = serving => result,
         () = async { stop.seen().await; tokio::time::sleep(STOP_WITHIN / 4).await } => Ok(()),

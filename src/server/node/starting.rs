@@ -1,8 +1,8 @@
-//! Speaks for a node that has no core yet. A start can take minutes, and a wait for space or for the cluster any time.
+//! Answers for a node that has no core yet. A start can take minutes, or wait indefinitely for space or the cluster.
 //!
-//! The HTTP port answers 503, and the peer port and the socket for `ctl` answer a hello, each with the stage of the start. systemd, the
-//! log and a terminal are told its progress. The Durus ports stay closed. A port that cannot be opened is left to the start, which
-//! says why.
+//! The HTTP port answers 503, and the peer port and the socket for `ctl` answer a hello, each with the stage of the
+//! start. Progress is reported to systemd, the log and a terminal. The Durus ports stay closed. A port that cannot be
+//! opened is skipped here; the start reports that error later.
 
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ const SHOW_EVERY: Duration = Duration::from_millis(250);
 /// The log gets every fourth report.
 const SHOWN_PER_LINE: u32 = 4;
 
-/// Dropping it closes its ports and connections.
+/// Answers on the node's ports during the start. Dropping it closes its ports and connections.
 pub(super) struct StartupServer {
     runtime: Option<Runtime>,
     config: Config,
@@ -91,7 +91,7 @@ impl StartupServer {
         Ok(starting)
     }
 
-    /// A socket in the data directory may be made only now.
+    /// Called once the data directory is locked. Only then may a socket be created in it.
     pub fn on_locked(&self) {
         startup::preparing();
         if host_socket::path(&self.config).starts_with(&self.config.data) {
@@ -128,7 +128,7 @@ impl Drop for StartupServer {
     }
 }
 
-/// The bar is visible only on a terminal.
+/// Reports the progress of the start regularly. The bar is visible only on a terminal.
 async fn report(bar: ProgressBar, has_lines: bool, log: Logger) {
     for shown in 1.. {
         startup::show();
@@ -178,7 +178,7 @@ async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
         .await
 }
 
-/// A program of 0.2.0 gets no answer, since it would take that for a lasting refusal.
+/// Answers a hello with the stage of the start. A 0.2.0 program gets no answer: it would see a permanent refusal.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     instead: Option<&str>,

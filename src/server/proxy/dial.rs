@@ -23,7 +23,7 @@ use crate::security::{Guard, Keys, Role, Socket, explain};
 const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer has this host";
 
-/// Why there is no link, for people.
+/// Why there is no link, as a message for the user.
 #[derive(Clone, PartialEq, thiserror::Error, Debug)]
 pub enum NoLink {
     /// Nothing accepts the connection or answers in time, or the link has ended.
@@ -57,7 +57,7 @@ impl Dialer {
         self.errors().values().any(|why| matches!(why, NoLink::OtherCluster(_)))
     }
 
-    /// None without TLS.
+    /// The proxy's TLS keys; None without TLS.
     pub fn keys(&self) -> Option<Arc<Keys>> {
         let Guard::Tls { keys, .. } = &self.guard else { return None };
         Some(keys.get())
@@ -136,12 +136,14 @@ impl Dialer {
         let socket =
             self.guard.connect(stream).await.map_err(|error| NoLink::Refused(error.to_string()))?;
         let shown = socket.identity().map_err(|error| NoLink::Refused(error.to_string()))?;
-        if let Some(it) = shown.filter(|it| it.role != Role::Node || it.cluster != self.cluster) {
+        if let Some(identity) =
+            shown.filter(|identity| identity.role != Role::Node || identity.cluster != self.cluster)
+        {
             let why = format!(
-                "its certificate is that of {it}, not of a node of cluster {}",
+                "its certificate is that of {identity}, not of a node of cluster {}",
                 self.cluster
             );
-            return Err(if it.role == Role::Node {
+            return Err(if identity.role == Role::Node {
                 NoLink::OtherCluster(why)
             } else {
                 NoLink::Refused(why)
@@ -158,13 +160,13 @@ impl Dialer {
             return Err(NoLink::Unreachable(STARTING.to_owned()));
         }
         let opened = match answer {
-            Ok(Some(it)) if let Err(why) = versions::negotiate(&it) => Err(format!("it {why}")),
-            Ok(Some(it)) if it.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's host. If the \
+            Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(format!("it {why}")),
+            Ok(Some(hello)) if hello.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's host. If the \
                 cluster was configured by hand, make a certificate with `packmaster cert proxy NAME`, and name its \
                 directory with --tls".into()),
-            Ok(Some(it)) if !it.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&it.refused))),
-            Ok(Some(it)) if !it.proxy => Err("its version knows no proxies: upgrade all nodes first".into()),
-            Ok(Some(it)) => Ok((frames, it)),
+            Ok(Some(hello)) if !hello.refused.is_empty() => Err(format!("it refuses this proxy: {}", printable(&hello.refused))),
+            Ok(Some(hello)) if !hello.proxy => Err("its version knows no proxies: upgrade all nodes first".into()),
+            Ok(Some(hello)) => Ok((frames, hello)),
             Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE.into())),
             Ok(None) | Err(_) => Err(NO_NODE.into()),
         };

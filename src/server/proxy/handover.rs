@@ -1,4 +1,4 @@
-//! `packmaster proxy reload`: the proxy becomes the program that is installed now, and keeps its process id, sockets and sessions.
+//! `packmaster proxy reload`: the proxy executes the installed program, and keeps its process id, sockets and sessions.
 //!
 //! 1. The new program is tried in a child process. It reads its configuration, reaches a node unless they are all down,
 //!    and prints what must stay the same.
@@ -41,49 +41,49 @@ use crate::net::bind::Bound;
 use crate::node::clients::connections::DurusPort;
 use crate::node::clients::durus_listener::InheritedClient;
 
-/// In the environment of the new program: `TRY` followed by the cluster's origin, or `TAKE`.
+/// The environment variable for the new program: `TRY` followed by the cluster's origin, or `TAKE`.
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
-/// In the environment of a trial: `Trial` as JSON. A program that reads it ends its terms with `TAKES_WAITS`; 0.2.0 does neither.
+/// Passes `Trial` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
 /// Linux's SCM_MAX_FD.
 const SOCKETS_AT_ONCE: usize = 253;
 
-/// One line of JSON, before the core's state. The sockets follow in the same order.
+/// Lists what is handed over, as one line of JSON before the core's state. The sockets follow in the same order.
 #[derive(Serialize, Deserialize)]
 struct Manifest {
     accepted: u64,
     listeners: Vec<String>,
-    /// Number, listener and origin.
+    /// For each client: its connection number, the name of its listener, and where it comes from.
     clients: Vec<(ConnId, String, String)>,
     /// Sessions whose connections have just ended.
     gone: Vec<ConnId>,
 }
 
-/// What the previous process has left.
+/// The sessions and sockets that the previous program has handed over.
 #[derive(Default)]
 pub struct Inherited {
     pub sessions: Vec<u8>,
     pub accepted: u64,
     pub listeners: Vec<(String, OwnedFd)>,
-    /// With the names of their listeners.
+    /// The clients, each with the name of its listener.
     pub clients: Vec<(String, InheritedClient)>,
     pub gone: Vec<ConnId>,
 }
 
-/// What the running proxy tells the program that it tries.
+/// What the running proxy passes to the trial run of the new program.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Trial {
-    /// Of its cluster, in hexadecimal.
+    /// The origin of the running proxy's cluster, in hexadecimal.
     #[serde(skip)]
     pub origin: String,
-    /// The addresses of nodes that it has learned.
+    /// The addresses of nodes that the running proxy has learned.
     pub learned: Vec<String>,
-    /// It is not ready either, so it is no reason to refuse if no node answers.
+    /// The running proxy is not ready either, so the trial need not fail if no node answers.
     pub may_be_down: bool,
     asks_for_waits: bool,
 }
@@ -95,24 +95,28 @@ impl Trial {
     }
 }
 
-/// Some if this process must only check its configuration, and print its answer.
+/// The trial, if this process is a trial run that must only check its configuration and print its answer.
 pub fn trial() -> Option<Trial> {
     let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
     let told = std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
     Some(Trial { origin, ..told.unwrap_or_default() })
 }
 
-/// What both programs must agree on. A new address could turn out to be in use when there is no way back.
+/// What both programs must agree on. A new address could turn out to be in use when the old program is already gone.
 fn terms(config: &ProxyConfig) -> String {
-    let ruled = config.listeners.iter().map(|it| {
-        format!("listener {}{}", it.address, if it.tls.is_some() { " with TLS" } else { "" })
+    let ruled = config.listeners.iter().map(|listener| {
+        format!(
+            "listener {}{}",
+            listener.address,
+            if listener.tls.is_some() { " with TLS" } else { "" }
+        )
     });
     let all = config
         .durus
         .iter()
         .map(ToString::to_string)
         .chain(ruled)
-        .chain(config.http.iter().map(|it| format!("HTTP {}", it.0)));
+        .chain(config.http.iter().map(|http| format!("HTTP {}", http.0)));
     let unix = &config.unix;
     format!(
         "sessions of format {SAVED_FORMAT}; {}; Unix sockets {:?}",
@@ -121,9 +125,9 @@ fn terms(config: &ProxyConfig) -> String {
     )
 }
 
-/// None unless this process has replaced another proxy.
+/// Receives the handed-over sessions and sockets. None unless this program has replaced another proxy.
 pub fn inherit() -> io::Result<Option<Inherited>> {
-    if !std::env::var(VARIABLE).is_ok_and(|it| it == TAKE) {
+    if !std::env::var(VARIABLE).is_ok_and(|value| value == TAKE) {
         return Ok(None);
     }
     let mut sockets = receive(io::stdout().as_fd())?.into_iter();
@@ -147,14 +151,14 @@ pub fn inherit() -> io::Result<Option<Inherited>> {
     }))
 }
 
-/// The old program's side.
+/// The old program's side of a handover.
 pub struct Handover {
     port: Arc<DurusPort>,
-    /// They must close when the proxy drains.
+    /// Weak references, since the listeners must close when the proxy drains.
     listeners: Vec<Weak<Bound>>,
-    /// None: TLS connections of clients cannot be handed over.
+    /// The terms of this program. None if a listener uses TLS, whose connections cannot be handed over.
     terms: Option<String>,
-    /// The program of the last trial continues commands that wait.
+    /// The program of the last trial can take over commands that are still waiting.
     takes_waits: AtomicBool,
     failed: mpsc::UnboundedSender<String>,
     /// Locked during a whole attempt.
@@ -167,13 +171,14 @@ impl Handover {
         port: Arc<DurusPort>,
         listeners: Vec<Weak<Bound>>,
     ) -> Arc<Handover> {
-        let terms = config.listeners.iter().all(|it| it.tls.is_none()).then(|| terms(config));
+        let terms =
+            config.listeners.iter().all(|listener| listener.tls.is_none()).then(|| terms(config));
         let (failed, failures) = mpsc::unbounded_channel();
         let (takes_waits, failures) = (AtomicBool::new(false), Mutex::new(failures));
         Arc::new(Handover { port, listeners, terms, takes_waits, failed, failures })
     }
 
-    /// Returns only if the handover has failed, with the reason. Must not be cancelled.
+    /// Attempts a handover. Returns only if it has failed, with the reason. Must not be cancelled.
     pub async fn ask(&self, status: &Status) -> String {
         let Ok(mut failures) = self.failures.try_lock() else {
             return "another reload is in progress".into();
@@ -181,7 +186,7 @@ impl Handover {
         if let Err(why) = self.try_program(status).await {
             return why;
         }
-        // Nobody has to wait for a client that does not read its answer.
+        // Waiting before the pause keeps a client that does not read its answer from delaying the others.
         let mut behind = self.port.clients.unflushed();
         let flushed = async {
             while !behind.is_empty() {
@@ -219,8 +224,8 @@ impl Handover {
         let tried = tried
             .unwrap_or_else(|late| Err(late.into()))
             .map_err(|error| format!("cannot run the new program: {error}"))?;
-        let [theirs, why] =
-            [&tried.stdout, &tried.stderr].map(|it| String::from_utf8_lossy(it).trim().to_owned());
+        let [theirs, why] = [&tried.stdout, &tried.stderr]
+            .map(|output| String::from_utf8_lossy(output).trim().to_owned());
         if !tried.status.success() {
             return Err(format!("the new program would not start ({}): {why}", tried.status));
         }
@@ -232,7 +237,7 @@ impl Handover {
         Ok(())
     }
 
-    /// For the core's thread, after `Action::StartAgain`. Returns only if the handover has failed.
+    /// Performs the handover on the core's thread, after `Action::StartAgain`. Returns only if it has failed.
     pub fn carry_out(&self, proxy: &mut Proxy, signals: &Signals) {
         let Err(error) = if signals.have_asked_to_stop() {
             Err(io::Error::other(HandoverError::NotServing))
@@ -270,8 +275,10 @@ impl Handover {
                 None => gone.push(conn),
             }
         }
-        let (accepted, names) =
-            (port.accepted.load(Ordering::Relaxed), listeners.iter().map(|it| it.name.clone()));
+        let (accepted, names) = (
+            port.accepted.load(Ordering::Relaxed),
+            listeners.iter().map(|bound| bound.name.clone()),
+        );
         let manifest = serde_json::to_string(&Manifest {
             accepted,
             listeners: names.collect(),
@@ -287,25 +294,26 @@ impl Handover {
     }
 }
 
-/// Finds the program by the name with which it was started, since the running file may have been replaced. `Command::exec` would
-/// leave SIGPIPE deadly after a failure.
+/// Executes the program by the name with which it was started, since the running file may have been replaced.
+/// `Command::exec` would leave SIGPIPE fatal after a failure.
 fn exec(packed: OwnedFd) -> io::Result<Infallible> {
     let others = std::env::vars_os().filter(|(name, _)| name != VARIABLE);
     let variables = others
         .chain([(VARIABLE.into(), TAKE.into())])
         .map(|(name, value)| [name, value].join(OsStr::new("=")));
-    let text = |it: OsString| CString::new(it.into_vec()).expect("it has come from a C string");
+    let text =
+        |string: OsString| CString::new(string.into_vec()).expect("it has come from a C string");
     let (args, variables) =
         (Vec::from_iter(std::env::args_os().map(text)), Vec::from_iter(variables.map(text)));
     let before = io::stdout().as_fd().try_clone_to_owned()?;
     dup2_stdout(packed)?;
     let failed = execvpe(&args[0], &args, &variables);
-    // The sockets in there would keep connections open.
+    // Drop the Unix socket: the descriptors queued in it would keep connections open.
     dup2_stdout(before)?;
     Ok(failed?)
 }
 
-/// Returns the socket from which they can be received.
+/// Sends the descriptors into a Unix socket pair. Returns the end from which they can be received.
 fn send(all: &[BorrowedFd<'_>]) -> io::Result<OwnedFd> {
     let (entrance, exit) = UnixStream::pair()?;
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_AT_ONCE))];

@@ -1,4 +1,4 @@
-//! `packmaster proxy --join`: gets a certificate, writes a configuration, and becomes `packmaster proxy --config`.
+//! `packmaster proxy --join`: gets a certificate, writes a configuration, and executes `packmaster proxy --config`.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, refuse};
 use crate::outln;
 
-/// `more` are further arguments of the proxy. Returns only after a failure.
+/// Sets the proxy up and executes it with the further arguments `more`. Returns only after a failure.
 pub fn join(
     token: &Token,
     data: Option<&Path>,
@@ -38,7 +38,7 @@ pub fn join(
     Err(home.exec("proxy", more))
 }
 
-/// Gets the certificate if the token is new, writes the configuration, and says where clients connect.
+/// Gets the certificate if the token is new, writes the configuration, and prints where clients connect.
 pub fn set_up(
     home: &Home,
     token: Option<&Token>,
@@ -60,7 +60,7 @@ pub fn set_up(
     Ok(())
 }
 
-/// Keys that somebody has added stay.
+/// Writes the proxy's configuration, keeping any keys that the user has added.
 fn write_configuration(
     home: &Home,
     listen: Vec<String>,
@@ -86,7 +86,7 @@ fn write_configuration(
         if !listen.is_empty() {
             ports.insert("durus".into(), listen.into());
         } else if text.is_empty() {
-            // A member on this host has the usual port, also while it is stopped.
+            // The usual port belongs to a member on this host, even while that member is stopped.
             let member = note.own_address.map(|own| joined(&own.to_string(), PEER_PORT));
             let first = Some(DURUS_PORT)
                 .filter(|_| member.is_none_or(|member| !note.nodes.contains(&member)));

@@ -1,6 +1,6 @@
 //! The nodes that a proxy has learned from its cluster: it keeps links to them, and remembers them in a file for its next start.
 //!
-//! The file counts only with the list of nodes with which it was written. Whoever edits the list may mean another cluster.
+//! The file is used only with the list of nodes that it was written with. An edited list may mean another cluster.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -25,9 +25,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct LearnedMembers {
-    /// Of their cluster.
+    /// The origin of the members' cluster.
     pub origin: Bytes,
-    /// The peer addresses that the list lacks.
+    /// The peer addresses that are missing from the configured list.
     pub addresses: Vec<String>,
 }
 
@@ -55,7 +55,7 @@ pub async fn keep_links(
         let gone: Vec<_> = tasks.extract_if(|address, _| !wanted.contains(address)).collect();
         for (address, task) in gone {
             task.abort();
-            // It never ends in another way.
+            // The task ends only by being aborted, so the error is expected.
             let _ = task.await;
             dialer.errors().remove(&address);
         }
@@ -68,7 +68,7 @@ pub async fn keep_links(
 }
 
 impl MembersFile {
-    /// None if the proxy has no place for it.
+    /// Chooses the location of the file. None if the proxy has no place for it.
     pub fn of(config: &ProxyConfig) -> Option<MembersFile> {
         let of_systemd = || {
             let directory = std::env::split_paths(&std::env::var_os("STATE_DIRECTORY")?).next()?;
@@ -101,7 +101,7 @@ impl MembersFile {
     }
 
     fn read_stored(&self) -> io::Result<MembersJson> {
-        // In a directory such as /tmp, another user could lead the proxy to other nodes, or let it wait for a pipe.
+        // In a directory such as /tmp, another user could direct the proxy to other nodes, or block it with a pipe.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
         let file = File::options().read(true).custom_flags(flags).open(&self.path)?;
         if file.metadata()?.uid() != rustix::process::geteuid().as_raw() {
@@ -112,7 +112,7 @@ impl MembersFile {
         Ok(serde_json::from_slice(&json)?)
     }
 
-    /// Writes the file after each change. A failure costs only the memory of the next process.
+    /// Writes the file after each change. A failure only means that the next process does not remember the members.
     pub async fn keep(self, mut news: watch::Receiver<LearnedMembers>, log: Logger) {
         while news.changed().await.is_ok() {
             let (file, learned) = (self.clone(), news.borrow_and_update().clone());
@@ -130,7 +130,7 @@ impl MembersFile {
             ));
         }
         let new = with_suffix(&self.path, &format!(".{}.new", std::process::id()));
-        // A reload keeps the process id, and may have interrupted this. Any other error shows below.
+        // A reload keeps the process id, and may have interrupted an earlier write. Any other error shows below.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(&serde_json::to_vec(&MembersJson { listed: self.listed, learned })?)?;

@@ -1,7 +1,7 @@
 //! `packmaster proxy`: the process around a proxy's `core`. `deploy/guides/applications.md` describes it for operators.
 //!
 //! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
-//! `monitor` answers questions about the proxy, and `status` asks them. `handover` replaces the running program.
+//! `monitor` answers status requests, and `status` sends them. `handover` replaces the running program.
 //! `join` sets a proxy up from a token. Nothing else writes a file, except the log, its certificate, and the list of
 //! `members` that the proxy has learned.
 

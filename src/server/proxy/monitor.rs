@@ -25,12 +25,12 @@ use crate::node::clients::connections::DurusPort;
 use crate::system::wall_us;
 use crate::telemetry::metrics::{Exposition, process};
 
-/// The name of each proxy's socket begins with this. It needs no configuration, and vanishes with its process.
+/// The prefix of each proxy's status socket name. The socket needs no configuration, and vanishes with its process.
 pub const SOCKET_PREFIX: &str = "packmaster-proxy-status.";
 /// The request for a reload. The answer is the reason of a failure, or nothing.
 pub const RELOAD: u8 = b'R';
 
-/// The core's status with what only the process knows.
+/// The core's status, together with facts that only the process knows.
 #[derive(Serialize, Deserialize)]
 pub struct Report {
     pub pid: u32,
@@ -83,7 +83,8 @@ impl Monitor {
         Ok(serde_json::to_vec(&self.report().await?).expect("a report is always representable"))
     }
 
-    /// Root and the proxy's own user get the report as one line for connecting, and may then ask for a reload. Others get nothing.
+    /// Opens the status socket. Root and the proxy's user get the report as one line on connecting, and may then ask
+    /// for a reload. Other users get nothing.
     pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<Handover>) -> io::Result<()> {
         let name = SocketAddr::from_abstract_name(format!("{SOCKET_PREFIX}{:016x}", id.0))?;
         let (listener, monitor) = (bind::unix(UnixListener::bind_addr(&name)?)?, self.clone());
@@ -92,7 +93,7 @@ impl Monitor {
             loop {
                 match listener.accept().await {
                     Ok((stream, _))
-                        if stream.peer_cred().is_ok_and(|it| allowed.contains(&it.uid())) =>
+                        if stream.peer_cred().is_ok_and(|peer| allowed.contains(&peer.uid())) =>
                     {
                         tokio::spawn(monitor.clone().converse(stream, handover.clone()));
                     }
@@ -141,7 +142,7 @@ async fn status(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse
 async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
     let (Report { status, certificate_days_left, syncs, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
-    let usable = status.nodes.iter().filter(|it| it.state == "ready").count();
+    let usable = status.nodes.iter().filter(|node| node.state == "ready").count();
     crate::metrics! { out;
         "proxy_ready", "1 if the proxy reaches the master." => status.ready;
         "proxy_nodes_ready", "Nodes that the proxy could follow." => usable;

@@ -81,7 +81,7 @@ pub enum ProxyError {
     Serve(#[from] ServeError),
 }
 
-/// The core, with what only the process knows: why some links are not made, and how long commands have taken.
+/// The core, with what only the process knows: why some links cannot be opened, and how long commands have taken.
 struct ProxyDriver {
     proxy: Proxy,
     dialer: Arc<Dialer>,
@@ -196,7 +196,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     systemd::stopping("closing the last connections");
     drain.give();
     stop.give();
-    // Answers that a client does not take in time are lost, like its connection.
+    // Answers that a client does not read in time are lost, like its connection.
     let flushed = async { timeout(STOP_WITHIN, outlets.listeners.join_all()).await };
     let _ = signals.receive_during(|| runtime.block_on(flushed));
     runtime.shutdown_background();
@@ -211,7 +211,7 @@ fn try_out(
     trial: &Trial,
     log: &Logger,
 ) -> Result<(), ProxyError> {
-    for files in config.http.iter().flat_map(|it| &it.1.tls) {
+    for files in config.http.iter().flat_map(|http| &http.1.tls) {
         PortTls::open(files, Callers::Administrators, &cluster)?;
     }
     let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
@@ -224,7 +224,7 @@ fn try_out(
     Ok(())
 }
 
-/// Lowers the number of clients in the configuration if the process cannot open as many files.
+/// Creates the core. Lowers the number of clients in the configuration if the process cannot open enough files.
 fn core(
     config: &mut ProxyConfig,
     name: String,
@@ -235,7 +235,7 @@ fn core(
     for Finding::Odd(text) | Finding::Wrong(text) in config.findings(&Host::this()) {
         warn!(log, "{}", text);
     }
-    let tls_listeners = config.listeners.iter().filter(|it| it.tls.is_some()).count();
+    let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
     config.limits.clients.clients_max =
         provide_files(config.limits.clients.clients_max, tls_listeners, log);
     let setup = Setup {
@@ -267,13 +267,13 @@ fn core(
     Ok(proxy)
 }
 
-/// Returns the name of the cluster as well, which is empty if any is accepted.
+/// Loads the TLS settings for links. Also returns the name of the cluster, which is empty if any is accepted.
 fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch>), ProxyError> {
     let ProxyConfig { cluster, listeners, http, tls, .. } = config;
     let Some(files) = tls else {
         let mut ports =
             listeners.iter().flat_map(|it| &it.tls).chain(http.iter().flat_map(|it| &it.1.tls));
-        if cluster.is_none() && ports.any(|it| it.ca.is_some()) {
+        if cluster.is_none() && ports.any(|files| files.ca.is_some()) {
             return Err(ProxyError::NoCluster);
         }
         return Ok((Guard::Plain, cluster.clone().unwrap_or_default(), None));
@@ -310,8 +310,8 @@ impl Wiring {
         let Wiring { config, cluster, log, .. } = self;
         let mut all = Vec::new();
         for (name, socket) in inherited.listeners.drain(..) {
-            let own = config.listeners.iter().find(|it| it.address.to_string() == name);
-            let rules = own.map(|it| Rules::of(it, cluster, log)).transpose()?;
+            let own = config.listeners.iter().find(|listener| listener.address.to_string() == name);
+            let rules = own.map(|listener| Rules::of(listener, cluster, log)).transpose()?;
             all.push((bind::inherited(name, socket)?, rules.unwrap_or_default()));
         }
         if all.is_empty() {
@@ -354,8 +354,10 @@ impl Wiring {
         port.accepted.store(inherited.accepted, Ordering::Relaxed);
         inherited.gone.into_iter().for_each(|conn| to_core.put(Input::ClientClosed { conn }));
         let links = ProxyLinks::new(to_core.clone(), config.limits.peer_queue_bytes_max);
-        let (names, sockets) =
-            bound.iter().map(|(it, _)| (it.name.clone(), Arc::downgrade(it))).unzip();
+        let (names, sockets) = bound
+            .iter()
+            .map(|(listener, _)| (listener.name.clone(), Arc::downgrade(listener)))
+            .unzip();
         let handover = Handover::new(&config, port.clone(), sockets);
         let monitor = Monitor::new(gateway.clone(), dialer.clone(), port.clone(), names);
         monitor
@@ -378,7 +380,7 @@ impl Wiring {
             let its = inherited
                 .clients
                 .extract_if(.., |(listener, _)| *listener == bound.name)
-                .map(|(_, it)| it)
+                .map(|(_, client)| client)
                 .collect();
             listeners.spawn(durus_listener::accept(
                 port.clone(),

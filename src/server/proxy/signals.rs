@@ -1,6 +1,6 @@
 //! A signal during a reload must neither be lost with the old program, nor end the new one before it has handlers.
 //!
-//! So only the core's thread receives signals, and it blocks them before `exec`. Blocked signals wait across `exec`.
+//! So only the core's thread receives signals, and it blocks them before `exec`, across which they stay pending.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Must be called before other threads start, which inherit that the signals are blocked.
+    /// Blocks the signals. Must be called before other threads start, so that they inherit the signal mask.
     pub fn block() -> Signals {
         let handled = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
         handled.thread_block().expect("they can be blocked");
@@ -33,7 +33,7 @@ impl Signals {
         result
     }
 
-    /// The core may not know it yet.
+    /// Whether SIGINT or SIGTERM has arrived. The core may not know that yet.
     pub fn have_asked_to_stop(&self) -> bool {
         self.asked_to_stop.load(Ordering::SeqCst)
     }

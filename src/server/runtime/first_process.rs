@@ -15,7 +15,7 @@ pub(crate) struct EarlySignals {
 }
 
 impl EarlySignals {
-    /// The exit status is the one that a shell reports for a process that the signal has ended.
+    /// Makes SIGINT and SIGTERM terminate process 1, with the exit status that a shell reports for these signals.
     pub(crate) fn end_the_process() -> EarlySignals {
         let are_fatal = Arc::new(AtomicBool::new(true));
         if std::process::id() == 1 {
@@ -32,7 +32,7 @@ impl EarlySignals {
         self.are_fatal.load(Ordering::SeqCst)
     }
 
-    /// Must be called after other handlers are installed, so that no signal is lost in between.
+    /// Makes the signals non-fatal. Call after other handlers are installed, so that no signal is lost in between.
     pub(crate) fn are_handled_now(&self) {
         self.are_fatal.store(false, Ordering::SeqCst);
     }

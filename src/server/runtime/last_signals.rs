@@ -1,6 +1,6 @@
 //! Signals for a node that is about to replace its process by a new one.
 //!
-//! The core has ended by then, so nobody would act on SIGTERM or SIGINT, and the new process would run on.
+//! The core has ended by then, so nothing would act on SIGTERM or SIGINT, and the new process would keep running.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ pub(crate) struct LastSignals {
 }
 
 impl LastSignals {
-    /// Must be called when other handlers are installed: it takes the default action of the signals away.
+    /// Starts recording the signals. Call only once other handlers are installed: this removes the default action.
     pub(crate) fn watch(&self) {
         for signal in [SIGINT, SIGTERM] {
             flag::register(signal, self.have_arrived.clone()).expect("it can be handled");
@@ -24,7 +24,7 @@ impl LastSignals {
         }
     }
 
-    /// Returns whether a signal has asked the node to stop. A later one ends the process at once.
+    /// Returns whether a signal has asked the node to stop. At any later signal the process exits at once.
     pub(crate) fn close(&self) -> bool {
         self.are_fatal.store(true, Ordering::SeqCst);
         self.have_arrived.load(Ordering::SeqCst)

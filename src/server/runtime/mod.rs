@@ -1,5 +1,5 @@
-//! What runs a state machine as a process. `run_loop` drives it on one thread, which reads the sockets too
-//! (`reactor`). `threads` does what blocks (data disk, Raft log, jobs), and `readers` reads objects that are not in
+//! Runs a state machine as a process. `run_loop` drives it on one thread, which reads the sockets too (`reactor`).
+//! `threads` does the blocking work (data disk, Raft log, jobs), and `readers` reads objects that are not in
 //! memory. `systemd` reports to the supervisor.
 
 pub mod backoff;

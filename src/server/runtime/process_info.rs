@@ -11,17 +11,17 @@ use crate::system::user_name;
 
 /// The variable that a playground sets for all its nodes.
 pub const IN_PLAYGROUND: &str = "PACKMASTER_IN_PLAYGROUND";
-/// The variable that a playground sets for a node that it starts again after its end.
+/// The variable that a playground sets for a node that it restarts when the node exits.
 pub const PLAYGROUND_RESTARTS: &str = "PACKMASTER_PLAYGROUND_RESTARTS";
 
-/// `config` and `overrides` are those of the command line. A path that cannot be made absolute is used as it is.
+/// Describes this process. `config` and `overrides` come from the command line. Paths are made absolute if possible.
 pub(crate) fn process(config: &Path, overrides: &[String], data_dir: &Path) -> Process {
     let absolute = |path: &Path| {
         let full = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         full.to_string_lossy().into_owned()
     };
     let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    // Before version 248, systemd does not name the main process. It makes it the leader of a session.
+    // Before version 248, systemd does not name the main process, but makes it the leader of a session.
     let is_leader = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
     let is_notifying = is_leader && std::env::var_os("NOTIFY_SOCKET").is_some();
     let guess = if is_notifying { std::process::id().to_string() } else { String::new() };
@@ -54,7 +54,7 @@ fn unit(cgroup: &str, main: &str, own: u32) -> Option<String> {
     units.next().map(str::to_owned)
 }
 
-/// None unless this is the main process of a container. A node in a terminal may be in a container too.
+/// The container whose main process this is; otherwise None. A node in a terminal may be in a container too.
 fn container() -> Option<Container> {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let inits = ["docker-init", "tini", "catatonit", "podman-init", "dumb-init"];

@@ -2,13 +2,13 @@
 //!
 //! Even a thread of low priority keeps its processor for milliseconds once it has it, so a job yields between its steps.
 //! But Linux may charge a whole time slice for each yield, of which a step uses a small part. Where all processors are
-//! busy, the job would lose most of the little that its priority leaves it. So a long wait earns several steps.
+//! busy, the job would lose most of its already small share. So after a long wait, it runs several steps in a row.
 
 use std::time::{Duration, Instant};
 
-/// A quantum lasts the wait before it, divided by this.
+/// The length of a quantum is the preceding wait divided by this.
 const WAIT_PER_QUANTUM: u32 = 16;
-/// A commit may have to wait this long, and one step.
+/// The longest quantum. A commit may have to wait this long, plus one step of the job.
 const QUANTUM_MAX: Duration = Duration::from_millis(1);
 
 /// The time for which a job works without yielding.

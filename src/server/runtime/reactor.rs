@@ -19,7 +19,7 @@ use packmaster_core::node::io::Input;
 
 /// A round takes no further inputs when it has this many.
 const ROUND_MAX: usize = 256;
-/// Bytes that are read from one socket before it is the next one's turn.
+/// Bytes that are read from one socket before the next socket gets its turn.
 const READ_BYTES: usize = 128 << 10;
 const EVENTS_MAX: usize = 256;
 const WAKER: Token = Token(usize::MAX);
@@ -28,8 +28,8 @@ const WAKER: Token = Token(usize::MAX);
 pub trait Source: Send {
     fn fd(&self) -> BorrowedFd<'_>;
 
-    /// Reads once, into `buf`. `ending` says that the other side has closed; only reading until the end confirms
-    /// it.
+    /// Reads once, into `buf`. `ending` means that the other side seems to have closed; only reading to the end
+    /// confirms that.
     fn read_inputs(&mut self, buf: &mut [u8], ending: bool, out: &mut Vec<Input>) -> ReadStatus;
 }
 
@@ -40,7 +40,7 @@ pub enum ReadStatus {
     More,
     /// Everything has been read for now, or the source must wait for `InputSender::resume`.
     Enough,
-    /// The source is finished, and its owner knows.
+    /// The source is finished, and its owner has been notified.
     Ended,
 }
 
@@ -100,7 +100,7 @@ impl InputSender {
         self.attach_as(id, source)
     }
 
-    /// A number for a source, if it must be known before the source is read.
+    /// Allocates the id of a source, for callers that need it before the source is attached.
     pub fn number(&self) -> SourceId {
         SourceId(self.sources.fetch_add(1, Ordering::Relaxed))
     }
@@ -110,7 +110,7 @@ impl InputSender {
         Attached { id, to_core: self.clone() }
     }
 
-    /// There may be more data after `ReadStatus::Enough`.
+    /// Reads a source again that has returned `ReadStatus::Enough`, since it may have more data.
     pub fn resume(&self, id: SourceId) {
         self.send(QueueEntry::Resume(id));
     }
@@ -146,7 +146,7 @@ pub struct Reactor {
     queued: Receiver<QueueEntry>,
     asleep: Arc<AtomicBool>,
     sources: HashMap<SourceId, Registration>,
-    /// Each source at most once, in turn.
+    /// The sources that may have data, each at most once, in the order in which they are read.
     ready: VecDeque<SourceId>,
     buf: Vec<u8>,
     /// How long to poll before sleeping; zero: never poll.
@@ -164,7 +164,7 @@ struct IdleAverage {
 impl IdleAverage {
     /// The average covers about this many pauses.
     const COUNTS: u64 = 8;
-    /// Longer pauses count as this one, so that a single one among short ones changes little.
+    /// Longer pauses are capped at this, so that a single long pause among short ones changes little.
     const MAX_US: u64 = 1000;
 
     fn note(&mut self, rest: Duration) {
@@ -181,7 +181,7 @@ impl IdleAverage {
 
 struct Registration {
     source: Box<dyn Source>,
-    /// It is in `ready`.
+    /// The source is in the queue `Reactor::ready`.
     ready: bool,
     ending: bool,
 }
@@ -217,7 +217,7 @@ impl Reactor {
         true
     }
 
-    /// There is nothing to do. Polls first, if that will probably be enough, and then sleeps.
+    /// Waits while the core is idle: polls first if input will probably arrive soon, and then sleeps.
     fn rest(&mut self, wait: Duration, out: &mut Vec<Input>) {
         let began = Instant::now();
         let looks = wait > self.busy_poll && self.rests.end_within(self.busy_poll);
@@ -235,7 +235,7 @@ impl Reactor {
             if !self.events.is_empty() || !out.is_empty() || !self.ready.is_empty() {
                 return true;
             }
-            // On a machine with few processors, the thread that sends the next input may need this one.
+            // On a machine with few processors, the thread that sends the next input may need this processor.
             std::thread::yield_now();
         }
         false
@@ -249,7 +249,7 @@ impl Reactor {
         }
     }
 
-    /// The event that woke the thread may be in the queue. Queued inputs come before those of sockets.
+    /// Waits for events, then checks the queue, which may hold the cause. Queued inputs precede those of sockets.
     fn sleep(&mut self, wait: Duration, out: &mut Vec<Input>) {
         let mut wait = wait;
         if !wait.is_zero() {

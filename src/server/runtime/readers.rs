@@ -23,10 +23,10 @@ use crate::system::lock;
 const READERS: usize = 2;
 /// Nice value: such a thread gets a tenth of the processor time of one with normal priority.
 const NICE: i32 = 10;
-/// Number of reads at the same time, for all readers together: beside commits, and without any.
+/// Number of concurrent reads for all readers together: during commits, and without commits.
 const READS_BESIDE_COMMITS: usize = 1;
 const READS_ALONE: usize = 32;
-/// A commit that was longer ago no longer counts.
+/// The disk counts as quiet once the last sync ended this long ago.
 const QUIET: Duration = Duration::from_millis(20);
 /// How long a read waits for a sync at most, so that a slow disk does not block readers forever.
 const WAIT_MAX: Duration = Duration::from_millis(5);
@@ -34,13 +34,13 @@ const WAIT_MAX: Duration = Duration::from_millis(5);
 /// without a processor cannot delay it.
 const POLL_EVERY: Duration = Duration::from_micros(50);
 
-/// What the data disk's thread tells the readers.
+/// The state of the data disk's syncs, which its thread shares with the readers.
 pub struct Syncs {
     started: Instant,
     under_way: AtomicBool,
     /// When the last sync ended, in microseconds since `started`; 0: there was none.
     ended_us: AtomicU64,
-    /// Held by the one reader that may work beside commits.
+    /// Held by the one reader that may work during commits.
     reading: Mutex<()>,
 }
 
@@ -72,7 +72,7 @@ impl Syncs {
         is_over && !self.under_way.load(Ordering::Relaxed)
     }
 
-    /// Beside commits: waits until no other reader has the result of this call.
+    /// During commits, takes the lock that lets only one reader work. None if the disk is quiet.
     fn take_turn(&self) -> Option<MutexGuard<'_, ()>> {
         (!self.is_quiet()).then(|| lock(&self.reading))
     }
@@ -99,7 +99,7 @@ pub fn start(to_core: &InputSender, syncs: &Arc<Syncs>) -> io::Result<Readers> {
             (queued.clone(), to_core.clone(), busy.clone(), syncs.clone());
         let next = move || queued.lock().expect("nobody panics while it holds this").recv().ok();
         Builder::new().name(format!("reader-{number}")).spawn(move || {
-            // If this is not allowed, the first job reports it.
+            // If lowering the priority is not allowed, the first job logs that.
             let _ = stand_back(NICE);
             while let Some((conn, read)) = next() {
                 let _turn = syncs.take_turn();

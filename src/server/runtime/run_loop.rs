@@ -49,7 +49,7 @@ pub trait Outlet<E> {
     fn flush(&mut self);
 }
 
-/// Holds nothing back.
+/// A closure is an outlet that buffers nothing.
 impl<E, F: FnMut(Action) -> ControlFlow<E>> Outlet<E> for F {
     fn dispatch(&mut self, action: Action) -> ControlFlow<E> {
         self(action)
@@ -73,13 +73,13 @@ impl Clock {
         Now { wall_us: wall_us(), mono_us: self.mono_us() }
     }
 
-    /// The time a moment after `before`, from one read of a clock instead of two.
+    /// The current time shortly after `before`. Reads one clock instead of two, and derives the wall time.
     fn after(&self, before: Now) -> Now {
         let mono_us = self.mono_us();
         Now { mono_us, wall_us: before.wall_us + (mono_us - before.mono_us) }
     }
 
-    /// Never 0, which a machine may use for "not yet".
+    /// The monotonic time. Never 0, which a `Machine` may use for "not yet".
     fn mono_us(&self) -> u64 {
         1 + self.start.elapsed().as_micros() as u64
     }
@@ -110,8 +110,8 @@ pub fn run<M: Machine, E>(
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
             now = clock.now();
         }
-        // A status must know what has reached this node before the request. Otherwise a master that was suspended
-        // calls itself healthy, while the news of its successor is unread.
+        // A status must reflect all inputs that arrived before the request. Otherwise a master that was suspended
+        // reports itself as healthy, while the messages about its successor are unread.
         if inputs.iter().any(asks_for_status) {
             reactor.poll_inputs(Duration::ZERO, &mut inputs);
             inputs.sort_by_key(asks_for_status);

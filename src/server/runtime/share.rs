@@ -32,7 +32,7 @@ impl Usage {
         Usage { at: Instant::now(), processor }
     }
 
-    /// Whether a job that has run at this priority since `self` is to change it. Begins the next window if that is due.
+    /// Whether a job that has run at `priority` since `self` should switch priority. Starts the next window when due.
     pub fn is_change_due(&mut self, priority: Priority, now: impl FnOnce() -> Usage) -> bool {
         // Reading the processor time takes a system call.
         if priority == Priority::Low && self.at.elapsed() < WINDOW {

@@ -1,4 +1,4 @@
-//! What this process does before its run loop begins. `node::starting` tells it to whoever asks.
+//! The stage of this process before its run loop begins. `node::starting` reports it on request.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -14,9 +14,9 @@ static STAGE: Mutex<Stage> = Mutex::new(Stage::Preparing);
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Stage {
     Preparing,
-    /// The bytes that are done, and all bytes.
+    /// A pass over the file, with the bytes that are done and the total bytes.
     Passing(Pass, u64, u64),
-    /// For something that only others can provide.
+    /// Waiting for something that only others can provide.
     Waiting(String),
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn passing(pass: Pass, done: u64, total: u64) {
     *lock(&STAGE) = Stage::Passing(pass, done, total);
 }
 
-/// For systemd the process is ready then.
+/// Sets the stage to waiting, and reports the process as ready to systemd.
 pub(crate) fn waiting(text: &str) {
     let mut stage = lock(&STAGE);
     *stage = Stage::Waiting(text.to_owned());

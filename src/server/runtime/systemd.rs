@@ -1,4 +1,4 @@
-//! What a node or proxy tells systemd (sd_notify(3)). Without systemd nothing here has an effect.
+//! What a node or proxy reports to systemd (sd_notify(3)). Without systemd nothing here has an effect.
 //!
 //! *Ready* means that the process has done all that it can do alone: its file is verified and its ports are open, or it waits for
 //! something that only others can provide. It does not mean that the cluster works. If it did, `systemctl start` would not return
@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 use crate::system::lock;
 use crate::telemetry::http;
 
-/// So often the watchdog is fed within its time limit.
+/// How many times the watchdog is fed within its time limit.
 const FEEDS: u32 = 4;
-/// So often a node's readiness is read. With `CUT_OFF_MS`, that stays below two seconds.
+/// How often a node's readiness is read. Together with `CUT_OFF_MS`, the delay stays below two seconds.
 const READINESS_EVERY: Duration = Duration::from_millis(400);
 const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000);
 
@@ -61,20 +61,20 @@ pub fn status(text: &str) {
     tell(&[Status(&text.replace('\n', " "))]);
 }
 
-/// The process is ready, but its run loop does not run, for a time without limit.
+/// Reports that the process is ready but waits indefinitely outside its run loop. Disables the watchdog.
 pub fn waiting(text: &str) {
     status(text);
     tell(&[Ready, WatchdogUsec(0)]);
 }
 
-/// The process ends. From now on the unit's `TimeoutStopSec` counts, in place of the watchdog.
+/// Reports that the process is stopping. From now on the unit's `TimeoutStopSec` applies instead of the watchdog.
 pub fn stopping(why: &str) {
     tell(&[Stopping]);
     status(&format!("stopping: {why}"));
 }
 
 fn tell(states: &[NotifyState<'_>]) {
-    // A node goes on without its supervisor.
+    // A node continues even if its supervisor cannot be reached.
     let _ = sd_notify::notify(states);
 }
 
@@ -83,14 +83,14 @@ fn tell(states: &[NotifyState<'_>]) {
 pub struct Watchdog(Option<Feeder>);
 
 struct Feeder {
-    /// To a thread that tells systemd, since that blocks while systemd does not read.
+    /// The channel to a thread that notifies systemd, since notifying blocks while systemd does not read.
     fed: SyncSender<()>,
     every_us: u64,
     due_us: u64,
 }
 
 impl Watchdog {
-    /// The process is ready, and its run loop begins. Starts the watchdog if the unit has one.
+    /// Reports that the process is ready and its run loop begins. Starts the watchdog if the unit has one.
     pub fn start(text: &str) -> io::Result<Watchdog> {
         let mut watchdog = Watchdog::default();
         if let Some(limit) = sd_notify::watchdog_enabled() {
@@ -116,7 +116,7 @@ impl Watchdog {
         self.0.as_ref().map_or(u64::MAX, |feeder| feeder.due_us)
     }
 
-    /// The loop has completed a round.
+    /// Feeds the watchdog if that is due. Called after each round of the loop.
     pub(crate) fn on_round(&mut self, mono_us: u64) {
         if let Some(feeder) = self.0.as_mut().filter(|feeder| mono_us >= feeder.due_us) {
             feeder.due_us = mono_us.saturating_add(feeder.every_us);

@@ -31,13 +31,13 @@ use super::share::{Priority, Usage};
 pub trait RaftStore: Send {
     /// Makes a record durable.
     fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
-    /// Restores the log's files if they have lost their names. Returns true if they had.
+    /// Rewrites the log's files if one has lost its name or is found damaged. Returns true if they were rewritten.
     fn keep_names(&mut self) -> Result<bool, DiskError>;
 }
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(100);
-/// How often the thread yields before a batch. If a processor is idle this costs no time. If none is, a separate sync
-/// for each commit would use most of one.
+/// How many times the disk's thread yields before a batch. If a processor is idle, this costs no time. If none is idle,
+/// a separate sync for each commit would use most of a processor.
 const YIELDS: usize = 4;
 const SAVE_TABLES_EVERY: Duration = Duration::from_secs(5);
 /// Nice value of a job's thread.
@@ -142,8 +142,8 @@ pub fn raft(mut log: Box<dyn RaftStore>, to_core: InputSender) -> io::Result<Wor
     Worker::start("raft-log", work)
 }
 
-/// Saves the tables of block checksums: regularly those with enough changes, and all when asked to. If a table cannot
-/// be saved, only a later start that looks for damaged blocks misses it.
+/// Saves the tables of block checksums: regularly those with enough changes, and all on request. A table that cannot
+/// be saved affects only a later start that looks for damaged blocks.
 pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
     let work = move |wanted: Receiver<()>| {
         let mut well = true;
@@ -216,7 +216,7 @@ impl Jobs {
         }
     }
 
-    /// Does not wait for the jobs. They leave the same partial files as a crash would.
+    /// Cancels all jobs without waiting for them. They leave the same partial files as a crash would.
     pub fn cancel_all(&self) {
         for (cancelled, _) in self.running.values() {
             cancelled.store(true, Ordering::Relaxed);
@@ -236,7 +236,7 @@ struct NicePolicy {
 }
 
 impl NicePolicy {
-    /// Some sandboxes do not allow it. Then jobs run with normal priority, which is logged once.
+    /// Logs once if lowering the priority has failed, as in some sandboxes. Jobs then run with normal priority.
     fn note(&self, stood_back: rustix::io::Result<()>) {
         if let Err(error) = stood_back
             && !self.said.swap(true, Ordering::Relaxed)
@@ -256,14 +256,14 @@ struct RunningJob {
     cancelled: Arc<AtomicBool>,
     pace: Pace,
     began: Instant,
-    /// When the core was last told of the progress.
+    /// When the progress was last reported to the core.
     reported: Instant,
-    /// None until it has ended, and if it was cancelled.
+    /// None until the job has ended, and if it was cancelled.
     result: Option<Result<JobOutcome, JobError>>,
 }
 
 impl RunningJob {
-    /// Uses another thread, since an unprivileged thread cannot raise its priority again.
+    /// Runs the job on a separate thread, since an unprivileged thread cannot raise its priority again.
     fn run_at_low_priority(&mut self, nice_policy: &NicePolicy) -> ControlFlow<()> {
         let builder = Builder::new().name(format!("job-{}", self.number));
         std::thread::scope(|scope| {

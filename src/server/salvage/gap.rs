@@ -1,7 +1,7 @@
-//! Reads the bytes that no chain proves, up to the next transaction that one does.
+//! Reads a gap: the bytes that no chain proves, up to the next proved transaction.
 //!
-//! Records are found by their heads. One that agrees with itself is passed over whole, so that an object which contains a Durus file
-//! is not taken for a part of this one.
+//! Records are found by their heads. A self-consistent record is skipped as a whole, so that an object which contains a
+//! Durus file is not mistaken for a part of the damaged file.
 
 use std::ops::Range;
 
@@ -20,19 +20,19 @@ const PIECE: u64 = 64 << 10;
 pub struct Gap {
     pub range: Range<u64>,
     pub items: Vec<Item>,
-    /// Only if the gap begins with the file.
+    /// The offset map. Found only if the gap begins at the start of the file.
     pub map: Option<MapShape>,
-    /// The number of chain records, their bytes that nothing proves, and what the last well-formed one says.
+    /// The number of chain records, the number of their unproved bytes, and the metadata of the last well-formed one.
     pub chain_records: u64,
     pub chain_bytes: u64,
     pub claimed: Option<TxMeta>,
-    /// The transaction after it; None at the end of the file.
+    /// The transaction after the gap; None at the end of the file.
     pub next: Option<ProvedTransaction>,
 }
 
 pub enum Item {
     Record(Record),
-    /// Bytes that are no record, and enough to hide one. They begin like a record of one of the objects in `guesses`.
+    /// Bytes that are not a record, but long enough to hide one. They begin like a record of an object in `guesses`.
     Junk {
         range: Range<u64>,
         guesses: Vec<Oid>,
@@ -42,12 +42,12 @@ pub enum Item {
 pub struct Record {
     pub oid: Oid,
     pub range: Range<u64>,
-    /// Saved checksums prove its head; or all of it.
+    /// Whether saved checksums prove the record's head, and whether they prove the whole record.
     pub is_head_proved: bool,
     pub is_proved: bool,
-    /// See `is_readable`. It is not tried for a proved record.
+    /// The result of the function `is_readable`. False for a proved record, which is not checked.
     pub is_readable: bool,
-    /// The length of a transaction stands before it.
+    /// The record follows a transaction's length field.
     pub is_first: bool,
 }
 
@@ -64,7 +64,7 @@ impl Gap {
         follows: &dyn Fn(&ProvedTransaction) -> bool,
     ) -> Result<Gap, DiskError> {
         let mut gap = Gap { range: start..prover.source.len(), ..Gap::default() };
-        // Everything before `at` is accounted for. The search is ahead of it inside a record whose length is doubtful.
+        // Everything before `at` is accounted for. `search` is ahead of `at` inside a record whose length is suspect.
         let mut at = start.max(BASE_START);
         let (mut search, mut after_chain) = (at, None);
         while let Some((place, found)) = gap.find(prover, search)? {
@@ -100,7 +100,7 @@ impl Gap {
         Ok(gap)
     }
 
-    /// The first head of a record or of the offset map from `from` on.
+    /// Finds the first head of a record or of the offset map at or after `from`.
     fn find(
         &self,
         prover: &mut Prover<'_>,
@@ -153,8 +153,8 @@ impl Gap {
                 guesses = head.guesses(room);
             }
         }
-        // A true record is followed by another one. If proved bytes say otherwise, the records since the last junk were the content
-        // of an object whose head is damaged.
+        // A real record is followed by another record. If proved bytes contradict that, the records since the last junk
+        // were the content of an object whose head is damaged.
         let next_head = range.start..range.end.min(range.start + 8 + HEAD_BYTES);
         if prover.source.unproved_bytes(next_head)? == 0
             && let Some(nth) = self.items.iter().rposition(|item| matches!(item, Item::Junk { .. }))

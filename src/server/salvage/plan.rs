@@ -20,7 +20,7 @@ use super::report::{AffectedObject, Loss, ObjectOutcome, Report, Version};
 use super::source::Source;
 use super::survey::Survey;
 
-/// An oid that nothing proves counts as damaged if it is this far above the others. The offset map needs a slot for each one below it.
+/// An unproved oid counts as damaged if it is this far above the others: the offset map needs a slot per lower oid.
 const OIDS_AHEAD_MAX: u64 = 1 << 21;
 /// The report names at most this many of the objects that refer to an affected one.
 const REFERRERS_MAX: usize = 10;
@@ -31,16 +31,16 @@ pub struct Plan {
     pub(super) survey: Survey,
     /// The records to copy.
     pub(super) kept: OidMap,
-    /// Objects without a usable version to which others refer, and the classes that these give them.
+    /// Referenced objects without a usable version, each with the class that the references name.
     pub(super) emptied: BTreeMap<Oid, Option<String>>,
     reached: RoaringTreemap,
-    /// Objects whose newest version is damaged; and those of which the damage may hide a newer one.
+    /// Objects whose newest version is damaged. `doubted` has those for which the damage may hide a newer version.
     affected: RoaringTreemap,
     doubted: RoaringTreemap,
 }
 
 impl Plan {
-    /// Reads the whole source.
+    /// Builds the plan, reading the whole source.
     pub fn of(source: Source) -> Result<Plan, ShelfError> {
         let source = Arc::new(source);
         let survey = Survey::of(&source)?;
@@ -72,7 +72,7 @@ impl Plan {
         self.source.read(offset + 16..offset + 8 + len)
     }
 
-    /// The root and all that it refers to, with objects that are missing.
+    /// The oids of all objects that the root reaches, including missing objects.
     fn reach(&self) -> Result<RoaringTreemap, DiskError> {
         let (mut reached, mut waiting) = (RoaringTreemap::from_iter([0]), vec![Oid::ROOT]);
         while let Some(oid) = waiting.pop() {
@@ -132,7 +132,7 @@ impl Plan {
         self.survey.generation.max(named.unwrap_or_default()).0
     }
 
-    /// Lists at most `objects_max` objects, those that are certainly affected first.
+    /// Builds the report, with at most `objects_max` objects. Those that are certainly affected come first.
     pub fn report(&self, objects_max: usize) -> Result<Report, DiskError> {
         let listed: Vec<u64> =
             self.affected.iter().chain(&self.doubted).take(objects_max).collect();

@@ -1,7 +1,7 @@
 //! Proves a transaction, or everything before the first seal, although bytes around it or in it are damaged.
 //!
-//! A chain covers neither the length of its transaction nor itself, and the offset map follows from the records. So such bytes are
-//! computed, and a hash decides.
+//! A chain covers neither the length of its transaction nor itself, and the offset map follows from the records. So
+//! such bytes are recomputed, and then verified by a hash.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ const SEAL_CONSTANT_BYTES: usize = 79;
 pub const BASE_START: u64 = 16;
 /// A damaged chain still proves its transaction if this many of its bytes are right. Chance does that once in 2^47 tries.
 const EQUAL_BYTES_MIN: usize = 8;
-/// The search for a flipped bit can take a second. It is made in this many transactions, of at most this length.
+/// The search for a flipped bit can take a second, so it is limited to this many transactions, of at most this length.
 const SEARCHES_MAX: u32 = 16;
 const SEARCHED_BYTES_MAX: u64 = 16 << 10;
 /// Bytes that are hashed at a time.
@@ -36,7 +36,7 @@ const PIECE: u64 = 1 << 20;
 pub struct ProvedTransaction {
     pub at: u64,
     pub tx: ParsedTx,
-    /// Some of its bytes are wrong in the file.
+    /// Some of its bytes are wrong in the file, and were reconstructed.
     pub is_restored: bool,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Prover<'a> {
         Ok(shelf::announced_len(self.bytes(at, 8)?).filter(|len| *len <= room))
     }
 
-    /// The same if a chain record ends there.
+    /// Like `announced`, but only if the transaction ends with a chain record.
     pub fn announced_chained(&mut self, at: u64) -> Result<Option<u64>, DiskError> {
         let Some(len) = self.announced(at)?.filter(|len| *len >= SHORTEST) else { return Ok(None) };
         let end = at + len;
@@ -94,7 +94,7 @@ impl<'a> Prover<'a> {
         Ok(None)
     }
 
-    /// Proves the transaction at `at`. `before` is the chain before it, if that is known better than from the file.
+    /// Proves the transaction at `at`. `before`, if given, replaces the preceding chain that is stored in the file.
     pub fn transaction(
         &mut self,
         at: u64,
@@ -120,7 +120,7 @@ impl<'a> Prover<'a> {
         Ok(None)
     }
 
-    /// Whether the stored chain, or the transaction that begins at `end`, proves `tx`. It then has its right chain.
+    /// Whether the stored chain, or the transaction that begins at `end`, proves `tx`. If so, corrects its chain.
     fn restore_chain(
         &mut self,
         before: &Chain,
@@ -140,7 +140,7 @@ impl<'a> Prover<'a> {
         Ok(is_proved)
     }
 
-    /// Whether the chain proves `tx` with one bit flipped. From then on the source reads so.
+    /// Whether the chain proves `tx` with one bit flipped. If so, corrects that bit in `tx` and in later reads.
     fn restore_bit(&mut self, at: u64, before: &Chain, tx: &mut [u8]) -> bool {
         if self.searches == SEARCHES_MAX || tx.len() as u64 > SEARCHED_BYTES_MAX {
             return false;
@@ -152,8 +152,8 @@ impl<'a> Prover<'a> {
         true
     }
 
-    /// Tries to restore the beginning of the file, the offset map and the first seal. Returns the end of the seal if that proves all
-    /// records before it. From then on the source reads so.
+    /// Tries to reconstruct the beginning of the file, the offset map and the first seal. Returns the end of the seal
+    /// if that proves all records before it. Later reads of the source then return the reconstructed bytes.
     pub fn restore_base(&mut self) -> Result<Option<u64>, DiskError> {
         let (map_start, base) = self.base_records()?;
         let Some(shape) = MapShape::new(map_start, base.last()) else { return Ok(None) };
@@ -198,7 +198,7 @@ impl<'a> Prover<'a> {
         Ok((at, base))
     }
 
-    /// The seal at `at`, if the bytes before it are proved to have this hash.
+    /// Reconstructs the seal at `at`. None unless it proves that the bytes before it have the hash `before`.
     fn restore_seal(&mut self, at: u64, before: &Chain) -> Result<Option<Vec<u8>>, DiskError> {
         let first = shelf::build(before, &first_seal(), &[]).bytes.to_vec();
         let mut stored = self.bytes(at, SEAL_BYTES)?.to_vec();
@@ -239,7 +239,7 @@ fn chain_of(before: &Chain, tx: &[u8]) -> Chain {
     chain.finish()
 }
 
-/// Whether `tx` ends in this chain, or in what is left of it.
+/// Whether `tx` ends in this chain, or in a damaged copy of it with enough matching bytes.
 fn resembles(chain: &Chain, tx: &[u8]) -> bool {
     let stored = &tx[tx.len() - Chain::LEN..];
     chain.0.iter().zip(stored).filter(|(made, stored)| made == stored).count() >= EQUAL_BYTES_MIN

@@ -1,4 +1,4 @@
-//! What the bytes of a record say about themselves.
+//! Parses records, and checks them for self-consistency.
 
 use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, refs};
 use packmaster_core::types::Oid;
@@ -15,13 +15,13 @@ const STATE_BYTES_MAX: usize = 1 << 31;
 pub struct Head {
     pub oid: Oid,
     inner_oid: Oid,
-    /// Of the whole record, with its length field.
+    /// The length of the whole record, including its length field.
     pub len: u64,
     data_len: u64,
 }
 
 impl Head {
-    /// Believes any bytes. None if there are too few.
+    /// Decodes a head without any checks. None if there are too few bytes.
     pub fn read(bytes: &[u8]) -> Option<Head> {
         Some(Head {
             len: number(bytes, 0)?.saturating_add(8),
@@ -44,12 +44,12 @@ impl Head {
         self.len <= room && refs.is_some_and(|bytes| bytes.is_multiple_of(8))
     }
 
-    /// A number before zeros looks like the head of a root without data.
+    /// Whether the record has data. Any number followed by zeros looks like the head of a root without data.
     pub fn has_data(&self) -> bool {
         self.data_len > 0
     }
 
-    /// The objects that a damaged head may be of, if a part of it is still right.
+    /// The objects to which a damaged head may belong, if a part of it is still right.
     pub fn guesses(&self, room: u64) -> Vec<Oid> {
         let is_head = self.has_data() && (self.fits(room) || self.oid == self.inner_oid);
         if is_head { vec![self.oid, self.inner_oid] } else { Vec::new() }

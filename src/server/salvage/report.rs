@@ -1,11 +1,11 @@
-//! What a salvage gives up, for people and for scripts.
+//! The report of what a salvage loses, for people and for scripts.
 
 use std::fmt::{self, Write};
 
 use packmaster_core::admin::shell::printable;
 use serde::{Deserialize, Serialize};
 
-/// People are shown this many damaged places, affected objects, and objects that may be affected.
+/// The text shows at most this many damaged places, affected objects, and objects that may be affected.
 const PLACES_SHOWN: usize = 10;
 const AFFECTED_SHOWN: usize = 100;
 const DOUBTED_SHOWN: usize = 20;
@@ -15,19 +15,19 @@ const DOUBTED_SHOWN: usize = 20;
 pub struct Report {
     pub file: String,
     pub bytes: u64,
-    /// 0 if it is not known.
+    /// The generation of the file; 0 if it is not known.
     pub generation: u64,
-    /// The last transaction, also if it is damaged.
+    /// The epoch and seq of the last transaction, even if it is damaged.
     pub epoch: u64,
     pub seq: u64,
-    /// It is a file of stock Durus, without hashes.
+    /// The file is from stock Durus, and has no hashes.
     pub is_plain: bool,
-    /// Its node has put it into `orphans/`.
+    /// The node has moved the file into `orphans/`.
     pub is_aside: bool,
     pub damage: Vec<Damage>,
-    /// What has to be typed; "0" if nothing is lost.
+    /// The value that the administrator must give to accept the loss; "0" if nothing is lost.
     pub accept_loss: String,
-    /// Numbers of objects. `objects` may have only the first of them.
+    /// The numbers of affected and possibly affected objects. `objects` may list only the first of them.
     pub affected: u64,
     pub may_be_affected: u64,
     pub objects: Vec<AffectedObject>,
@@ -41,7 +41,7 @@ pub struct Report {
 pub struct Damage {
     pub from: u64,
     pub to: u64,
-    /// All records in them are sound nevertheless.
+    /// All records in these bytes are sound nevertheless.
     pub is_restored: bool,
 }
 
@@ -52,27 +52,27 @@ pub struct AffectedObject {
     pub class: Option<String>,
     pub fate: ObjectOutcome,
     pub last_sound: Option<Version>,
-    /// Some of the kept objects that refer to it.
+    /// Some of the kept objects that refer to this object.
     pub referrers: Vec<u64>,
-    /// The root reaches it in the new file.
+    /// The root reaches this object in the new file.
     pub is_reachable: bool,
 }
 
-/// What the new file has of an object.
+/// Which version of an object the new file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectOutcome {
-    /// Its last sound version. A later record names it.
+    /// The last sound version, although a later record names the object.
     Older,
-    /// Its last sound version. The damage may hide a later one.
+    /// The last sound version. The damage may hide a later one.
     MayBeOlder,
-    /// It has no sound version. A record that nothing proves, and that shows no sign of damage.
+    /// An unproved record that shows no sign of damage, since there is no sound version.
     Unverified,
-    /// It has no usable version. An object of its class without content.
+    /// An empty object of the same class, since there is no usable version.
     Emptied,
 }
 
-/// A record, and the transaction that has stored it. For one of the base, that is the last transaction before the pack.
+/// A record, and the transaction that stored it. For a base record, that is the last transaction before the pack.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Version {
     pub offset: u64,
@@ -80,12 +80,12 @@ pub struct Version {
     pub time: Option<String>,
 }
 
-/// As text, the figure that an administrator types.
+/// How much a salvage loses. Its text form is the value that an administrator gives to accept the loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// Objects whose newest version is damaged or unproved.
     pub objects: u64,
-    /// The damage may hide versions of others.
+    /// The damage may hide versions of other objects.
     pub may_be_more: bool,
 }
 
@@ -118,7 +118,7 @@ impl Report {
         self.accept_loss != Loss::NONE.to_string()
     }
 
-    /// `subject` names the file.
+    /// The report as text for people. `subject` names the file.
     pub fn text(&self, subject: &str) -> String {
         let mut text = if self.damage.is_empty() {
             format!("{subject} has no damage.")

@@ -18,7 +18,7 @@ const SECTOR: usize = 512;
 /// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was proved is what is copied.
 pub struct Source {
     name: String,
-    /// In ascending order. Each one counts from the end of the one before.
+    /// The pieces in ascending order. Each piece is used from the end of the previous piece on.
     pieces: Vec<Piece>,
     len: u64,
     /// By block: the checksum from the table beside the file, and that of the first read.
@@ -28,18 +28,18 @@ pub struct Source {
     patches: Mutex<Vec<(u64, Vec<u8>)>>,
     /// Only for the file of a node: an incomplete transaction from this offset on was never acknowledged.
     pub(super) synced: Option<u64>,
-    /// The node has put the whole file aside, and gives none of it to other nodes.
+    /// The node has set the whole file aside, and serves none of it to other nodes.
     pub(super) is_aside: bool,
 }
 
-/// A file with the bytes of this range.
+/// A file that holds this range of the source's bytes.
 struct Piece {
     file: Arc<dyn DiskFile>,
     range: Range<u64>,
 }
 
 impl Source {
-    /// Any Durus file. A table of checksums beside it is used.
+    /// Opens any Durus file. If there is a table of checksums beside the file, it is used.
     pub fn file(disk: &dyn Disk, name: &str) -> Result<Source, DiskError> {
         let file = disk.open(name)?;
         let len = file.len()?;
@@ -56,8 +56,8 @@ impl Source {
         })
     }
 
-    /// The data of a node. A start that has found damage may have put the file, or the rest of it, into `orphans/`, with the
-    /// checksums from before.
+    /// Opens the data of a node. A start that has found damage may have moved the file, or its end, into `orphans/`,
+    /// together with the earlier checksums.
     pub fn of_node(disk: &dyn Disk) -> Result<Source, DiskError> {
         let current = disk.read_link(CURRENT)?.unwrap_or_else(|| CURRENT.to_owned());
         let names = disk.list()?;
@@ -82,7 +82,7 @@ impl Source {
             if before.len() > source.saved.len() {
                 source.saved = before;
             }
-            // The start has lowered the note to where it has cut.
+            // The start has lowered the recorded synced length to where it truncated the file.
             synced = synced.max(source.len);
         }
         source.synced = Some(synced);
@@ -94,8 +94,8 @@ impl Source {
         Ok(!disk.exists(name)? || disk.open(name)?.len()? <= BLANK_BYTES)
     }
 
-    /// Continues with the ends that were cut off the file `name`, the newest one first. A node that `is_recovering` may have fetched
-    /// a part of that one again. Older ones that begin earlier are of crashes, and were replaced.
+    /// Appends the tails that were cut off the file `name`, newest first. A node that `is_recovering` may have fetched
+    /// a part of the newest tail again. Older tails that begin earlier are left from crashes, and were replaced.
     fn add_cut_off(
         &mut self,
         disk: &dyn Disk,
@@ -133,7 +133,7 @@ impl Source {
         self.len
     }
 
-    /// Whether packmaster has written this file, as far as its surroundings show.
+    /// Whether packmaster has written this file, as far as the files beside it show.
     pub(super) fn is_of_node(&self) -> bool {
         self.synced.is_some() || !self.saved.is_empty()
     }
@@ -248,7 +248,7 @@ impl Piece {
     }
 }
 
-/// For the name of a file that was put aside whole: when that was, this name, and the name that it had before.
+/// Parses the name of a file that was set aside whole. Returns the time, this name, and the file's former name.
 fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
     let (own, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
     Some((time.parse().ok()?, name, own))

@@ -15,39 +15,39 @@ use super::record::Head;
 use super::report::Damage;
 use super::source::Source;
 
-/// Greater numbers in a chain record that nothing proves count as damaged.
+/// An epoch or seq this large in an unproved chain record counts as damaged.
 const CLAIMED_MAX: u64 = 1 << 40;
 
-/// What a file has. Versions are named by the offsets of their records.
+/// What a pass over a file has found. Versions are identified by the offsets of their records.
 #[derive(Default)]
 pub struct Survey {
     /// The newest sound version of each object.
     pub sound: OidMap,
     /// Objects of which a later record is damaged or unproved.
     pub named: RoaringTreemap,
-    /// The newest of those records that shows no sign of damage.
+    /// For objects in `named`: the newest unproved record that shows no sign of damage.
     pub unproved: OidMap,
-    /// Bytes that end here may hide a newer version of any object; 0 if there are none.
+    /// The end of the last bytes that may hide a newer version of any object; 0 if there are none.
     pub hidden_to: u64,
     /// Some bytes that may have been a record are not proved.
     pub has_doubts: bool,
     pub damage: Vec<Damage>,
     /// The proved transactions, in the order of the file.
     pub stamps: Vec<Stamp>,
-    /// The chain of the last of them.
+    /// The chain of the last proved transaction.
     chain: Chain,
-    /// How far the file went, as far as its chain records say.
+    /// The epoch and seq at the end of the file, according to its chain records.
     pub end: (Epoch, Seq),
-    /// As its last proved seal says; 0 without one.
+    /// The generation in the last proved seal; 0 without one.
     pub generation: Generation,
-    /// It has no trace of a chain.
+    /// The file has no trace of a chain.
     pub is_plain: bool,
 }
 
 /// A proved transaction.
 #[derive(Clone, Copy)]
 pub struct Stamp {
-    /// The offset after it.
+    /// The offset after the transaction.
     pub end: u64,
     pub epoch: Epoch,
     pub seq: Seq,
@@ -94,7 +94,7 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Takes what an ordinary scan proves. Also returns how the file ends, unless it is corrupt.
+    /// Collects what an ordinary scan proves. Also returns how the file ends, unless it is corrupt.
     fn scan(source: &Arc<Source>) -> Result<(Survey, Option<End>), ShelfError> {
         let mut survey = Survey::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
@@ -131,8 +131,8 @@ impl Survey {
         Ok((survey, end))
     }
 
-    /// Whether a proved transaction belongs at its place. A disk may have written it to the wrong one, or it may be the content of an
-    /// object.
+    /// Whether a proved transaction belongs at its offset. A disk may have written it to the wrong place, or it may be
+    /// the content of an object.
     fn follows(&self, next: &ProvedTransaction) -> bool {
         let meta = &next.tx.meta;
         self.stamps.last().is_none_or(|last| {
@@ -143,7 +143,7 @@ impl Survey {
         })
     }
 
-    /// Returns its end.
+    /// Adds a proved transaction, and returns its end offset.
     fn add_proved(&mut self, ProvedTransaction { at, tx, is_restored }: &ProvedTransaction) -> u64 {
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
@@ -173,7 +173,7 @@ impl Survey {
         }
     }
 
-    /// `torn`: where an ordinary scan finds an incomplete transaction.
+    /// Adds the records and the damage of a gap. `torn` is where an ordinary scan finds an incomplete transaction.
     fn add_gap(
         &mut self,
         gap: &Gap,
@@ -248,7 +248,8 @@ impl Survey {
     }
 }
 
-/// Up to where the transactions of stock Durus in a gap are complete. One that looks torn is not if others follow: its length is wrong.
+/// The offset up to which the stock Durus transactions in a gap are complete. A transaction that looks torn but is
+/// followed by others only has a wrong length.
 fn complete_to(gap: &Gap, torn: Option<u64>) -> u64 {
     let is_last = |torn: &u64| {
         !gap.items.iter().any(|item| {
@@ -270,7 +271,7 @@ fn is_culprit(record: &Record, suspect_bytes: u64, source: &Source) -> Result<bo
         || source.has_bad_block(record.range.clone())?)
 }
 
-/// Whether junk is a record with a right head, perhaps before the length of the next transaction.
+/// Whether junk is exactly one record with a valid head, perhaps followed by the length of the next transaction.
 fn is_one_record(range: &std::ops::Range<u64>, prover: &mut Prover<'_>) -> Result<bool, DiskError> {
     let fills = |head: Head| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
     Ok(prover.head(range.start)?.is_some_and(fills))

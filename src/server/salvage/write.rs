@@ -78,8 +78,8 @@ impl Plan {
         Ok(chain)
     }
 
-    /// The new file does not continue the old one as after a pack. So its cut is a seq that the old one never had, and it names no
-    /// chain: whoever has a position in the old file, as a proxy with its cache does, cannot go on from there.
+    /// The seal of the new file, which does not continue the old file as after a pack. So its cut is a seq that the old
+    /// file never had, and it names no chain: nobody can resume from a position in the old file, such as a proxy cache.
     fn seal(&self, generation: Generation) -> TxMeta {
         let (epoch, seq) = self.survey.end;
         let last = self.survey.stamps.last();
@@ -123,7 +123,7 @@ impl Output {
         Ok(())
     }
 
-    /// Of all that is written.
+    /// The hash of all bytes that were written to the file.
     fn hash(&self) -> Result<Chain, DiskError> {
         let (mut reader, mut hash) = (Reader::new(self.file.clone(), self.at), Sha1::new());
         for at in (0..self.at).step_by(PIECE) {

@@ -1,5 +1,5 @@
-//! A small authority for one cluster: a directory with its certificate and key, and one directory for each member and
-//! administrator. Such a directory is complete, and is copied to the host of its owner.
+//! A small certificate authority (CA) for one cluster: a directory with its certificate and key, and one subdirectory
+//! for each member and administrator. Such a subdirectory is self-contained, and is copied to the host of its owner.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -22,10 +22,10 @@ use super::revoke::ISSUED;
 use super::{Files, Identity, Role, SecurityError};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
-/// An authority lives about as long as its cluster.
+/// The validity of a CA, which lives about as long as its cluster.
 pub(super) const AUTHORITY_DAYS: u32 = 3650;
 
-/// An authority that was read from its directory.
+/// A CA that was read from its directory.
 pub struct Authority {
     pub(super) directory: PathBuf,
     cluster: String,
@@ -36,18 +36,18 @@ pub struct Authority {
 /// A new certificate.
 pub struct NewCertificate {
     pub identity: Identity,
-    /// Contains the three files.
+    /// The directory with ca.pem, cert.pem and key.pem.
     pub directory: PathBuf,
 }
 
 impl Authority {
-    /// Makes a new authority. Never replaces one, since its certificates would become worthless.
+    /// Creates a CA. Never replaces an existing one, since its certificates would become worthless.
     pub fn create(directory: &Path, cluster: &str) -> Result<(), SecurityError> {
         Authority::create_after(directory, cluster, 0)
     }
 
-    /// The same, but its validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes tell
-    /// the newer of two authorities by that.
+    /// Like `create`, but the validity begins after `earlier_s` (seconds since 1970), whatever the clock says. Nodes
+    /// recognize the newer of two CAs by that time.
     pub(crate) fn create_after(
         directory: &Path,
         cluster: &str,
@@ -55,7 +55,7 @@ impl Authority {
     ) -> Result<(), SecurityError> {
         check_name("a cluster", cluster)?;
         let key = new_key()?;
-        // Authorities with the same name are confused when certificates are checked.
+        // The name gets a random part, since CAs with the same name are confused when certificates are checked.
         let mut number = [0; 4];
         getrandom::fill(&mut number).map_err(|_| rcgen::Error::RingUnspecified)?;
         let name = format!("{cluster} authority {:08x}", u32::from_be_bytes(number));
@@ -104,7 +104,7 @@ impl Authority {
         &self.cluster
     }
 
-    /// Makes a certificate, or a new one with a new key if there is one already.
+    /// Issues a certificate with a new key, replacing any existing certificate of this owner.
     pub fn certify(
         &self,
         role: Role,
@@ -114,7 +114,7 @@ impl Authority {
         self.certify_at(role, name, &[], validity)
     }
 
-    /// The same with host names or addresses, which browsers and Python compare with the one that they have connected to.
+    /// Like `certify`, with host names or addresses, which browsers and Python compare with the one they connected to.
     pub fn certify_at(
         &self,
         role: Role,
@@ -132,7 +132,7 @@ impl Authority {
         Ok(NewCertificate { identity, directory })
     }
 
-    /// Returns the certificate as PEM. The owner's directory gets all files but that and the key.
+    /// Signs a certificate, and returns it as PEM. Writes the owner's directory, except for certificate and key.
     pub(super) fn sign(
         &self,
         identity: &Identity,
@@ -159,7 +159,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(key, &self.issuer)?;
 
-        // First, so that every certificate that exists can be revoked.
+        // The certificate is recorded first, so that every certificate that exists can be revoked.
         let (issued, pem) = (self.directory.join(ISSUED), certificate.pem());
         write(OpenOptions::new().append(true).create(true).mode(0o644), &issued, &pem)?;
         let files = certificate_of(&self.directory, role, name);
@@ -173,7 +173,7 @@ impl Authority {
     }
 }
 
-/// The files that an authority in `directory` makes for this member or administrator.
+/// The files that a CA in `directory` creates for this member or administrator.
 pub fn certificate_of(directory: &Path, role: Role, name: &str) -> Files {
     Files::of_directory(&directory.join(directory_name(role, name)))
 }
@@ -243,7 +243,7 @@ pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Security
 fn sync_parent(path: &Path) -> std::io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
-        // Some shares cannot do this.
+        // Some network file systems cannot sync a directory.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
             Ok(())
         }

@@ -1,4 +1,4 @@
-//! `packmaster cert`: makes and shows certificates.
+//! `packmaster cert`: issues and shows certificates.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -124,7 +124,7 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
-/// The option for another directory than the default one.
+/// The `--dir` option for a suggested command; empty for the default directory.
 fn option(dir: &Path) -> String {
     if dir == Path::new("certs") {
         String::new()
@@ -193,14 +193,15 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
             authority.cluster()
         )));
     }
-    // Certificates begin a day before they are made.
+    // The validity of a certificate begins a day before it is issued.
     let old = u32::try_from(owner.valid_s / 86_400 - 1).unwrap_or(1).clamp(1, 3650);
     let days = days.unwrap_or(old);
     let made = authority.certify_at(identity.role, &identity.name, &owner.hosts, DAY * days)?;
     Ok(told(&made, days, false))
 }
 
-/// The nodes fetch the list by themselves, and the certificate may be one that another node has issued.
+/// Revokes in a CA directory that a node manages. The nodes fetch the list by themselves, and the certificate may
+/// have been issued by another node.
 fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
     let (authority, serials) = (Authority::open(dir)?, serials_of(dir, of));
     match Owner::find(dir, of).and_then(|owner| authority.revoke(&owner)) {

@@ -1,5 +1,5 @@
-//! TLS of the port of entry (`proto/entry.proto`): the caller need not have a certificate, and may know of the authority
-//! only its fingerprint.
+//! TLS for enrolment connections, the port of entry (`proto/entry.proto`): the caller need not have a certificate, and
+//! may know only the fingerprint of the CA.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ pub use super::guard::any_name;
 use super::verify::{self, NodesOf, TrustStore, provider, wrong_name};
 use super::{Identity, Keys};
 
-/// Its name in the handshake.
+/// The ALPN protocol name of the port of entry.
 pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
 
 pub fn sha256(bytes: &[u8]) -> Vec<u8> {
     digest(&SHA256, bytes).as_ref().to_vec()
 }
 
-/// The node shows the `authorities` as well, so that the caller can find the one with its fingerprint.
+/// The server configuration. It also sends the `authorities`, so that the caller can find the CA by its fingerprint.
 pub(super) fn server(
     trust: &TrustStore,
     chain: &[CertificateDer<'static>],
@@ -37,20 +37,20 @@ pub(super) fn server(
     Ok(Arc::new(config))
 }
 
-/// For a caller with a certificate.
+/// The client configuration for a caller with a certificate.
 pub fn certified(keys: &Keys) -> Arc<ClientConfig> {
     let mut config = ClientConfig::clone(&keys.client);
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
     Arc::new(config)
 }
 
-/// For a node whose certificate the others refuse. It shows none, and still checks theirs.
+/// The client configuration for a node whose certificate the others refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous(keys: &Keys) -> Result<Arc<ClientConfig>, Error> {
     let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
     without_certificate(Arc::new(NodesOf { cluster, trust }))
 }
 
-/// For a caller with an invitation. It accepts only that `node`, certified by the authority with this fingerprint.
+/// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
 pub fn invited(authority: &[u8], cluster: &str, node: &str) -> Result<Arc<ClientConfig>, Error> {
     let pinned = PinnedVerifier {
         authority: authority.to_vec(),
@@ -76,7 +76,7 @@ fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
 struct PinnedVerifier {
     authority: Vec<u8>,
     cluster: String,
-    /// The caller has no revocation list, so it would believe a removed member.
+    /// The only accepted node. The caller has no revocation list, so it would otherwise trust a removed member.
     node: String,
 }
 

@@ -24,7 +24,7 @@ use crate::system::wall_us;
 /// Where the files are.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// The certificates of all authorities that are trusted.
+    /// The certificates of all trusted CAs.
     pub ca: PathBuf,
     /// The owner's certificate, followed by intermediate ones if there are any.
     pub cert: PathBuf,
@@ -35,22 +35,22 @@ pub struct Files {
 #[derive(Clone, Debug)]
 pub struct Keys {
     pub identity: Identity,
-    /// The earliest end in its chain, in seconds since 1970.
+    /// The earliest expiry in the certificate's chain, in seconds since 1970.
     pub expires: i64,
-    /// The authority that ends then; None if it is the certificate itself.
+    /// The CA that expires at that time; None if it is the certificate itself.
     pub limited_by: Option<String>,
-    /// In hexadecimal.
+    /// The certificate's serial number, in hexadecimal.
     pub serial: String,
     /// A sentence for each revocation list that has no effect.
     pub unused_lists: Vec<String>,
-    /// Its authority has revoked the certificate while it was in use.
+    /// The CA has revoked the certificate while it was in use.
     pub is_revoked: bool,
     pub trust: TrustStore,
     certificate: CertificateDer<'static>,
     pub client: Arc<ClientConfig>,
-    /// Only for nodes.
+    /// The server configuration, which only nodes have.
     pub server: Option<Arc<ServerConfig>>,
-    /// The same for the port of entry.
+    /// The server configuration for the port of entry, which only nodes have.
     pub(super) entry: Option<Arc<ServerConfig>>,
 }
 
@@ -61,18 +61,18 @@ impl Files {
         Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
     }
 
-    /// The revocation lists of the trusted authorities, beside their certificates. Most clusters have none.
+    /// The revocation lists of the trusted CAs, beside their certificates. Most clusters have none.
     pub fn lists(&self) -> PathBuf {
         self.ca.with_file_name(LISTS)
     }
 
-    /// Reads and checks the files. Other sides would refuse whatever this refuses.
+    /// Reads and checks the files. Peers would refuse whatever this refuses.
     pub fn load(&self) -> Result<Keys, SecurityError> {
         self.load_after(None)
     }
 
-    /// The same while `present` is in use. If its certificate has expired or was revoked and there is no other one yet,
-    /// the other files count nevertheless, since they say whom to trust.
+    /// Like `load`, while `present` is in use. If that certificate has expired or was revoked and has no replacement
+    /// yet, the files are loaded nevertheless, since they determine whom to trust.
     pub fn load_after(&self, present: Option<&Keys>) -> Result<Keys, SecurityError> {
         let chain = pem::chain(&self.cert)?;
         let key = private_key(&self.key)?;
@@ -155,7 +155,7 @@ impl Keys {
         CertificateFields::of(&self.certificate).is_ok_and(|issued| issued.renews_itself)
     }
 
-    /// A sentence that says how its owner gets a new certificate.
+    /// A sentence that says how the owner gets a new certificate.
     pub(crate) fn replacement(&self) -> String {
         replacement(&self.identity, self.renews_itself())
     }
@@ -194,8 +194,8 @@ pub fn days_until(expires: i64) -> i64 {
     days_left(expires, (wall_us() / 1_000_000) as i64)
 }
 
-/// The authorities in this file, with the revocation lists beside it, and a sentence for each list that is not used. `chain` is
-/// that of this side.
+/// Loads the CAs in this file, with the revocation lists beside it. Also returns a sentence for each list that is not
+/// used. `chain` is this side's own certificate chain.
 pub fn trust(
     ca: &Path,
     chain: &[CertificateDer<'static>],
@@ -222,19 +222,19 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, SecurityError>
     keys?.into_iter().next().ok_or_else(|| no_key(path))
 }
 
-/// In place of a parser's error, which may quote the file.
+/// The error for an invalid key file. It replaces the parser's error, which may quote the file.
 pub fn no_key(path: &Path) -> SecurityError {
     let why = "there is no valid private key in it: it must be in PEM format, without a password";
     SecurityError::invalid(path, why)
 }
 
-/// Called before a key is in memory. It also keeps debuggers of the same user out of this process.
+/// Disables core dumps, and keeps debuggers of the same user out of this process. Called before a key is in memory.
 pub fn forbid_core_dumps() {
-    // Fails only in a sandbox without prctl, which is no reason not to work.
+    // Fails only in a sandbox without prctl, which is no reason to stop.
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
-/// As with PostgreSQL: a key is readable for its owner only, or if that is root, for a group as well.
+/// As in PostgreSQL, refuses a key that anyone but its owner can read. If root owns it, a group may read it as well.
 pub fn refuse_exposed(key: &Path) -> Result<(), SecurityError> {
     let read = fs::metadata(key)
         .map_err(|error| SecurityError::Read { path: key.to_owned(), why: error.to_string() })?;

@@ -1,4 +1,4 @@
-//! The peer port of a node: who is at the other end of a connection.
+//! TLS on the peer port of a node, which establishes who is at the other end of a connection.
 
 use std::io;
 use std::pin::Pin;
@@ -17,13 +17,13 @@ use super::{Identity, KeysInUse, Records, SecurityError, entry, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
-/// Tells the other side that this is not TLS.
+/// The reply to a TLS client that signals that this side does not use TLS.
 const NOT_TLS: [u8; 8] = [0; 8];
 
 /// How a node protects its connections.
 #[derive(Clone, Default)]
 pub enum Guard {
-    /// Not at all.
+    /// Without TLS.
     #[default]
     Plain,
     Tls {
@@ -75,7 +75,7 @@ impl Guard {
         matches!(self, Guard::Tls { .. })
     }
 
-    /// The caller limits the time.
+    /// Accepts a connection, with the TLS handshake if the other side starts one. The caller limits the time.
     pub async fn accept(&self, mut stream: TcpStream) -> Result<Socket, HandshakeError> {
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_BEGINS_WITH;
@@ -131,13 +131,13 @@ impl Guard {
 pub struct PeerCertificate(pub(super) Vec<CertificateDer<'static>>);
 
 impl PeerCertificate {
-    /// That of the other side itself.
+    /// The other side's own certificate, without the intermediate ones.
     pub(crate) fn own(&self) -> Option<&CertificateDer<'static>> {
         self.0.first()
     }
 }
 
-/// rustls asks for a name, but `verify` does not use it.
+/// A placeholder server name: rustls requires one, but `verify` does not use it.
 pub fn any_name() -> ServerName<'static> {
     ServerName::try_from("node").expect("it is a valid name")
 }
@@ -155,7 +155,7 @@ impl Socket {
         PeerCertificate(connection.peer_certificates().unwrap_or_default().to_vec())
     }
 
-    /// Whether it is for the port of entry, where the other side may have shown no certificate.
+    /// Whether the connection is for the port of entry, where the other side may have shown no certificate.
     pub(crate) fn is_entry(&self) -> bool {
         matches!(self, Socket::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
     }
@@ -169,14 +169,14 @@ impl Socket {
         Identity::of(shown).map(Some)
     }
 
-    /// For a side that reads. Data that has already been decrypted is appended to `begun`.
+    /// Splits into the TCP stream and TLS state for reading. Data that is already decrypted is appended to `begun`.
     pub fn into_reader(self, begun: &mut BytesMut) -> io::Result<(TcpStream, Option<Records>)> {
         let (stream, mut records) = self.into_writer();
-        records.as_mut().map_or(Ok(()), |it| it.take(begun))?;
+        records.as_mut().map_or(Ok(()), |tls| tls.take(begun))?;
         Ok((stream, records))
     }
 
-    /// For a side that only writes from now on.
+    /// Splits into the TCP stream and TLS state, for a side that only writes from now on.
     pub fn into_writer(self) -> (TcpStream, Option<Records>) {
         match self {
             Socket::Plain(stream) => (stream, None),

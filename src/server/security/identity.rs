@@ -48,7 +48,7 @@ impl Role {
         matches!(self, Role::Viewer | Role::Operator | Role::Admin)
     }
 
-    /// Members, clients and administrators may have the same name, and are different owners then.
+    /// The namespace of the role. A member, a client and an administrator with the same name are different owners.
     pub(super) fn kind(self) -> &'static str {
         if self.is_administrator() { "admin" } else { self.name() }
     }
@@ -103,7 +103,7 @@ fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.chars().all(fits)
 }
 
-/// `what` is named in the error.
+/// Checks that a name can be used in a certificate. `what` is named in the error.
 pub fn check_name(what: &str, name: &str) -> Result<(), SecurityError> {
     if is_name(name) {
         Ok(())
@@ -114,7 +114,7 @@ pub fn check_name(what: &str, name: &str) -> Result<(), SecurityError> {
     }
 }
 
-/// The cluster of an authority: its certificate names `spiffe://CLUSTER`.
+/// The cluster of a CA, whose certificate names `spiffe://CLUSTER`.
 pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String, SecurityError> {
     let uri = spiffe_uri(&parse(certificate)?)?;
     let cluster = uri.strip_prefix(SCHEME).filter(|cluster| !cluster.contains('/'));
@@ -123,7 +123,7 @@ pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String, 
     })
 }
 
-/// The name of an authority's certificate.
+/// The URI in a CA's certificate.
 pub fn authority_uri(cluster: &str) -> String {
     format!("{SCHEME}{cluster}")
 }

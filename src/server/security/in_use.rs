@@ -2,8 +2,8 @@
 //! new files, and open connections are checked again.
 //!
 //! A connection ends when its certificate would no longer be accepted. There is one exception: the expiry of a member's
-//! certificate does not end its connections. Otherwise a cluster whose certificates were all made on one day would stop
-//! at once.
+//! certificate does not end its connections. Otherwise a cluster whose certificates were all issued on one day would
+//! stop at once.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -23,7 +23,7 @@ use super::{Files, Keys, SecurityError, words};
 /// minute that deploy/guides/security.md promises.
 pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// For the handshakes of a node. Reading new files never changes whose certificate it is.
+/// The current keys for a node's handshakes. A reload never changes whose certificate it is.
 #[derive(Debug)]
 pub struct KeysInUse {
     files: Files,
@@ -32,7 +32,7 @@ pub struct KeysInUse {
     pub(super) has_entry: AtomicBool,
 }
 
-/// What the file system says about the files of a certificate. It differs after each change.
+/// The file system metadata of a certificate's files. It differs after each change.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Stamp(Vec<Option<(u64, u64, i64, i64)>>);
 
@@ -44,8 +44,8 @@ impl Stamp {
     pub(super) fn of_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Stamp {
         // The time of the last change of the inode also shows new permissions.
         let of = |path: &PathBuf| {
-            let it = fs::metadata(path).ok()?;
-            Some((it.ino(), it.len(), it.ctime(), it.ctime_nsec()))
+            let metadata = fs::metadata(path).ok()?;
+            Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
         };
         Stamp(paths.into_iter().map(of).collect())
     }
@@ -92,13 +92,13 @@ impl KeysInUse {
         loop {
             sleep(CHECK_EVERY).await;
             let keys = self.get();
-            // Only the time ends an administrator's connection while the files are the same.
+            // While the files are unchanged, only expiry can end a connection, and members are exempt from that.
             if is_member && checked_by.as_ref().is_some_and(|by| Arc::ptr_eq(by, &keys)) {
                 continue;
             }
             if let Err(error) = check(&keys, shown, is_member, UnixTime::now()) {
-                let whose = shown.first().and_then(|it| Identity::of(it).ok());
-                let whose = whose.map(|it| format!("{it}: ")).unwrap_or_default();
+                let whose = shown.first().and_then(|certificate| Identity::of(certificate).ok());
+                let whose = whose.map(|identity| format!("{identity}: ")).unwrap_or_default();
                 return whose + &words::of_tls(&error);
             }
             checked_by = Some(keys);
@@ -112,7 +112,8 @@ fn check(
     is_member: bool,
     now: UnixTime,
 ) -> Result<(), Error> {
-    let ends = shown.iter().filter_map(|it| u64::try_from(expires(it).ok()?).ok()).min();
+    let ends =
+        shown.iter().filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok()).min();
     let as_of = match ends {
         Some(end) if is_member && end < now.as_secs() => {
             UnixTime::since_unix_epoch(Duration::from_secs(end))

@@ -1,6 +1,6 @@
-//! Certificates for keys that their owners have made, and the PEM texts that travel with them.
+//! Certificates for keys that their owners have generated, and the PEM texts that are sent with them.
 //!
-//! A renewed certificate has the same key. Its serial number is derived from that, so a revocation covers all renewals.
+//! A renewal keeps the key. The serial number is derived from the key, so a revocation covers all renewals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,14 +22,14 @@ use super::{Files, Identity, Keys, Role, SecurityError, pem, words};
 
 /// How long a certificate lasts.
 const VALID_DAYS: u32 = 365;
-/// It is renewed when fewer days are left, so its host may be off for this long.
+/// A certificate is renewed when fewer days than this are left, so its host may be off for this long.
 const RENEW_DAYS: i64 = 180;
 /// A certificate is valid from this time (2020, in seconds since 1970), so a clock that is ahead cannot spoil it.
 const VALID_FROM_S: u64 = 1_577_836_800;
-/// Marks the certificates of invitations. One that was made by hand with a short life must not prolong itself.
+/// Marks certificates that come from invitations. A short-lived certificate issued by hand must not renew itself.
 const RENEWS_ITSELF: &str = "renews itself";
 
-/// What a certificate says.
+/// The parsed fields of a certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct CertificateFields {
     pub identity: Identity,
@@ -97,10 +97,10 @@ impl CertificateFields {
     }
 }
 
-/// The certificate of an authority.
+/// The certificate of a CA.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Root {
-    /// In seconds since 1970.
+    /// The beginning of its validity, in seconds since 1970.
     pub since: i64,
     pub fingerprint: Vec<u8>,
     subject: Vec<u8>,
@@ -110,9 +110,9 @@ pub(crate) struct Root {
 /// The contents of `ca.pem` and `crl.pem`.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Bundle {
-    /// At least one; the newest first.
+    /// The trusted CAs, newest first. There is at least one.
     roots: Vec<Root>,
-    /// One for each of them that has revoked something.
+    /// One revocation list for each CA that has revoked something.
     lists: Vec<List>,
 }
 
@@ -164,7 +164,7 @@ impl Bundle {
         if bundle.roots.is_empty() { Err(not_pem()) } else { Ok(bundle.tidied()) }
     }
 
-    /// Lists only grow, so the longest one of an authority is its newest.
+    /// Sorts the CAs, and keeps only the newest list of each. Lists only grow, so the newest list is the longest.
     fn tidied(mut self) -> Bundle {
         self.roots.sort_by(|one, other| {
             (other.since, &other.fingerprint).cmp(&(one.since, &one.fingerprint))
@@ -205,8 +205,8 @@ impl Bundle {
         self.tidied()
     }
 
-    /// What its owner has after it was `told` this by a holder of the key, which may itself be behind: a newer authority is
-    /// taken up, but none that was dropped, and no revocation is forgotten.
+    /// This bundle, updated with the bundle `told` by a holder of the CA key, which may itself be out of date: a newer
+    /// CA is adopted, but a dropped CA never returns, and no revocation is forgotten.
     pub fn updated(mut self, told: Bundle) -> Bundle {
         if told.newest().since > self.newest().since {
             self.roots = told.roots;
@@ -224,7 +224,7 @@ impl Bundle {
         self.lists.iter().any(|list| list.issuer == issued.issuer && has(list))
     }
 
-    /// The serial numbers, in hexadecimal, that the newest authority has revoked according to these lists.
+    /// The serial numbers, in hexadecimal, that the newest CA has revoked according to these lists.
     pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>, SecurityError> {
         let theirs = Bundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
         Ok(theirs
@@ -270,7 +270,7 @@ impl Authority {
         self.issue_until(role, name, public_key, hosts, 0)
     }
 
-    /// The certificate lasts at least until `expires_s`, in seconds since 1970.
+    /// Issues a certificate that is valid at least until `expires_s`, in seconds since 1970.
     fn issue_until(
         &self,
         role: Role,
@@ -292,13 +292,13 @@ impl Authority {
         Ok(certificate)
     }
 
-    /// The new certificate never ends before the old one, so a clock that is behind cannot spoil it.
+    /// Renews a certificate. The new one never expires before the old one, so a clock that is behind cannot spoil it.
     pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let Identity { role, name, .. } = &old.identity;
         self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
     }
 
-    /// The same, but an earlier renewal is returned while it is good. So callers cannot make `issued.pem` grow.
+    /// Like `renew`, but returns an earlier renewal until that is due itself. So callers cannot make `issued.pem` grow.
     pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {
@@ -334,7 +334,7 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Fills a new directory with the newest authority of `trusted` and its key.
+    /// Fills a new directory with the newest CA of `trusted` and its key.
     pub(crate) fn restore(
         directory: &Path,
         trusted: Bundle,
@@ -362,7 +362,7 @@ impl Authority {
     }
 }
 
-/// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Makes both if they are missing.
+/// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Creates directory and key if missing.
 pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>, SecurityError> {
     let path = Files::of_directory(directory).key;
     if !path.exists() {

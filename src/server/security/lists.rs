@@ -1,4 +1,4 @@
-//! Chooses the revocation lists that count. rustls takes the first list of an authority, so it gets only the newest one.
+//! Chooses the revocation lists to use. rustls uses the first list of each CA, so it is given only the newest one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 use super::identity::parse;
 use super::{Files, SecurityError, pem};
 
-/// The name of the file with revocation lists, in the directory of the authorities' certificates.
+/// The name of the file with revocation lists, in the directory of the CA certificates.
 pub const LISTS: &str = "crl.pem";
 
 type List = CertificateRevocationListDer<'static>;
@@ -22,7 +22,7 @@ pub struct Lists {
     pub unused: Vec<String>,
 }
 
-/// Empty if the file does not exist.
+/// All revocation lists in the file. Empty if the file does not exist.
 pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
     if path.try_exists().is_ok_and(|exists| !exists) {
         return Ok(Vec::new());
@@ -33,7 +33,7 @@ pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
     })
 }
 
-/// The newest list of each authority. `authorities` are those that this side knows.
+/// The newest list of each CA. `authorities` are the CAs that this side knows.
 pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, SecurityError> {
     let (mut by_scope, mut unused, file) =
         (BTreeMap::<_, Vec<_>>::new(), Vec::new(), path.display());
@@ -58,7 +58,7 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, 
                 .map(|found| found.value.to_vec())
         };
         let scope = (issuer.as_raw().to_vec(), extension(OID_X509_EXT_ISSUER_DISTRIBUTION_POINT));
-        // Two lists of one second may have the same number.
+        // Two lists issued in the same second may have the same number.
         let age = (
             made.timestamp(),
             parsed.crl_number().cloned(),

@@ -1,12 +1,12 @@
-//! Who may speak on the peer port: TLS 1.3 with certificates on both sides.
+//! Who may connect to the peer port: TLS 1.3 with certificates on both sides.
 //!
-//! A certificate names a cluster, a role and a member or person (`identity`). One authority has signed all certificates
+//! A certificate names a cluster, a role and a member or person (`identity`). One CA has signed all certificates
 //! of a cluster, and everybody has the PEM files of [`Files`]. `guard` does the handshakes of a node, `records` then
 //! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
 //! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
-//! `authority` makes and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is
-//! TLS for Durus listeners and the HTTP port. `entry` is TLS for those who were invited, and `issuing` certifies keys that
-//! they have made themselves.
+//! `authority` issues and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is TLS for
+//! Durus listeners and the HTTP port. `entry` is TLS for invited callers, and `issuing` certifies the keys that they
+//! have generated themselves.
 //!
 //! Nothing here decides who is a member: the caller compares the names. No certificate is accepted for a name that it
 //! does not have, and nothing falls back to plain TCP unless the configuration says so.

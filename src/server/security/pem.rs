@@ -1,4 +1,4 @@
-//! Reads PEM files as people have them: with a byte order mark, joined without a newline, or in any order.
+//! Reads PEM files leniently: they may have a byte order mark, or blocks joined without a newline or in any order.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -43,13 +43,13 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// At least one.
+/// All certificates in the file. Fails if there is none.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
     let all = Some(blocks(path)?).filter(|all| !all.is_empty());
     all.ok_or_else(|| SecurityError::invalid(path, "there is no certificate in it"))
 }
 
-/// The certificate of an owner, followed by those of its authorities.
+/// The owner's certificate, followed by those of its CAs.
 pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
     let mut all = certificates(path)?;
     let is_owners = |certificate| parse(certificate).is_ok_and(|parsed| !parsed.is_ca());
@@ -58,17 +58,17 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError>
     Ok(all)
 }
 
-/// When a chain stops working.
+/// When a certificate chain expires.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expiry {
     /// In seconds since 1970.
     pub at: i64,
-    /// The authority that ends then; None if it is the owner's certificate.
+    /// The CA that expires at that time; None if it is the owner's certificate.
     pub authority: Option<String>,
 }
 
-/// The earliest end on the way from the first certificate of `chain` to its root. Of an authority with several certificates, the
-/// one counts that lasts longest.
+/// The earliest expiry on the path from the first certificate of `chain` to its root. For a CA with several
+/// certificates, the one that expires last is used.
 pub fn expiry(
     chain: &[CertificateDer<'_>],
     roots: &[CertificateDer<'_>],

@@ -10,7 +10,7 @@ use packmaster_proto::admin::{AdminRequest, PlanRestore};
 
 use super::{Identity, Role};
 
-/// How much of a name that nothing proves is kept, in characters.
+/// Greatest number of characters that are kept of a claimed, unverified name.
 const CLAIM_MAX: usize = 64;
 
 fn needed(verb: &Verb) -> (Role, &'static str) {
@@ -20,7 +20,7 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
         Verb::History(_) => (Role::Viewer, "history"),
         Verb::ConfigShow(_) => (Role::Viewer, "config show"),
         Verb::Generations(_) => (Role::Viewer, "generations"),
-        Verb::Promote(it) if it.accept_loss => (Role::Admin, "promote --accept-loss"),
+        Verb::Promote(promote) if promote.accept_loss => (Role::Admin, "promote --accept-loss"),
         Verb::Promote(_) => (Role::Operator, "promote"),
         Verb::SchedulePromote(_) => (Role::Operator, "promote"),
         Verb::Drain(_) => (Role::Operator, "drain"),
@@ -56,10 +56,10 @@ fn needed(verb: &Verb) -> (Role, &'static str) {
     }
 }
 
-/// What shows who an administrator is.
+/// Who an administrator is, and how that was established.
 pub enum Principal {
     Certificate(Identity, IpAddr),
-    /// The kernel names the user of this host, who has this uid.
+    /// A user of this host with this uid, as reported by the kernel.
     User(Identity, u32),
     /// Nothing but the address, on a peer port without TLS. Everything is allowed.
     Address(IpAddr),
@@ -83,7 +83,7 @@ impl Principal {
         self.refuse_in(request, false)
     }
 
-    /// The same for a cluster that gives out its certificates by invitations, or does not.
+    /// Like `refuse`. `invites` says whether the cluster issues certificates by invitation, which changes the advice.
     pub(crate) fn refuse_in(&self, request: &AdminRequest, invites: bool) -> Option<String> {
         let (role, what) = needed(request.verb.as_ref()?);
         let (Principal::Certificate(identity, _) | Principal::User(identity, _)) = self else {

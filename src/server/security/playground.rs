@@ -1,5 +1,5 @@
-//! Where a playground with TLS leaves an administrator's certificate, so that `ctl` finds it as it finds the addresses:
-//! in a directory that belongs to the same user, as a link with the address of each node.
+//! Publishes the administrator's certificate of a playground with TLS, so that `ctl` finds it without options. A
+//! directory that belongs to the same user has a link to it for each node, named after the node's address.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::getuid;
 
-/// Others can create a directory of this name first, so its owner is checked.
+/// The directory of the links. Another user can create a directory of this name first, so its owner is checked.
 fn place() -> PathBuf {
     std::env::temp_dir().join(format!("packmaster-{}", getuid().as_raw()))
 }
 
 fn is_ours(place: &Path) -> bool {
-    fs::symlink_metadata(place)
-        .is_ok_and(|it| it.is_dir() && it.uid() == getuid().as_raw() && it.mode() & 0o022 == 0)
+    fs::symlink_metadata(place).is_ok_and(|metadata| {
+        metadata.is_dir() && metadata.uid() == getuid().as_raw() && metadata.mode() & 0o022 == 0
+    })
 }
 
 /// The directory with the certificate for the node at this address, if a playground with TLS runs there.
@@ -57,7 +58,7 @@ impl Published {
 impl Drop for Published {
     fn drop(&mut self) {
         self.0.iter().for_each(|link| _ = fs::remove_file(link));
-        // Fails while another playground uses it.
+        // Fails while another playground uses the directory.
         let _ = fs::remove_dir(place());
     }
 }

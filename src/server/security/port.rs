@@ -1,8 +1,8 @@
 //! TLS for a Durus listener or the HTTP port.
 //!
-//! The callers are Python and browsers, which compare host names. So the port's own certificate may be any, of any
-//! authority. A caller's certificate must name this cluster and a role that fits the port: sharing an authority gives
-//! no viewer the data, and no application the status.
+//! The callers are Python and browsers, which compare host names. So the port may use any certificate, from any CA. A
+//! caller's certificate must name this cluster and a role that fits the port: even with a shared CA, a viewer cannot
+//! read the data, and an application cannot read the status.
 
 use std::path::PathBuf;
 use std::sync::{Arc, RwLock};
@@ -28,17 +28,17 @@ use super::{HandshakeError, Identity, PeerCertificate, Role, SecurityError, Sock
 pub struct PortFiles {
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// The authorities of callers. None: callers are not asked for a certificate.
+    /// The CAs of callers' certificates. If None, callers are not asked for a certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
 }
 
-/// Whose certificates a port with authorities accepts.
+/// Whose certificates a port with CAs accepts.
 #[derive(Clone, Copy, Debug)]
 pub enum Callers {
-    /// Those of Durus clients. Everybody must show one.
+    /// Certificates of Durus clients. Every caller must show one.
     Clients,
-    /// Those of administrators. Callers without a certificate are accepted as well.
+    /// Certificates of administrators. Callers without a certificate are accepted as well.
     Administrators,
 }
 
@@ -46,14 +46,14 @@ pub struct PortTls {
     files: PortFiles,
     callers: Callers,
     cluster: String,
-    /// Replaced while connections use it.
+    /// The current configuration. A reload replaces it while connections are open.
     loaded: RwLock<Arc<LoadedConfig>>,
 }
 
 struct LoadedConfig {
     server: Arc<ServerConfig>,
     trust: Option<TrustStore>,
-    /// In seconds since 1970.
+    /// When the port's certificate chain expires, in seconds since 1970.
     expires: i64,
     unused_lists: Vec<String>,
     stamp: Stamp,
@@ -66,7 +66,7 @@ impl PortFiles {
     }
 
     fn load(&self, callers: Callers) -> Result<Arc<LoadedConfig>, SecurityError> {
-        // First, so that a change while they are read is noticed later.
+        // The stamp is taken first, so that a change while the files are read is noticed later.
         let stamp = self.stamp();
         let chain = pem::chain(&self.cert)?;
         let roots = self.ca.as_deref().map(pem::certificates).transpose()?;
@@ -126,7 +126,7 @@ impl PortTls {
         Ok(())
     }
 
-    /// Also returns whom the caller's certificate names, if it has shown one. The caller limits the time.
+    /// Performs the handshake, without a time limit. Also returns the identity in the caller's certificate, if any.
     pub async fn accept(
         &self,
         stream: TcpStream,
@@ -135,31 +135,35 @@ impl PortTls {
         let socket = Socket::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
         let shown = socket.peer_certificate().0.first().map(Identity::of).transpose();
         let shown = shown.map_err(|why| HandshakeError::Refused(why.to_string()))?;
-        let Some(it) = shown else { return Ok((socket, None)) };
+        let Some(identity) = shown else { return Ok((socket, None)) };
         let (fits, wanted, verb) = match self.callers {
-            Callers::Clients => (it.role == Role::Client, "a client", "client NAME"),
+            Callers::Clients => (identity.role == Role::Client, "a client", "client NAME"),
             Callers::Administrators => {
-                (it.role.is_administrator(), "an administrator", "admin NAME --role viewer")
+                (identity.role.is_administrator(), "an administrator", "admin NAME --role viewer")
             }
         };
-        if fits && it.cluster == self.cluster {
-            return Ok((socket, Some(it)));
+        if fits && identity.cluster == self.cluster {
+            return Ok((socket, Some(identity)));
         }
         Err(HandshakeError::Refused(format!(
-            "its certificate is that of {it}, not of {wanted} of cluster {}. To make one: packmaster cert {verb}",
+            "its certificate is that of {identity}, not of {wanted} of cluster {}. To make one: packmaster cert {verb}",
             self.cluster
         )))
     }
 
     /// Returns the reason when the certificate of an open connection would no longer be accepted.
     pub async fn until_refused(&self, shown: PeerCertificate) -> String {
-        let ends = shown.0.iter().filter_map(|it| u64::try_from(expires(it).ok()?).ok()).min();
+        let ends = shown
+            .0
+            .iter()
+            .filter_map(|certificate| u64::try_from(expires(certificate).ok()?).ok())
+            .min();
         let Some(ends) = ends else { return std::future::pending().await };
         let mut checked_by = None;
         loop {
             sleep(CHECK_EVERY).await;
             let (loaded, now) = (self.loaded(), UnixTime::now());
-            // There may be thousands of connections, so signatures are verified only if the result can be another one.
+            // There may be thousands of connections, so signatures are verified only if the result may have changed.
             let is_same = checked_by.is_some_and(|by| Arc::ptr_eq(&by, &loaded));
             if (!is_same || ends < now.as_secs())
                 && let Some(trust) = &loaded.trust

@@ -1,7 +1,7 @@
 //! TLS after the handshake. There is no socket in here, so that the core's thread can read and write its sockets as without TLS.
 //!
-//! When a key has encrypted its share of data, rustls tells the other side to use the next one, as a part of the same
-//! stream. The answer to that is sent with the next data in the other direction. Between nodes there is none, and it is not needed.
+//! When a key has reached its usage limit, rustls sends a key update as a part of the same stream. The answer to that
+//! is sent with the next data in the other direction. Between nodes no such data exists, and the answer is not needed.
 
 use std::io::{self, BufRead};
 
@@ -14,12 +14,12 @@ pub struct Records(Connection);
 impl Records {
     pub fn new(connection: impl Into<Connection>) -> Records {
         let mut connection = connection.into();
-        // Whatever is encrypted is taken at once.
+        // No limit is needed, since encrypted data is taken out at once.
         connection.set_buffer_limit(None);
         Records(connection)
     }
 
-    /// Appends the encrypted bytes. They must be sent in this order and completely.
+    /// Encrypts `plain`, and appends the result to `sealed`. Those bytes must be sent completely and in order.
     pub fn seal(&mut self, plain: &[u8], sealed: &mut BytesMut) -> io::Result<()> {
         io::Write::write_all(&mut self.0.writer(), plain)?;
         let mut sealed = sealed.writer();
@@ -29,11 +29,11 @@ impl Records {
         Ok(())
     }
 
-    /// Appends everything that these bytes complete.
+    /// Decrypts `sealed`, and appends the content of all records that it completes to `plain`.
     pub fn open(&mut self, mut sealed: &[u8], plain: &mut BytesMut) -> io::Result<()> {
         while !sealed.is_empty() {
             if self.0.read_tls(&mut sealed)? == 0 {
-                // The other side has said that nothing follows.
+                // The other side has closed the TLS stream.
                 return Ok(());
             }
             self.take(plain)?;
@@ -41,7 +41,7 @@ impl Records {
         Ok(())
     }
 
-    /// Appends what has arrived before, for example together with the end of the handshake.
+    /// Appends the plaintext that has already arrived, for example together with the end of the handshake.
     pub(super) fn take(&mut self, plain: &mut BytesMut) -> io::Result<()> {
         let state = self.0.process_new_packets().map_err(io::Error::other)?;
         let mut left = state.plaintext_bytes_to_read();

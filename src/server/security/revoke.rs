@@ -1,8 +1,8 @@
-//! Revokes certificates: the authority signs a list of them, which every node reads from `crl.pem` beside `ca.pem`.
+//! Revokes certificates: the CA signs a list of them, which every node reads from `crl.pem` beside `ca.pem`.
 //!
-//! The list is a usual one (RFC 5280), so that those of other authorities work as well. It names certificates by their
-//! serial numbers. The authority keeps all certificates that it has made, so that it can revoke those that were renewed
-//! since and may still be somewhere.
+//! The list is a standard CRL (RFC 5280), so that the lists of other CAs work as well. It names certificates by their
+//! serial numbers. The CA keeps all certificates that it has issued, so that it can also revoke those that have been
+//! renewed since and may still exist somewhere.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,13 +19,13 @@ use super::identity::{Identity, hosts, parse};
 use super::lists::{self, LISTS};
 use super::pem::{self, certificates};
 
-/// All certificates that the authority has made, in its directory.
+/// The file in the CA's directory with all certificates that the CA has issued.
 pub const ISSUED: &str = "issued.pem";
-/// In the authority's directory of a node that `serve` or `join` has made: a line with the serial number and the
-/// owner's name for each certificate of the cluster, also for those that other nodes have issued.
+/// A file in the CA directory of a node created by `serve` or `join`. It has a line with the serial number and the
+/// owner's name for each certificate of the cluster, including those that other nodes have issued.
 pub(super) const NAMES: &str = "names.txt";
 
-/// Whether a node keeps this directory, and hands its revocation list to the others.
+/// Whether a node manages this CA directory, and distributes its revocation list to the others.
 pub(super) fn is_kept_by_node(authority: &Path) -> bool {
     authority.join(NAMES).exists()
 }
@@ -41,9 +41,9 @@ pub(super) fn serials_of(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
 /// Whose certificate a command is about.
 pub struct Owner {
     pub identity: Identity,
-    /// Given as a file; None if a name was given, which means all certificates of this owner.
+    /// The certificate, if a file was given. None if a name was given, which means all certificates of this owner.
     certificate: Option<CertificateDer<'static>>,
-    /// How long the certificate is valid in all, in seconds.
+    /// The total length of the certificate's validity, in seconds.
     pub valid_s: i64,
     pub hosts: Vec<String>,
 }
@@ -84,13 +84,13 @@ impl Owner {
 }
 
 impl Authority {
-    /// Adds the owner's certificates to the revocation list, and writes that to the authority's directory and to those
-    /// of all certificates. Returns how many certificates were added.
+    /// Adds the owner's certificates to the revocation list, and writes the list to the CA's directory and to the
+    /// directories of all certificates. Returns how many certificates were added.
     pub fn revoke(&self, owner: &Owner) -> Result<usize, SecurityError> {
         self.revoke_serials(&self.serials(owner)?)
     }
 
-    /// The same for certificates with these serial numbers.
+    /// Like `revoke`, for the certificates with these serial numbers.
     pub(super) fn revoke_serials(
         &self,
         serials: &BTreeSet<Vec<u8>>,
@@ -99,7 +99,7 @@ impl Authority {
         let now = OffsetDateTime::from(SystemTime::now());
         let mut revoked = self.revoked()?;
         let known: BTreeSet<Vec<u8>> =
-            revoked.iter().map(|it| it.serial_number.to_bytes()).collect();
+            revoked.iter().map(|entry| entry.serial_number.to_bytes()).collect();
         let new: BTreeSet<Vec<u8>> = serials.difference(&known).cloned().collect();
         revoked.extend(new.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
@@ -131,9 +131,9 @@ impl Authority {
         for list in lists::all(&path)? {
             let (_, list) = x509_parser::parse_x509_crl(&list)
                 .map_err(|why| SecurityError::invalid(&path, why.to_string()))?;
-            revoked.extend(list.iter_revoked_certificates().map(|it| RevokedCertParams {
-                serial_number: SerialNumber::from_slice(it.raw_serial()),
-                revocation_time: it.revocation_date.to_datetime(),
+            revoked.extend(list.iter_revoked_certificates().map(|entry| RevokedCertParams {
+                serial_number: SerialNumber::from_slice(entry.raw_serial()),
+                revocation_time: entry.revocation_date.to_datetime(),
                 reason_code: None,
                 invalidity_date: None,
             }));
@@ -146,7 +146,7 @@ impl Authority {
             Some(certificate) => vec![certificate.clone()],
             None => {
                 let issued = self.directory.join(ISSUED);
-                // An older authority may have no such file.
+                // An older CA may have no such file.
                 let mut all = if issued.exists() { certificates(&issued)? } else { Vec::new() };
                 let Identity { role, name, .. } = &owner.identity;
                 all.extend(certificates(
@@ -182,8 +182,8 @@ impl Authority {
     }
 }
 
-/// Revokes the certificates of a removed member, if `directory` has the authority that made a certificate with one of these `serials`,
-/// which are those of the cluster's nodes. Returns the file of the new list; None if it has no such authority.
+/// Revokes the certificates of a removed member, if the CA in `directory` has issued one of these `serials`, which are
+/// those of the cluster's nodes. Returns the file of the new list; None if the directory has no such CA.
 pub fn revoke_removed(
     directory: &Path,
     member: &str,
@@ -203,7 +203,7 @@ pub fn revoke_removed(
     Ok(Some(directory.join(LISTS)))
 }
 
-/// The directories of all certificates that an authority has made, by name.
+/// The directories of all certificates that a CA has issued, sorted by name.
 pub fn made(authority: &Path) -> Result<Vec<PathBuf>, SecurityError> {
     let read = |source: std::io::Error| SecurityError::Read {
         path: authority.to_owned(),

@@ -1,4 +1,4 @@
-//! The side of tools that connect to a peer port, such as `ctl`.
+//! TLS for tools that connect to a peer port, such as `ctl`.
 
 use crate::errln;
 use std::convert::Infallible;
@@ -22,7 +22,7 @@ pub struct TlsOption {
     directory: Option<PathBuf>,
 }
 
-/// Also takes an empty text, since the variable may be set but empty.
+/// Parses the directory. Also accepts an empty text, since the variable may be set but empty.
 fn directory(text: &str) -> Result<PathBuf, Infallible> {
     Ok(text.into())
 }
@@ -48,8 +48,8 @@ impl TlsOption {
 pub struct Credentials(Option<Arc<Keys>>);
 
 impl Credentials {
-    /// `directory` contains ca.pem, cert.pem and key.pem. Without one, the nodes of a playground on this machine still
-    /// get its certificate, and others none.
+    /// `directory` contains ca.pem, cert.pem and key.pem. Without a directory, connections to a playground on this
+    /// machine use the playground's certificate, and other connections use none.
     pub fn load(directory: Option<&Path>) -> Result<Credentials, SecurityError> {
         let keys = directory.map(|directory| Files::of_directory(directory).load()).transpose()?;
         Ok(Credentials(keys.map(Arc::new)))

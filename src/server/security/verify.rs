@@ -1,11 +1,11 @@
-//! The rules for certificates, as rustls applies them: TLS 1.3 only, and a valid certificate of a trusted authority on
+//! The rules for certificates, as rustls applies them: TLS 1.3 only, and a valid certificate of a trusted CA on
 //! both sides.
 //!
 //! Nodes are reached by many addresses, so a certificate does not name any. A client accepts the certificate of every
 //! node of its own cluster, and compares the name of the node afterwards.
 //!
-//! Certificates in the revocation lists of trusted authorities are refused. An authority without a list has revoked
-//! nothing. A list counts after its date for the next one as well: nobody publishes a list regularly for a few nodes.
+//! Certificates in the revocation lists of trusted CAs are refused. A CA without a list has revoked nothing. A list
+//! stays valid after the date of its next update: nobody publishes lists regularly for a few nodes.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// The authorities whose certificates are accepted, and what they have revoked.
+/// The CAs whose certificates are accepted, and what they have revoked.
 #[derive(Clone, Debug)]
 pub struct TrustStore {
     roots: Arc<RootCertStore>,
@@ -81,7 +81,7 @@ impl TrustStore {
         self.clients.verify_client_cert(own, intermediates, now).map(|_| ())
     }
 
-    /// Checks it as that of a node that accepts connections.
+    /// Checks a certificate chain as that of a node that accepts connections.
     fn check_node(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let (own, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         let (parsed, algorithms) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
@@ -94,7 +94,7 @@ impl TrustStore {
         )
     }
 
-    /// Checks one's own certificate as others will do.
+    /// Checks this side's own certificate in the same way as its peers will.
     pub fn check_own(&self, chain: &[CertificateDer<'_>], is_node: bool) -> Result<(), Error> {
         let now = UnixTime::now();
         self.check(chain, now)?;
@@ -111,8 +111,8 @@ pub fn server(
         .with_protocol_versions(&[&version::TLS13])?
         .with_client_cert_verifier(clients)
         .with_single_cert(chain, key)?;
-    // A connection between nodes carries data in one direction only, and nobody reads the other one. Besides, a resumed
-    // session would skip the check of its certificate.
+    // No session tickets: a connection between nodes carries data in one direction only, so nobody would read them.
+    // Besides, a resumed session would skip the check of its certificate.
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }

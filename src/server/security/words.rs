@@ -1,4 +1,4 @@
-//! Errors of TLS in words for administrators.
+//! Explains TLS errors in words that administrators understand.
 
 use std::io;
 
@@ -27,7 +27,7 @@ pub fn of_tls(error: &Error) -> String {
     }
 }
 
-/// What is wrong with one's own certificate and key.
+/// Explains what is wrong with this side's own certificate or key.
 pub fn of_own(error: &Error) -> String {
     match error {
         Error::InvalidCertificate(why) => format!("this certificate {}", of_certificate(why)),
@@ -108,7 +108,7 @@ fn of_path(why: &webpki::Error) -> String {
 
 fn of_alert(alert: AlertDescription) -> String {
     match alert {
-        // The latter: another authority has the same name.
+        // `DecryptError` occurs when another CA has the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "it refuses this side's certificate, which was not made by an authority that it trusts"
                 .to_owned()

@@ -27,13 +27,13 @@ const HEADERS: [(&str, &str); 6] = [
 const FORBIDDEN: &str = "This page is for administrators. Add your address to http.administrators in the node's \
     configuration, or show an administrator's certificate (guides/security.md).\n";
 
-/// What the connection says about a reader. No header of a request changes it.
+/// What the connection establishes about an HTTP client. No header of a request changes it.
 #[derive(Clone, Copy)]
 pub struct Reader {
     pub is_administrator: bool,
 }
 
-/// `open` are the paths that everybody may read.
+/// Adds the access check and the headers to `pages`. `open` are the paths that everybody may read.
 pub fn protect(pages: Router, open: &[String]) -> Router {
     pages.layer(from_fn_with_state(Arc::<[String]>::from(open), answer))
 }

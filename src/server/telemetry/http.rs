@@ -29,9 +29,9 @@ use super::page::{self as html, Page};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// The pause between two requests for the status while a switch of generations is waited for.
+/// The pause between two requests for the status while waiting for a switch of generations.
 pub const ASK_AGAIN: Duration = Duration::from_millis(20);
-/// Not inside the page, so that browsers can be told to run nothing that is inside it.
+/// Served separately from the page, so that the content security policy can forbid inline scripts.
 const SCRIPT: &str = include_str!("page.js");
 const STYLE: &str = include_str!("page.css");
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -119,7 +119,7 @@ pub enum NoStatus {
     Unreadable(serde_json::Error),
 }
 
-/// The answer to a question that sends clients to this node or away from it. It takes `CUT_OFF_MS` at most.
+/// Answers a load balancer's check of whether to send clients to this node. Takes at most `CUT_OFF_MS`.
 pub(crate) async fn for_balancers(
     ask: impl RequestFn,
     question: fn(&Status) -> Judgement,

@@ -1,8 +1,8 @@
 //! The log.
 //!
-//! Records are filtered before they are queued: by the level of their room (`rooms`), and by a rate limit for each kind (`rate`). A
-//! separate thread writes them, and keeps the newest ones for `ctl log` (`tail`). If the queue is full, the caller waits. Libraries log
-//! through `log`, which slog's global scope brings into the same place.
+//! Records are filtered before they are queued: by the level of their component (`rooms`), and by a rate limit for each
+//! kind (`rate`). A separate thread writes them, and keeps the newest ones for `ctl log` (`tail`). If the queue is
+//! full, the caller waits. Libraries log through the crate `log`, which slog's global scope forwards to this logger.
 
 mod line;
 mod rate;
@@ -53,7 +53,7 @@ pub struct Logging {
     _writer: slog_async::AsyncGuard,
 }
 
-/// What can be read and changed while the node runs.
+/// The part of the log's state that can be read and changed while the node runs.
 pub struct Control {
     node: String,
     levels: Levels,
@@ -67,7 +67,7 @@ impl Control {
         Arc::new(Control { node: node.to_owned(), levels, rates: Mutex::default(), tail })
     }
 
-    /// Whether any room may log details. Takes no lock.
+    /// Whether any component may log at debug level. Takes no lock.
     pub(super) fn may_debug(&self) -> bool {
         self.levels.may_pass(Level::Debug)
     }
@@ -186,7 +186,7 @@ fn text(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
     Format::Text(Box::new(format.use_original_order().build()))
 }
 
-/// Runs on the thread that logs.
+/// Applies levels and rate limits, on the thread that creates the record.
 struct Filter {
     queue: slog::IgnoreResult<slog_async::Async>,
     control: Arc<Control>,
@@ -223,7 +223,7 @@ impl Drain for Filter {
     }
 }
 
-/// Runs on the thread of the log.
+/// Formats and writes records, on the log's own thread.
 struct Writer {
     format: Format,
     control: Arc<Control>,

@@ -27,7 +27,7 @@ struct Family {
     samples: Vec<(Vec<(&'static str, String)>, f64)>,
 }
 
-/// Prometheus has only floats.
+/// A number that converts to a float, the only type that Prometheus has.
 pub trait Number {
     fn float(self) -> f64;
 }
@@ -67,7 +67,7 @@ impl<T: Number> Reading for Option<T> {
 }
 
 /// Puts metrics into an [`Exposition`]. A row is `name, help => value;`, or with labels
-/// `name, help, for item in items => {"label": text, ...} value;`. The name lacks the prefix `packmaster_`. A value
+/// `name, help, for item in items => {"label": text, ...} value;`. The name omits the prefix `packmaster_`. A value
 /// that is `None` is left out.
 #[macro_export]
 macro_rules! metrics {
@@ -91,24 +91,24 @@ macro_rules! metrics {
 }
 
 impl Exposition {
-    /// Begins a metric. `name` is complete.
+    /// Starts a metric. `name` is the full name, including any prefix.
     pub fn family(&mut self, name: &str, help: &'static str) {
         self.0.push(Family { name: name.to_owned(), help: help.into(), samples: Vec::new() });
     }
 
-    /// A value of the metric that was begun last.
+    /// Adds a value to the metric that was started last.
     pub fn sample(&mut self, labels: &[(&'static str, &str)], value: impl Number) {
         let labels = labels.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         self.0.last_mut().expect("a metric was begun").samples.push((labels, value.float()));
     }
 
-    /// A metric without labels. `name` lacks the prefix `packmaster_`.
+    /// Adds a metric without labels. `name` omits the prefix `packmaster_`.
     pub fn single(&mut self, name: &str, help: &'static str, value: impl Number) {
         self.family(&format!("packmaster_{name}"), help);
         self.sample(&[], value);
     }
 
-    /// Repeats a metric under its name of 0.1.0, which also had `rung` for the label `method`. The names lack the prefix.
+    /// Repeats a metric under its 0.1.0 name, with the label `method` renamed to `rung`. Both names omit the prefix.
     fn deprecated(&mut self, old: &str, present: &str) {
         let present = format!("packmaster_{present}");
         let Some(mut samples) = self

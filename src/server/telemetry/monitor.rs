@@ -1,4 +1,4 @@
-//! What readers of a node need beside its status: measures, the last hour, and the log.
+//! What the HTTP pages and `ctl` need besides the status: measures, the timeline of the last hour, and the log.
 
 use std::sync::{Arc, Mutex};
 
@@ -29,7 +29,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Returns both ends: the observer is for the core's thread. Needs a runtime.
+    /// Creates the monitor, and the observer that feeds it from the core's thread. Needs a Tokio runtime.
     pub fn start(
         config: &Config,
         logging: &Logging,
@@ -63,7 +63,8 @@ impl Monitor {
         })
     }
 
-    /// Fills the timeline until the sender of `ends` is dropped. `ask` sends a request to the core; while that does not answer, there is a gap.
+    /// Fills the timeline until the sender of `ends` is dropped. `ask` sends a request to the core; while the core
+    /// does not answer, the timeline has a gap.
     pub async fn sample<F: Future<Output = AdminReply>>(
         self: Arc<Self>,
         ask: impl Fn(AdminRequest) -> F,
@@ -76,7 +77,7 @@ impl Monitor {
         }
     }
 
-    /// Answers a request if it is not one for the core. This works even if the core hangs.
+    /// Answers requests for the log and the metrics, even if the core hangs. None for any other request.
     pub async fn answer<F: Future<Output = AdminReply>>(
         &self,
         request: &AdminRequest,

@@ -1,4 +1,4 @@
-//! Gives the core's milestones their time, and turns them into measures, log lines and spans.
+//! Timestamps the core's milestones, and turns them into measures, log lines and spans.
 //!
 //! This runs on the core's thread after every step. It reads no clock of its own, and formats nothing for a commit unless somebody has
 //! asked for details or traces.
@@ -24,7 +24,7 @@ use super::otlp::Exporter;
 
 pub struct Observer {
     to: Outputs,
-    /// By the kind of input, so that a step need not look into the shared family.
+    /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.
     steps: Vec<(&'static str, Histogram)>,
     commits: Commits,
     decisions: Decisions,
@@ -40,7 +40,7 @@ pub(super) struct Outputs {
     pub traces: Option<Exporter>,
 }
 
-/// One whose results nobody reads.
+/// The default observer discards its results.
 impl Default for Observer {
     fn default() -> Observer {
         let (log, control) =
@@ -59,7 +59,7 @@ impl Observer {
         Observer { unreported: Some(unreported), ..Observer::default() }
     }
 
-    /// The core has handled an input of this kind.
+    /// Records a step in which the core has handled an input of this kind, and the milestones of that step.
     pub fn on_step(&mut self, input: &'static str, began: Now, ended: Now) {
         let at = self.steps.iter().position(|(kind, _)| *kind == input).unwrap_or_else(|| {
             self.steps.push((input, self.to.measures.step(input)));
@@ -69,7 +69,7 @@ impl Observer {
         milestones::take(|milestone| self.on_milestone(milestone, began, ended));
     }
 
-    /// What the input has brought counts from the beginning of the step, and what the step has done from its end.
+    /// Milestones that the input brings are dated at the step's beginning, and those that the step causes at its end.
     fn on_milestone(&mut self, milestone: Milestone, began: Now, ended: Now) {
         if let Some(unreported) = &self.unreported {
             return unreported.add(&milestone, ended);

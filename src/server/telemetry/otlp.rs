@@ -1,10 +1,10 @@
 //! Sends spans to an OpenTelemetry collector, as OTLP/HTTP with JSON.
 //!
-//! Messages between nodes carry nothing for this. Each node derives the trace, the parent of its spans, and whether a commit is traced at
-//! all, from the id that the commit or the election has anyway. So there is no context to propagate, which is what the SDK is for.
+//! Messages between nodes carry no trace context. Each node derives the trace, the parent of its spans, and whether a
+//! commit is traced at all, from the id of the commit or election. So no OpenTelemetry SDK is needed for propagation.
 //!
-//! The core's thread never waits: if the queue is full or the collector does not take them, spans are dropped and counted. What
-//! the specification calls retryable is sent again first.
+//! The core's thread never waits: if the queue is full or the collector does not accept spans, they are dropped and
+//! counted. After a failure that the specification calls retryable, the batch is first sent again.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const COLLECT: Duration = Duration::from_millis(250);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The pauses before a batch is sent again, unless the collector asks for longer ones.
 const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
-/// No more of an answer is read.
+/// At most this many bytes of an answer are read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Span {
@@ -48,7 +48,7 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// Needs a runtime. The task that sends ends when this is dropped.
+    /// Starts the task that sends spans, which ends when the exporter is dropped. Needs a Tokio runtime.
     pub fn start(
         config: &Otlp,
         cluster: &str,
@@ -58,7 +58,7 @@ impl Exporter {
     ) -> Result<Exporter, TelemetryError> {
         #[allow(deprecated, reason = "the other library takes minutes to build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // A gateway redirects to its page for logging in, which answers 200.
+        // Redirects are not followed: a gateway may redirect to its login page, which answers 200.
         let mut client =
             reqwest::Client::builder().timeout(ANSWER_MAX).no_proxy().redirect(Policy::none());
         if config.endpoint.scheme() == "http" {
@@ -76,9 +76,9 @@ impl Exporter {
         Ok(Exporter { queue, commits_one_in: config.commits_one_in, dropped })
     }
 
-    /// The same on every node.
+    /// Whether this commit is traced. The result is the same on every node.
     pub(super) fn wants(&self, commit: CommitId) -> bool {
-        // An id counts syncs as well. Without a hash, a client with a regular pattern would be traced always or never.
+        // Commit ids also count syncs. Without a hash, a client with a regular pattern would be traced always or never.
         u64::from(crc32c::crc32c(&commit.0)).checked_rem(self.commits_one_in) == Some(0)
     }
 
@@ -145,7 +145,7 @@ impl Sender {
                 Err(ExportError::Connection(_)) => Duration::ZERO,
                 ended => return ended,
             };
-            // With jitter, so that the nodes do not return at once.
+            // With jitter, so that the nodes do not all retry at the same time.
             tokio::time::sleep(
                 asked.max(Duration::from_millis(pause_ms + fastrand::u64(..pause_ms / 4))),
             )
@@ -176,7 +176,7 @@ impl Sender {
         }
         let partial =
             serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["partialSuccess"].clone();
-        // Numbers of 64 bits may be texts.
+        // 64-bit numbers may be encoded as strings.
         let rejected = &partial["rejectedSpans"];
         match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
             None | Some(0) => Ok(()),

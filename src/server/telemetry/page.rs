@@ -1,4 +1,4 @@
-//! The page for people.
+//! The HTML status page.
 //!
 //! The node renders all of it, so it works without JavaScript; `page.js` only fetches it again. It needs no other server, since nothing
 //! else may be available when somebody looks at it. It has no inline styles or scripts, which the Content-Security-Policy forbids: whatever
@@ -125,8 +125,8 @@ fn proxies(status: &Status) -> Markup {
         @if let Some(summary) = status.proxies.summary() {
             section.card aria-labelledby="proxies" {
                 div.title { h2 #proxies { "Proxies" } span.note { (summary) } }
-                @for it in &status.proxies.connected {
-                    p.note { b { (it.name) } " follows " (it.node) ", " (clients(it.clients)) }
+                @for proxy in &status.proxies.connected {
+                    p.note { b { (proxy.name) } " follows " (proxy.node) ", " (clients(proxy.clients)) }
                 }
             }
         }
@@ -162,7 +162,7 @@ fn fact(name: &str, value: impl maud::Render) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
-/// A length in SVG.
+/// Formats a share from 0 to 1 as an SVG length in percent.
 fn percent(share: f64) -> String {
     format!("{:.2}%", 100.0 * share.clamp(0.0, 1.0))
 }
@@ -187,7 +187,7 @@ fn span(seconds: u64) -> String {
     }
 }
 
-/// "1,234,567".
+/// Formats a number with thousands separators, such as "1,234,567".
 fn count(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),

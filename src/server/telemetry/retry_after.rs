@@ -4,10 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 
-/// A server that asks for more is asked again after this time.
+/// The longest pause that is honoured. A server that asks for a longer one is retried after this time.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// How long the server wants to be left alone; zero if it does not say.
+/// How long the server asks to wait before a retry; zero if it does not say.
 pub fn retry_after(headers: &HeaderMap) -> Duration {
     let text =
         headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()).unwrap_or_default().trim();

@@ -9,7 +9,7 @@ use packmaster_core::admin::words::NodeRole;
 pub const SAMPLE_EVERY: Duration = Duration::from_secs(2);
 pub const KEPT_US: u64 = 3_600_000_000;
 
-/// Of some commits.
+/// The summed and the greatest latency of a number of commits.
 #[derive(Clone, Copy, Default)]
 pub struct Latency {
     pub commits: u64,
@@ -29,9 +29,9 @@ impl Latency {
 pub struct Sample {
     pub wall_us: u64,
     pub verdict: Verdict,
-    /// Since the sample before: on the master of all commits, and on a slave of those of its own clients and proxies.
+    /// Latency since the previous sample: on the master of all commits, on a slave of those of its clients and proxies.
     pub latency: Latency,
-    /// Transactions that the node lacks which is furthest behind.
+    /// The lag, in transactions, of the node that is furthest behind.
     pub lag: u64,
     /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
     pub commits: u64,
@@ -44,7 +44,7 @@ impl Sample {
     }
 }
 
-/// Oldest first.
+/// The samples of the last hour, oldest first.
 #[derive(Default)]
 pub struct Timeline {
     samples: VecDeque<Sample>,

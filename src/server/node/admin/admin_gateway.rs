@@ -75,22 +75,22 @@ impl AdminGateway {
         self.0.monitor.get_or_init(|| monitor);
     }
 
-    /// From now on, `handler` answers the requests of `ctl salvage`.
+    /// Sets the handler that answers the requests of `ctl salvage`.
     pub(in crate::node) fn set_salvage(&self, desk: Arc<SalvageHandler>) {
         self.0.salvage.get_or_init(|| desk);
     }
 
-    /// From now on, `handler` answers the requests with which `ctl restore` prepares.
+    /// Sets the handler that answers the requests with which `ctl restore` prepares a restore.
     pub(in crate::node) fn set_restore(&self, desk: Arc<RestoreHandler>) {
         self.0.restore.get_or_init(|| desk);
     }
 
-    /// From now on, `enrolment` answers orders about invitations.
+    /// From now on, `enrolment` answers requests about invitations.
     pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<Enrolment>) {
         self.0.enrolment.get_or_init(|| enrolment);
     }
 
-    /// From now on, administrators can open sessions there.
+    /// From now on, administrators can open sessions on `port`.
     pub(in crate::node) fn set_durus(&self, port: Arc<DurusPort>) {
         self.0.durus.get_or_init(|| port);
     }
@@ -99,7 +99,7 @@ impl AdminGateway {
         self.0.durus.get().cloned()
     }
 
-    /// None for a node that was configured by hand.
+    /// The handler for invitations and certificates; None for a node that was configured by hand.
     pub(in crate::node) fn enrolment(&self) -> Option<&Arc<Enrolment>> {
         self.0.enrolment.get()
     }
@@ -160,7 +160,7 @@ impl AdminGateway {
         }
     }
 
-    /// Takes the core's answer. The sender of the request may no longer wait.
+    /// Passes the core's answer to the sender of the request, if that still waits.
     pub fn answer(&self, request: u64, reply: AdminReply) {
         let waiting = lock(&self.0.waiting).remove(&request);
         if let Some(answer) = waiting {
@@ -169,7 +169,7 @@ impl AdminGateway {
         }
     }
 
-    /// The table that completes answers about clients.
+    /// The table of client names, which are added to answers about clients.
     pub fn client_names(&self) -> ClientNames {
         self.0.names.clone()
     }

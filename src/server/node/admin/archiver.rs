@@ -1,7 +1,7 @@
-//! Writes this node's files to the cluster's archive, while Raft names this node for that.
+//! Writes this node's files to the cluster's archive, while Raft names this node as the archiver.
 //!
-//! One thread asks the core for its orders and reports to it. The uploads have a thread of their own, and so has the `upkeep`, so that a
-//! store that hangs delays nothing else. Neither is waited for when it is no longer wanted: writers of one history need no lock.
+//! One thread asks the core for its orders and reports to it. The uploads and the `upkeep` each have their own thread,
+//! so that a store that hangs delays nothing else. Neither is joined when it ends: writers of one history need no lock.
 
 mod mount;
 mod service_hint;
@@ -46,12 +46,12 @@ const LAST_BACKUP: &str = "last-backup";
 /// How often the core is asked, with and without an archive.
 const TURN_EVERY: Duration = Duration::from_millis(200);
 const IDLE_TURN_EVERY: Duration = Duration::from_secs(1);
-/// While nobody commits, the archive itself is told this often that it is still current.
+/// While nobody commits, the time at which the archive was last current is updated this often.
 const CURRENT_EVERY_US: u64 = 60_000_000;
-/// In S3, where requests cost money, an idle archive is looked at only this often.
+/// In S3, where requests cost money, an idle archive is checked only this often.
 const IDLE_S3_EVERY: Duration = Duration::from_secs(540);
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
-/// After this time a gap is better than no update. A node that could not write is named again by then.
+/// How long to wait for a node with an older file before accepting a gap. A failed archiver is named again by then.
 const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_000);
 /// How long to look for a node with an older file. A busy node may be silent for a moment, and a gap is final.
 const SEARCH_FOR: Duration = Duration::from_secs(10);
@@ -69,13 +69,13 @@ struct Assignment {
     is_over: AtomicBool,
     /// The upkeep has found damage, which the next update is to repair.
     is_damaged: AtomicBool,
-    /// The upkeep has found any fault, so the next update looks at the store even if nobody has committed.
+    /// The upkeep has found a fault of any kind, so the next update checks the store even if nobody has committed.
     is_doubted: AtomicBool,
     /// An update has changed more than the end of the newest folder, or has seen such a change.
     needs_review: AtomicBool,
 }
 
-/// The threads end when the core no longer answers.
+/// Starts the archiver. Its threads end when the core no longer answers.
 pub(in crate::node) fn start(
     gateway: AdminGateway,
     directory: &Path,
@@ -179,7 +179,7 @@ impl Assignment {
         term
     }
 
-    /// Returns false as soon as the term is over.
+    /// Sleeps until `due`. Returns false as soon as the term is over.
     fn rest_until(&self, due: Instant) -> bool {
         while !self.is_over.load(Ordering::Relaxed) && Instant::now() < due {
             sleep(TURN_EVERY.min(due.saturating_duration_since(Instant::now())));
@@ -187,7 +187,7 @@ impl Assignment {
         !self.is_over.load(Ordering::Relaxed)
     }
 
-    /// This host's own clock may be wrong.
+    /// The cluster's present time. It is used because this host's own clock may be wrong.
     fn time(&self) -> ClusterTime {
         let (time, at) = *lock(&self.time);
         ClusterTime { wall_us: time.wall_us + at.elapsed().as_micros() as u64, ..time }
@@ -230,7 +230,9 @@ impl Assignment {
                 Err(error) => {
                     self.fail(&error.to_string());
                     // The store is opened again until it has worked, since that reads files such as AWS_CA_BUNDLE.
-                    uploads.take_if(|it| it.current.is_none() && it.lacks_since.is_none());
+                    uploads.take_if(|uploads| {
+                        uploads.current.is_none() && uploads.lacks_since.is_none()
+                    });
                     Instant::now() + every.min(RETRY_WITHIN)
                 }
             };
@@ -241,15 +243,15 @@ impl Assignment {
 /// The state of the thread that uploads.
 struct Uploads {
     writer: Writer,
-    /// The file that the archive has last been found to end with.
+    /// The newest data file as of the last successful update.
     current: Option<DataFile>,
-    /// For the upkeep, until that is started.
+    /// The store for the upkeep thread, until that is started.
     store: Option<Arc<dyn Store>>,
-    /// Since when this node waits for another one to take over, which has an older file.
+    /// Since when this node has been waiting for a node with an older file to take over.
     lacks_since: Option<Instant>,
     /// When the store was last found to have all of `current`; None after a failure.
     confirmed: Option<Instant>,
-    /// As the writer has last counted them.
+    /// The number of objects before the newest folder, as the writer has last counted them.
     older_objects: Option<usize>,
 }
 
@@ -273,7 +275,7 @@ impl Uploads {
         }
     }
 
-    /// Returns whether the archive has everything that was acknowledged before the call.
+    /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
     fn update(&mut self, term: &Arc<Assignment>) -> Result<bool> {
         let time = term.time();
         let asked = CurrentState { at: Instant::now(), wall_us: time.wall_us };
@@ -292,7 +294,7 @@ impl Uploads {
         let mut needs_review = false;
         if self.confirmed.is_none() {
             needs_review = is_doubted;
-            // Until a majority of the clocks has agreed, the archive is not told for which time it is complete.
+            // Until a majority of the clocks has agreed, the archive does not record the time at which it is current.
             match self.write_all(term, &files, (time.ages_wall_us > 0).then_some(asked)) {
                 Err(error) => return self.on_failure(term, error),
                 Ok(false) => return Ok(false),
@@ -330,7 +332,7 @@ impl Uploads {
         if self.current.as_ref().is_none_or(|current| current.generation != newest.generation) {
             self.finish_older(term, files)?;
         }
-        // The archive is looked at after the list was made, so a refusal needs a second list.
+        // The archive is read after the files were listed, so a refusal is only certain with a second list.
         if !self.write(term, files, newest, newest.len, asked)? {
             return Ok(false);
         }
@@ -340,7 +342,7 @@ impl Uploads {
         Ok(true)
     }
 
-    /// If the archive lacks what was written, a directory may only be unmounted on this host. S3 is the same for all nodes.
+    /// Handles an archive that has lost data. A directory may only be unmounted here; in S3, a new copy is started.
     fn on_failure(&mut self, term: &Assignment, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
@@ -350,7 +352,7 @@ impl Uploads {
         Ok(false)
     }
 
-    /// Adds what only the files from before packs have.
+    /// Archives the transactions that only the files of older generations have.
     fn finish_older(&mut self, term: &Assignment, files: &Files) -> Result<()> {
         // A store that has lost everything also gets the generations that the nodes have kept for it.
         let known = Some(term.health.report())
@@ -385,7 +387,7 @@ impl Uploads {
         Ok(())
     }
 
-    /// Returns the last transaction that it has of the cluster's history.
+    /// Archives the committed part of an older file. Returns its last transaction that is in the cluster's history.
     fn add_older(
         &mut self,
         term: &Assignment,

@@ -1,7 +1,7 @@
-//! The part of a node that `serve` or `join` has begun: it answers the `requests` of administrators and the `callers` of the
-//! port of entry, does the `background` that keep certificates current, and gets itself in (`joining`). `sharing` merges
-//! its ledger with those of the other members. `recovery` and `moving` bring it back when they refuse it or cannot find
-//! it.
+//! Enrolment in a node that `serve` or `join` has created. It answers the `requests` of administrators and the `callers`
+//! of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted (`joining`).
+//! `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node back when the
+//! members refuse it or cannot find it.
 
 mod background;
 mod callers;
@@ -36,17 +36,17 @@ use crate::security::{Guard, KeysInUse};
 use crate::system::lock;
 use crate::telemetry::parse_status;
 
-/// Asks the peer port to listen at another address.
+/// A request that the peer port listen at another address, with the channel for the result.
 pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
 
 pub(crate) struct Enrolment {
     home: Home,
     keys: Arc<KeysInUse>,
     issuer: Mutex<Issuer>,
-    /// Its peer port is on loopback, and accepts these users of its host without TLS as well.
+    /// The node's peer port is on loopback, and also accepts `host_users` without TLS.
     is_private: AtomicBool,
     pub(in crate::node) host_users: HostSocket,
-    /// The peer address in its configuration, and the one that it has got since its start.
+    /// The peer address in the configuration. `moved_to` has the new one if it has changed since the start.
     configured_peer: String,
     moved_to: Mutex<Option<String>>,
     /// For each member's id: the hash of this node's ledger when the two were last merged.
@@ -58,14 +58,14 @@ pub(crate) struct Enrolment {
     /// The addresses at which this node has reached nodes that join, by their names.
     reached: Mutex<BTreeMap<String, String>>,
     moves: (mpsc::Sender<Move>, tokio::sync::Mutex<mpsc::Receiver<Move>>),
-    /// Held while an order is carried out, and while a wrong token waits for its refusal.
+    /// Held while an order is carried out. `refusing` is held while a wrong token waits for its refusal.
     ordering: tokio::sync::Mutex<()>,
     refusing: tokio::sync::Mutex<()>,
     log: Logger,
 }
 
 impl Enrolment {
-    /// None for a node that was configured by hand.
+    /// Sets up enrolment for this node; None if the node was configured by hand.
     pub(in crate::node) fn of(
         config: &Config,
         guard: &Guard,
@@ -111,12 +111,12 @@ impl Enrolment {
         self.moved_to().or(agreed).unwrap_or_else(|| self.configured_peer.clone())
     }
 
-    /// For the task that accepts on the peer port. It can be cancelled.
+    /// Waits for the next request to move the peer port, for the task that accepts there. It can be cancelled.
     pub(in crate::node) async fn next_move(&self) -> Move {
         self.moves.1.lock().await.recv().await.expect("this has a sender")
     }
 
-    /// Runs what reads files or waits for other nodes on a thread that may block.
+    /// Runs `work`, which reads files or waits for other nodes, on a thread that may block.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Enrolment) -> Result<T> + Send + 'static,
@@ -160,7 +160,7 @@ fn certified_name(node: &NodeStatus) -> &str {
         .unwrap_or(&node.name)
 }
 
-/// The peer addresses of all members, those with the key first.
+/// The peer addresses of all members, those with the CA key first.
 fn addresses(status: &Status) -> Vec<String> {
     let mut nodes = Vec::from_iter(&status.nodes);
     nodes.sort_by_key(|node| {

@@ -1,4 +1,4 @@
-//! This node's data files, for threads that read them beside the core. They get committed transactions only.
+//! This node's data files, for threads other than the core's. These threads see only committed transactions.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use tokio::runtime::Handle;
 
 use super::admin_gateway::AdminGateway;
 
-/// Asks the core, and reads its files, from a thread of its own.
+/// Lets another thread send requests to the core and read the core's files.
 #[derive(Clone)]
 pub(super) struct CoreClient {
     pub gateway: AdminGateway,
     pub runtime: Handle,
-    /// The node's own, which checks each read.
+    /// The node's own disk handle, which verifies each read.
     pub disk: Arc<dyn Disk>,
 }
 
@@ -42,11 +42,11 @@ pub(super) struct DataFile {
     pub generation: Generation,
     pub base_hash: Chain,
     pub file: Arc<dyn DiskFile>,
-    /// Of the current file, what is committed. An older one may end with transactions that never were.
+    /// For the current file, its committed length. An older file may end with transactions that were never committed.
     pub len: u64,
 }
 
-/// The files, with every commit that was acknowledged before they were listed.
+/// The data files. They contain every commit that was acknowledged before they were listed.
 pub(super) struct Files {
     /// Newest first; never empty.
     pub all: Vec<DataFile>,
@@ -54,7 +54,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    /// `known`: a file of an earlier list, which need not be opened again.
+    /// Lists and opens the files. `known` is a file from an earlier list, which need not be opened again.
     pub fn list(asker: &CoreClient, known: Option<&DataFile>) -> Result<Files, ReplicaError> {
         let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
@@ -97,7 +97,7 @@ impl Files {
         Ok(Files { all, provenance })
     }
 
-    /// The last transaction of an older file that the next generation does not have the state of.
+    /// The last transaction of an older file whose state the next generation does not contain.
     pub fn last_needed(&self, old: Generation) -> Result<Seq, ReplicaError> {
         let next = old.next();
         if let Some(file) = self.all.iter().find(|file| file.generation == next)
@@ -110,8 +110,8 @@ impl Files {
         Ok(base.map_or(Seq(0), |base| base.cut))
     }
 
-    /// The length of the part of a file that belongs to the cluster's history, and its last transaction. None if the file has left that
-    /// history before the cut of the next generation.
+    /// The length of the part of a file that belongs to the cluster's history, and the last transaction of that part.
+    /// None if the file diverged from that history before the cut of the next generation.
     pub fn committed(&self, file: &DataFile) -> Result<Option<(u64, Seq)>, ReplicaError> {
         let until = |seq| -> Result<_, ReplicaError> {
             let scan = Scan::up_to(file.file.clone(), file.len).skipping_base().believing();
@@ -136,7 +136,7 @@ impl Files {
 }
 
 impl DataFile {
-    /// None for a file that has every state from its beginning on.
+    /// The transaction of the earliest state in the file. None if the file has every state from its beginning on.
     pub fn first_state(&self) -> Result<Option<TxMeta>, ReplicaError> {
         first_state(&self.file, self.len)
     }

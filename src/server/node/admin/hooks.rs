@@ -1,8 +1,8 @@
 //! Runs the configured hooks (`deploy/guides/monitor.md`).
 //!
-//! A thread of its own asks the core for the status, as `ctl` does, and `admin::events` says what has happened. So the core never
-//! waits for a hook, and without hooks nothing runs. Each hook takes its events in order, and delays no other hook. When the node
-//! stops, commands are killed and waiting events are dropped.
+//! A separate thread polls the core for the status, as `ctl` does, and `admin::events` derives the events. So the core
+//! never waits for a hook, and without hooks nothing runs. Each hook handles its events in order, and delays no other
+//! hook. When the node stops, commands are killed and waiting events are dropped.
 
 mod attempt;
 
@@ -30,7 +30,7 @@ use crate::runtime::run_loop::Clock;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Greatest number of events that wait for one hook. The oldest are dropped, so that the hook learns the present state.
 const EVENTS_MAX: usize = 64;
-/// Greatest number of outcomes that wait for a Raft leader. Further ones are only in the log.
+/// Greatest number of hook outcomes that wait for a Raft leader to record them. Further outcomes are only logged.
 const NOTES_MAX: usize = 64;
 const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
 
@@ -45,7 +45,7 @@ pub(in crate::node) fn start(
         return;
     }
     let (stop, log) = (stop.clone(), log.clone());
-    // Decisions from before this moment cause no events. It is taken here, because the thread may begin late.
+    // Decisions from before this time cause no events. The time is read here, because the thread may start late.
     let clock = Clock::start();
     let events = Events::new(clock.now());
     let watching = watch(hooks.to_vec(), events, clock, gateway.clone(), log.clone());
@@ -88,9 +88,11 @@ async fn watch(
         } else {
             None
         };
-        for event in
-            events.step(&status, &history.map(|it| it.decisions).unwrap_or_default(), clock.now())
-        {
+        for event in events.step(
+            &status,
+            &history.map(|history| history.decisions).unwrap_or_default(),
+            clock.now(),
+        ) {
             for (_, queue) in queues.iter().filter(|(on, _)| on.contains(&event.event)) {
                 // Fails only while the node stops.
                 let _ = queue.send(event.clone());
@@ -119,7 +121,7 @@ async fn serve(
         } else {
             info!(log, "hook done"; "what" => &note.text)
         }
-        // If too many wait, the log has it.
+        // If the queue is full, the outcome is only in the log.
         let _ = notes.try_send(note);
     }
 }
@@ -146,7 +148,7 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
     }
 }
 
-/// A request with an unknown outcome is not repeated, so that nothing is recorded twice.
+/// Records hook outcomes in the history. A request with an unknown result is not repeated, to avoid duplicates.
 async fn record(mut notes: mpsc::Receiver<NoteHook>, gateway: AdminGateway) {
     while let Some(note) = notes.recv().await {
         while matches!(

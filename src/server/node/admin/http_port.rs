@@ -73,7 +73,7 @@ impl HttpPort {
             .await
     }
 
-    /// None if a handshake comes first.
+    /// Sets up an accepted connection. None if a TLS handshake must complete first.
     async fn begin(&mut self, stream: TcpStream, from: SocketAddr) -> Option<HttpStream> {
         let (mut place, full) = self.places.take().await;
         if full {
@@ -146,7 +146,7 @@ impl Connected<IncomingStream<'_, HttpPort>> for Reader {
 pub struct HttpStream {
     stream: Socket,
     is_administrator: bool,
-    /// Resolves when its place is needed, or its certificate is no longer valid. None: it must close.
+    /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.
     ends: Option<BoxFuture<'static, ()>>,
     idle: Pin<Box<Sleep>>,
 }
@@ -166,7 +166,7 @@ impl HttpStream {
         }
     }
 
-    /// Data was sent. What is received does not count, or a request that never ends would keep its connection.
+    /// Restarts the idle timer after a write. Reads do not count, or an endless request would keep its connection.
     fn moves(&mut self) {
         self.idle.as_mut().reset(Instant::now() + IDLE);
     }
@@ -189,7 +189,7 @@ impl AsyncWrite for HttpStream {
         task: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // A reader that does not read its page must close as well.
+        // The connection of a client that does not read its page must be closed as well.
         self.may_stay(task)?;
         let written = Pin::new(&mut self.stream).poll_write(task, bytes);
         if written.is_ready() {

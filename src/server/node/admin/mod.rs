@@ -1,6 +1,6 @@
-//! The ways of administrators into a node. `admin_gateway` passes their requests to the core, `http_port` accepts
-//! readers of pages, `hooks` runs their programs, and `enrolment` lets in those whom they invite. `archiver`
-//! writes to their archive and `restore` plans their way back, both from this node's `files`.
+//! The administrative interfaces of a node. `admin_gateway` passes administrators' requests to the core, `http_port`
+//! accepts HTTP connections, `hooks` runs configured programs, and `enrolment` admits invited hosts and operators.
+//! `archiver` writes to the archive and `restore` plans a restore, both from this node's `files`.
 
 pub mod admin_gateway;
 pub mod archiver;

@@ -1,4 +1,4 @@
-//! Answers the requests of `ctl restore` that need no core: takes a file to restore from, and makes the `plan`.
+//! Answers the requests of `ctl restore` that need no core: receives a file to restore from, and computes the `plan`.
 
 pub mod plan;
 
@@ -18,7 +18,7 @@ use super::files::CoreClient;
 use crate::disk::private::create_file;
 use crate::system::lock;
 
-/// An upload leaves the node this much of its disk.
+/// An upload fails when fewer than this many bytes of the disk are free.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The results of this many plans are kept, for administrators who ask at the same time.
 const PLANS_MAX: usize = 4;
@@ -26,12 +26,12 @@ const PLANS_MAX: usize = 4;
 pub(in crate::node) struct RestoreHandler {
     directory: PathBuf,
     disk: Arc<dyn Disk>,
-    /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
+    /// Each plan's number from ctl and its reply, newest last. Only the newest may be running, without a reply yet.
     plans: Mutex<Vec<(u64, Option<AdminReply>)>>,
 }
 
 impl RestoreHandler {
-    /// Removes what an earlier process was sent.
+    /// Creates the handler, and removes files that were uploaded to an earlier process.
     pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreHandler> {
         let desk =
             RestoreHandler { directory: directory.to_owned(), disk, plans: Mutex::default() };
@@ -39,7 +39,7 @@ impl RestoreHandler {
         Arc::new(desk)
     }
 
-    /// Begins the plan, unless another one is being made. The answer has no JSON until it is done.
+    /// Starts computing the plan, unless another one is in progress. The reply has no JSON until the plan is done.
     pub fn plan(self: &Arc<Self>, asked: PlanRestore, gateway: &AdminGateway) -> AdminReply {
         let mut plans = lock(&self.plans);
         if let Some((_, Some(reply))) = plans.iter().find(|(number, _)| *number == asked.plan) {
@@ -80,7 +80,7 @@ impl RestoreHandler {
         }
     }
 
-    /// Nothing is synced: the next process removes the file anyway.
+    /// Appends a part of an upload; empty data removes the file. Nothing is synced: the next process removes it anyway.
     fn write(&self, upload: &Upload) -> io::Result<()> {
         let path = self.directory.join(upload_name(upload.id));
         if upload.data.is_empty() {

@@ -1,4 +1,4 @@
-//! Where each Durus client comes from. The core knows only numbers, so the shell completes its answers to `ctl top`.
+//! Where each Durus client comes from. The core knows only connection numbers, so the shell adds this for `ctl top`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use crate::system::lock;
 #[derive(Clone, Default)]
 pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
 
-/// The name is known until this is dropped.
+/// Keeps a client's name registered until it is dropped.
 pub struct Named<'a>(&'a ClientNames, ConnId);
 
 impl Drop for Named<'_> {
@@ -32,10 +32,10 @@ impl ClientNames {
         lock(&self.0).get(&conn).cloned()
     }
 
-    /// A refusal stays as it is.
+    /// Adds the clients' names to a reply for `ctl top`. A refusal is returned unchanged.
     pub fn complete(&self, reply: AdminReply) -> AdminReply {
         let Ok(mut top) = serde_json::from_slice::<NodeTop>(&reply.json) else { return reply };
-        for client in top.clients.iter_mut().filter(|it| it.from.is_none()) {
+        for client in top.clients.iter_mut().filter(|client| client.from.is_none()) {
             client.from = self.of(ConnId(client.connection));
         }
         data_reply(reply.id, &top)

@@ -1,12 +1,12 @@
-//! Connections of Durus clients: transfers bytes between them and the core, which understands their meaning.
+//! Connections of Durus clients: transfers bytes between the clients and the core, which interprets them.
 //!
 //! All listening addresses serve the same sessions. The core's thread reads all connections in turn (`reactor`), except
 //! those from which the core wants no more input at present. The core also limits how much may wait to be sent: it asks
-//! to be told when everything that it has sent is out.
+//! to be notified when all of its output has been written.
 //!
-//! For each connection a task writes what does not leave at once, and handles the end. A connection is closed if the
+//! For each connection a task writes what cannot be sent at once, and handles the close. A connection is closed if the
 //! client reads nothing for as long as a command may pause, or if more data waits for it than a session may use. A
-//! client that has closed its sending side may still read: the core is told, sends the remaining answers, and closes.
+//! client that has closed its sending side may still read: the core is notified, sends its last answers, and closes.
 //! `ClientClosed` is sent exactly once for every `ClientOpened`, after all other inputs of that connection.
 
 use std::collections::{HashMap, HashSet};
@@ -59,7 +59,7 @@ struct Client {
 struct SendQueue {
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// The core has asked to be told when no data is left.
+    /// The core has asked to be notified when no data is left.
     drain_asked: AtomicBool,
     /// The client uses more memory than allowed; the reason is in `full_why`. Its connection is closed without sending
     /// the rest.
@@ -68,14 +68,14 @@ struct SendQueue {
 }
 
 impl SendQueue {
-    /// Whether the core must be told now. Called after data was sent, and after the core has asked. Returns true once
-    /// for each question.
+    /// Whether the core must be notified now that the queue is empty. Called after data was sent, and after the core
+    /// has asked. Returns true once for each request.
     fn is_drained(&self) -> bool {
         self.bytes.load(Ordering::SeqCst) == 0 && self.drain_asked.swap(false, Ordering::SeqCst)
     }
 
     fn overflow(&self, why: String) {
-        // The first reason counts.
+        // Only the first reason is kept.
         let _ = self.full_why.set(why);
         self.full.notify_one();
     }
@@ -124,7 +124,7 @@ impl Client {
     }
 }
 
-/// What follows the first `written` bytes.
+/// The remainder of `parts` after the first `written` bytes.
 fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Bytes> {
     parts.into_iter().filter_map(move |mut part| {
         let gone = written.min(part.len());
@@ -138,7 +138,7 @@ fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Byte
 pub struct Replies {
     clients: Clients,
     to_core: InputSender,
-    /// In the order of their first answers.
+    /// The answers for each connection, with the connections in the order of their first answer.
     waiting: Vec<(ConnId, Vec<Bytes>)>,
     places: HashMap<ConnId, usize>,
 }
@@ -180,7 +180,7 @@ impl Replies {
         }
     }
 
-    /// Tells the core when everything that was sent to this client so far is out.
+    /// Notifies the core once everything sent to this client so far has been written to the socket.
     pub fn drain(&mut self, conn: ConnId) {
         self.flush();
         let table = lock(&self.clients.0);
@@ -207,19 +207,19 @@ impl Replies {
 }
 
 impl Clients {
-    /// The clients for which the kernel has not taken everything yet.
+    /// The clients with output that has not yet been written to the socket.
     pub fn unflushed(&self) -> HashSet<ConnId> {
         let table = lock(&self.0);
         table
             .iter()
-            .filter(|(_, it)| it.unsent.bytes.load(Ordering::SeqCst) > 0)
+            .filter(|(_, client)| client.unsent.bytes.load(Ordering::SeqCst) > 0)
             .map(|(conn, _)| *conn)
             .collect()
     }
 
-    /// With the name of its listener.
+    /// The socket of a connection, and the name of its listener.
     pub fn socket(&self, conn: ConnId) -> Option<(Arc<Stream>, Arc<str>)> {
-        lock(&self.0).get(&conn).map(|it| (it.stream.clone(), it.listener.clone()))
+        lock(&self.0).get(&conn).map(|client| (client.stream.clone(), client.listener.clone()))
     }
 
     fn close(&self, conn: ConnId, closing: CloseCause) {
@@ -248,9 +248,9 @@ pub struct DurusPort {
     pub to_core: InputSender,
     pub log: Logger,
     pub stop: StopSeen,
-    /// For the connections of all listeners together.
+    /// Limits the connections of all listeners together.
     pub quota: Quota,
-    /// For clients of the previous program that do not fit into `quota`.
+    /// Counts clients inherited from the previous program that do not fit into `quota`.
     pub(in crate::node) surplus: Quota,
     pub accepted: AtomicU64,
     /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
@@ -291,7 +291,7 @@ impl DurusPort {
         ConnId(1 + self.accepted.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Until the result is dropped, new clients wait in the kernel. The core was told of all others.
+    /// Stops accepting until the guard is dropped: new clients wait in the kernel. The core knows of all accepted ones.
     pub async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         const LOOK: Duration = Duration::from_millis(1);
         let mut exclusive = std::pin::pin!(self.accepting.write());
@@ -308,7 +308,7 @@ impl DurusPort {
     }
 }
 
-/// Serves a client that was let in, until its connection ends.
+/// Serves an admitted client until its connection ends.
 pub(in crate::node) async fn serve(
     port: &DurusPort,
     conn: ConnId,
@@ -360,7 +360,7 @@ async fn converse(
         unread: unread.clone(),
     };
     {
-        // Whoever finds the client in the table knows that the core was told of it.
+        // The lock ensures that the core has been notified of every client that is found in the table.
         let mut table = lock(&port.clients.0);
         table.insert(conn, client);
         port.to_core.put(Input::ClientOpened { conn, access });
@@ -393,7 +393,7 @@ struct ReadHalf {
     unread: Arc<AtomicBool>,
     /// The client has closed its sending side.
     finished: Arc<AtomicBool>,
-    /// Taken when the connection is lost.
+    /// Reports a lost connection to its task. None after that.
     says_end: Option<oneshot::Sender<ConnectionEnd>>,
 }
 
@@ -433,10 +433,10 @@ enum ConnectionEnd {
     /// The client has closed its side and got all answers, or the node is stopping.
     Left,
     Lost(String),
-    /// The core has closed it.
+    /// The core has closed the connection.
     Closed(CloseCause),
     Stalled,
-    /// Too much data waits for it.
+    /// Too much data waits to be sent to the client.
     Full(String),
 }
 

@@ -1,5 +1,5 @@
-//! Lets Durus clients in by the rules of their listener: its list of networks, then TLS, then the limits for the number of
-//! clients. A connection without a completed handshake takes no client's place, and the core never hears of it.
+//! Admits Durus clients by the rules of their listener: its list of networks, then TLS, then the limits for the number
+//! of clients. Until its handshake completes, a connection does not count as a client and is unknown to the core.
 //!
 //! The core's thread does no cryptography for clients. A task relays between TLS and a pair of local sockets, whose other
 //! end `clients` treats like any connection. The relay's buffers are fixed, so all limits for slow clients apply.
@@ -33,12 +33,12 @@ use crate::net::strangers::{Place, Places};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{Callers, PortTls};
 
-/// Unfinished handshakes of one listener. All clients of a failed node may arrive at once.
+/// Greatest number of unfinished handshakes on one listener. All clients of a failed node may arrive at once.
 pub const HANDSHAKES_MAX: usize = 1024;
-/// The connection and the pair of local sockets.
+/// File descriptors for each TLS client: the connection and the pair of local sockets.
 pub const FILES_PER_TLS_CLIENT: u64 = 3;
 
-/// The default is for the addresses in `listen.durus`, to which only the node's rules apply.
+/// The access rules of a listener. The default is for `listen.durus`, to which only the node's own rules apply.
 #[derive(Default)]
 pub struct Rules {
     allow: Option<Networks>,
@@ -58,7 +58,7 @@ impl Rules {
     }
 }
 
-/// Sockets that systemd has `passed` replace the `plain` addresses.
+/// Binds all Durus listeners. Sockets that systemd has `passed` replace the `plain` addresses.
 pub async fn bind_all(
     (plain, listeners): (&[DurusAddress], &[Listener]),
     passed: Vec<Passed>,
@@ -231,7 +231,8 @@ impl Gate {
         };
         drop(place);
         let Some((socket, shown)) = accepted else { return Ok(()) };
-        let from = shown.map_or(from.clone(), |it| format!("{} from {from}", it.name));
+        let from =
+            shown.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
         let Some(_counted) = self.count(&from) else { return Ok(()) };
         let (inner, outer) = UnixStream::pair()?;
         let inner = Stream::of(Accepted::Unix(inner))?;
@@ -247,14 +248,14 @@ impl Gate {
         tokio::select! {
             // The last answers may still be in the relay.
             () = &mut session => timeout(port.stalled, relayed).await.unwrap_or(()),
-            // The session must tell the core of its end.
+            // The session must report its end to the core.
             () = &mut relayed => session.await,
         }
         Ok(())
     }
 }
 
-/// Serves an administrator's connection as that of a client. It counts for no quota, since such connections are few.
+/// Serves an administrator's connection as a Durus client. No quota applies, since such connections are few.
 pub(in crate::node) async fn serve_administrator(
     port: Arc<DurusPort>,
     socket: impl AsyncRead + AsyncWrite,
@@ -262,7 +263,7 @@ pub(in crate::node) async fn serve_administrator(
 ) -> io::Result<()> {
     let (inner, outer) = UnixStream::pair()?;
     let inner = Stream::of(Accepted::Unix(inner))?;
-    // It tells the core of its end, also if this future is dropped.
+    // A separate task reports the session's end to the core even if this future is dropped.
     tokio::spawn(async move {
         clients::serve(
             &port,
@@ -278,7 +279,7 @@ pub(in crate::node) async fn serve_administrator(
     Ok(())
 }
 
-/// Ends when the session has ended and its answers are sent. The session sees every error as the end of its connection.
+/// Copies bytes both ways until the session has ended and its answers are sent. The session sees any error as a close.
 async fn relay(socket: impl AsyncRead + AsyncWrite, mut session: UnixStream) {
     let (mut from_client, mut to_client) = split(socket);
     let (mut from_session, mut to_session) = session.split();

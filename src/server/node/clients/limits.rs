@@ -16,7 +16,7 @@ pub use crate::telemetry::log::LogThrottle;
 
 /// Files that are reserved for the process itself: data files, logs, and the connections of peers.
 const OWN_FILES: u64 = 256;
-/// The places on the peer port, the HTTP port and the socket for `ctl`.
+/// The connection slots of the peer port, the HTTP port and the socket for `ctl`.
 const PLACES_OF_PORTS: u64 = 3 * PLACES as u64;
 
 pub const CLIENTS_MAX: &str = "clients_max";
@@ -68,7 +68,7 @@ impl Limits {
         Arc::new(Limits { log, by_key })
     }
 
-    /// A limit was exceeded. `whom` is the connection that was closed for it, and `why` the reason.
+    /// Counts and logs an exceeded limit. `whom` is the connection that was closed for it, and `why` the reason.
     pub fn bit(&self, key: &'static str, whom: &str, why: &str) {
         let limit = self.by_key.get(key).unwrap_or_else(|| panic!("limit {key} is not listed"));
         limit.hits.fetch_add(1, Ordering::Relaxed);
@@ -77,7 +77,7 @@ impl Limits {
             "limit" => format!("limits.{key}"), "whom" => whom, "why" => why, "lines_left_out" => left_out);
     }
 
-    /// Key, value, and how often it was exceeded.
+    /// For each limit: its key, its value, and how often it was exceeded.
     pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
         let told = |(key, limit): (&&'static str, &Limit)| {
             (*key, limit.value, limit.hits.load(Ordering::Relaxed))

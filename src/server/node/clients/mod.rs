@@ -1,4 +1,4 @@
-//! The ports of Durus clients, in nodes and proxies. `durus_listener` lets clients in, `connections` carries their
+//! The ports of Durus clients, in nodes and proxies. `durus_listener` admits clients, `connections` carries their
 //! bytes, and `limits` counts exceeded limits. `proxy_link` carries the messages between a proxy and its node.
 
 pub mod client_names;

@@ -1,10 +1,10 @@
-//! The connections between proxies and nodes after their hellos, the same on both sides.
+//! The connections between proxies and nodes after the exchange of hellos. Both sides use this code.
 //!
 //! The core's thread reads them, and writes what is short and need not wait. A task encrypts and writes the rest. Only one of the two
 //! writes at a time, so encrypted bytes leave in their order. `LinkClosed` follows every `LinkOpened` once, after all its messages.
 //!
-//! While a node's core is busy with a long step, the task tells the proxies that follow it. So they can tell that from a
-//! stopped process.
+//! While a node's core is busy with a long step, the task sends `Busy` to the proxies that follow the node. So they can
+//! distinguish a busy node from a stopped process.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -33,7 +33,7 @@ use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
 const PIECE_BYTES: usize = 128 << 10;
-/// An idle core ends a round every 25 ms. One that has ended none for this long is busy.
+/// An idle core ends a round every 25 ms. A core that has ended no round for this long is busy.
 const BUSY_AFTER: Duration = Duration::from_millis(30);
 const BUSY_EVERY: Duration = Duration::from_millis(15);
 
@@ -50,12 +50,12 @@ pub struct ProxyLinks {
 
 struct Link {
     stream: Stream,
-    /// None: without TLS. The core's thread decrypts while the task encrypts.
+    /// The TLS state; None without TLS. The core's thread decrypts while the task encrypts.
     records: Option<Mutex<Records>>,
     unsent_bytes: AtomicUsize,
-    /// Locked while a message is sent.
+    /// The queue of the writing task. Locked while a message is sent.
     unsent: Mutex<UnboundedSender<QueuedBytes>>,
-    /// As the last `Pong` has announced.
+    /// Whether this side sends `Busy` messages, as its last `Pong` has announced.
     sends_busy: watch::Sender<bool>,
     /// Ends the link, with the reason.
     end: UnboundedSender<String>,
@@ -66,7 +66,7 @@ struct QueuedBytes {
     is_sealed: bool,
 }
 
-/// Tells the core of the end also if the task is cancelled.
+/// Reports the end of a link to the core, even if the task is cancelled.
 struct CloseGuard<'a>(&'a ProxyLinks, LinkId);
 
 impl Drop for CloseGuard<'_> {
@@ -88,7 +88,7 @@ impl ProxyLinks {
         }
     }
 
-    /// Carries messages between the connection and the core. Returns why that has ended.
+    /// Carries messages between the connection and the core. Returns why the link ended.
     pub async fn converse(&self, frames: FrameReader<Socket>, peer: &str) -> String {
         self.carry(frames, peer).await.unwrap_or_else(|error| error.to_string())
     }
@@ -131,7 +131,7 @@ impl ProxyLinks {
 
 impl Link {
     fn close(&self, why: impl ToString) {
-        // Fails if it has ended for another reason.
+        // Fails if the link has ended for another reason.
         let _ = self.end.send(why.to_string());
     }
 
@@ -142,7 +142,7 @@ impl Link {
         Ok(sealed.freeze())
     }
 
-    /// Never waits.
+    /// Writes or queues the bytes. Never waits.
     fn send(&self, mut bytes: Bytes, unsent_bytes_max: usize) -> io::Result<()> {
         let unsent = lock(&self.unsent);
         let waiting = self.unsent_bytes.load(Ordering::Acquire);
@@ -180,7 +180,7 @@ impl Link {
     }
 }
 
-/// The core's messages. Those of one round leave together.
+/// Collects the core's outgoing messages, so that those of one round are sent together.
 pub struct Outbox {
     links: ProxyLinks,
     collected: BTreeMap<LinkId, BytesMut>,
@@ -201,7 +201,7 @@ impl Outbox {
         frame::encode(message, self.collected.entry(link).or_default());
     }
 
-    /// Later messages must not arrive, since earlier ones may be lost.
+    /// Closes the link at once. Later messages must not arrive, since earlier ones may be lost.
     pub fn close(&self, link: LinkId, why: impl ToString) {
         if let Some(link) = lock(&self.links.open).remove(&link) {
             link.close(why);
@@ -213,7 +213,7 @@ impl Outbox {
         while let Some((id, bytes)) = self.collected.pop_first() {
             let link = lock(&self.links.open).get(&id).cloned();
             if let Some(Err(error)) =
-                link.map(|it| it.send(bytes.freeze(), self.links.unsent_bytes_max))
+                link.map(|open_link| open_link.send(bytes.freeze(), self.links.unsent_bytes_max))
             {
                 self.close(id, error);
             }

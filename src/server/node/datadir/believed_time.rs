@@ -1,7 +1,7 @@
-//! Remembers through a restart which time the node has believed.
+//! Stores the time that the node considers plausible, so that it survives a restart.
 //!
-//! Without this, a single node measures ages from its last commit on. That commit may have the time of a wrong clock. So
-//! from the core's first doubt on, a file in the data directory has a time that it believes.
+//! Without this, a single node measures ages from its last commit, whose time may come from a wrong clock. So once the
+//! core first distrusts the clock, a file in the data directory holds a time that the core trusts.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use packmaster_core::clock::{SETTLED_US, START_GRACE_US, TOLERANCE_US};
 use packmaster_proto::admin::ClusterTime;
 
-/// It has two numbers: the believed time, and for how long processes have run with a doubt, both in microseconds.
+/// The file holds two numbers in microseconds: the trusted time, and how long processes have distrusted the clock.
 const NAME: &str = "believed-time";
 const WRITE_EVERY: Duration = Duration::from_secs(300);
 
@@ -20,16 +20,16 @@ fn read(path: &Path) -> Option<(u64, u64)> {
     believed_us.parse().ok().zip(doubted_us.parse().ok())
 }
 
-/// What the previous process has stored.
+/// The trusted time that the previous process has stored.
 pub(in crate::node) fn believed_us(directory: &Path) -> Option<u64> {
     read(&directory.join(NAME)).map(|(believed_us, _)| believed_us)
 }
 
 pub(in crate::node) struct BelievedTime {
     path: PathBuf,
-    /// None while there is no file.
+    /// How long processes have distrusted the clock. None while there is no file.
     doubted_us: Option<u64>,
-    /// When it was written, and whether there was a doubt.
+    /// When the file was last written, and whether the clock was distrusted then.
     written: Option<(Instant, bool)>,
 }
 
@@ -43,7 +43,7 @@ impl BelievedTime {
         }
     }
 
-    /// Takes the core's present time. A node that is restarted often believes a new time after a day of running too.
+    /// Updates the file from the core's time. Even a node that restarts often trusts a new time after a day of running.
     pub fn update(&mut self, time: ClusterTime, now: Instant) {
         let has_doubt = time.wall_us.saturating_sub(time.ages_wall_us) > TOLERANCE_US;
         let unchanged = self.written.filter(|(_, had_doubt)| *had_doubt == has_doubt);
@@ -57,12 +57,12 @@ impl BelievedTime {
         let doubted_us = if has_doubt { so_far_us } else { 0 };
         (self.doubted_us, self.written) = (Some(doubted_us), Some((now, has_doubt)));
         let text = if has_doubt && doubted_us < SETTLED_US {
-            // The next start adds its grace, which must not add up over many restarts.
+            // The next start adds its grace period, which must not accumulate over many restarts.
             format!("{} {doubted_us}\n", time.ages_wall_us.saturating_sub(START_GRACE_US))
         } else {
             format!("{} 0\n", time.wall_us)
         };
-        // Without the file, only this process doubts.
+        // If the write fails, only this process distrusts the clock.
         let _ = fs::write(&self.path, text);
     }
 }

@@ -1,9 +1,9 @@
-//! The random parts of identities. The core has their files.
+//! Generates the random parts of identities. The code for the identity files is in the core.
 
 pub use packmaster_core::datadir::identity::*;
 use packmaster_core::types::BootId;
 
-/// Random.
+/// A random uuid.
 pub fn new_uuid() -> Result<[u8; 16], IdentityError> {
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(IdentityError::Random)?;

@@ -1,9 +1,9 @@
 //! Keeps a single node from importing its file again when its data directory is only missing, as with a disk that is not mounted.
 //!
 //! A node of a cluster learns from the others that its disk is new. A single node has only the imported file outside its directory.
-//! So it leaves a mark beside that file: "this version of the file was imported into that directory". Each directory has a mark of its
-//! own, so several nodes can begin with one file. A file that was written since, such as the next backup to restore, is imported
-//! again, with a warning. The file itself is never changed.
+//! So it leaves a marker file beside that file: "this version of the file was imported into that directory". Each
+//! directory has its own marker, so several nodes can start from one file. A file that was written since, such as the
+//! next backup to restore, is imported again, with a warning. The imported file itself is never changed.
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -27,7 +27,7 @@ use crate::system::{wall_us, with_suffix};
 
 const SUFFIX: &str = ".imported-";
 
-/// The mark for one file and one data directory. It need not exist.
+/// The marker file for one imported file and one data directory. The marker need not exist.
 pub(in crate::node) struct Mark {
     file: PathBuf,
     data: PathBuf,
@@ -37,15 +37,15 @@ pub(in crate::node) struct Mark {
 #[derive(PartialEq)]
 enum MarkMatch {
     Nothing,
-    /// The file has not changed since, or is gone.
+    /// The imported file has not changed since the marker was written, or is gone.
     Same,
-    /// It is about another version of the file, or cannot be read.
+    /// The marker is for another version of the file, or cannot be read.
     Other,
 }
 
 impl Mark {
-    /// None unless this is a single node with `import`. With `join`, only `cluster init` imports. A playground is thrown away, and
-    /// leaves nothing beside a backup that somebody looks at.
+    /// The marker of a single node with `import`; otherwise None. With `join`, only `cluster init` imports. A
+    /// playground is temporary, so it leaves no marker beside the backup that it opens.
     pub fn of(config: &Config) -> Option<Mark> {
         let is_single = config.members.len() == 1 && config.join.is_none();
         let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
@@ -67,7 +67,7 @@ impl Mark {
         })
     }
 
-    /// To be called at every start, when the directory has data. Returns what the status says about an import of this start.
+    /// Writes the marker. Call at every start, once the directory has data. Returns this start's import, if any.
     pub fn leave(&self, has_imported: bool, log: &Logger) -> Option<Imported> {
         let found = self.find();
         let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
@@ -105,7 +105,7 @@ impl Mark {
         }
     }
 
-    /// The line of the mark that tells versions of the file apart; None if the file is gone.
+    /// The line of the marker that identifies the version of the imported file; None if that file is gone.
     fn version(&self) -> Option<String> {
         version(&self.file)
     }
@@ -137,17 +137,17 @@ fn version(file: &Path) -> Option<String> {
     ))
 }
 
-/// What a mark says about a file.
+/// An import that a marker file records.
 pub struct EarlierImport {
     pub mark: PathBuf,
-    /// The file under the name that it had then.
+    /// The path of the imported file at the time of the import.
     pub file: PathBuf,
     pub data: PathBuf,
     /// The file has not been written since, or is gone.
     pub is_unchanged: bool,
 }
 
-/// The marks in a directory: the path of each, the file that it is about, and its text.
+/// The marker files in a directory: the path of each, the imported file that it refers to, and its text.
 fn marks_in(directory: &Path) -> impl Iterator<Item = (PathBuf, PathBuf, String)> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
         let (mark, name) = (entry.path(), entry.file_name().into_string().ok()?);
@@ -187,7 +187,7 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     found
 }
 
-/// Links are not followed, since they lead nowhere while the disk is missing.
+/// The absolute path, without following links: they dangle while the disk is missing.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect()
 }

@@ -80,13 +80,13 @@ pub struct Prepared {
     pub known: DiskIdentity,
     /// The first members of the cluster.
     pub founders: Vec<NodeId>,
-    /// Keeps other processes out.
+    /// Keeps other processes from using the directory.
     pub lock: DirLock,
-    /// If this is a single node, and has imported a file just now.
+    /// Set if this is a single node that has imported a file during this start.
     pub imported: Option<Imported>,
 }
 
-/// `new_disk` is the uuid for a directory that has none yet.
+/// Locks and prepares the data directory. `new_disk` is the uuid for a directory that has none yet.
 pub fn prepare(
     config: &Config,
     new_disk: [u8; 16],
@@ -95,13 +95,13 @@ pub fn prepare(
     prepare_locked(lock(config)?, config, new_disk, log)
 }
 
-/// Refuses what a first start would refuse to import, before anything is created.
+/// Fails if a first start would refuse the import. Creates nothing.
 pub fn check_import(config: &Config) -> Result<(), PrepareError> {
     Mark::of(config).iter().try_for_each(Mark::check)?;
     config.import.iter().try_for_each(|path| open_unused(path).map(drop))
 }
 
-/// The first step of [`prepare`].
+/// The first step of [`prepare`]: creates and locks the directory.
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
     if let Some(mark) = Mark::of(config) {
         mark.check()?;
@@ -113,7 +113,7 @@ pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError
     Ok((Arc::new(CheckedDisk::new(Arc::new(disk))), lock))
 }
 
-/// The rest, for a directory that this process has locked.
+/// The remaining steps of preparing, for a directory that this process has locked.
 pub fn prepare_locked(
     (disk, lock): (Arc<CheckedDisk>, DirLock),
     config: &Config,
@@ -166,7 +166,7 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
     let configured: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     if disk.exists(MEMBERS)? && disk.exists("promise")? {
         match known_founders(disk, MEMBERS)? {
-            // The only first member has lost the log that names the later ones. It decides nothing before a leader has sent that.
+            // The sole founder has lost the log naming later members. It decides nothing until a leader resends it.
             Some(known) if known.len() == 1 && !has_votes(disk)? => return Ok(configured),
             Some(known) => return Ok(known),
             None => {
@@ -216,7 +216,7 @@ fn open_unused(path: &Path) -> Result<File, PrepareError> {
     Ok(file)
 }
 
-/// Names the source in the error, since that must be repaired.
+/// Puts the source file's name into the error, since that is the file to repair.
 fn of_source(error: ShelfError, path: &Path) -> PrepareError {
     let source = path.display().to_string();
     PrepareError::ImportShelf(match error {
@@ -230,7 +230,7 @@ fn of_source(error: ShelfError, path: &Path) -> PrepareError {
     })
 }
 
-/// This node, for the case that it begins a new cluster.
+/// Describes this node for a rescue or salvage, which creates a new cluster.
 fn rescued(config: &Config) -> Rescued {
     Rescued {
         cluster: config.cluster.clone(),

@@ -1,8 +1,8 @@
 //! A node's part in `ctl salvage`: it reports the damage of its file, stores the decision, and carries it out at its next start.
 //!
-//! A salvage is a rescue (`rescue`) whose data file is made from the damaged one. The chosen node begins a new cluster with that
-//! file. Each other node puts its data and its memory of the old cluster aside, and takes the disk id that the new cluster expects
-//! of it. So the old cluster ignores it from then on, and the new one lets it in like a node that has lost its Raft log.
+//! A salvage is a rescue (`rescue`) whose data file is built from the damaged one. The chosen node creates a new
+//! cluster with that file. Each other node sets aside its data and its state of the old cluster, and takes the disk id
+//! that the new cluster expects. So the old cluster ignores it; the new one admits it like a node that lost its log.
 //!
 //! The decision is in the file `salvage`, which is removed last. All steps can be repeated, so after a crash the next start
 //! continues. The damaged file is kept in `orphans/`.
@@ -32,18 +32,18 @@ pub(in crate::node) use handler::SalvageHandler;
 
 /// The name of the file with the decision: a `SalvageDecision`, and its CRC32C in 4 bytes.
 const NAME: &str = "salvage";
-/// The new data file until it is complete.
+/// The name of the new data file until it is complete.
 const UNFINISHED: &str = "salvaged.durus.new";
 
 /// What a node answers to `ctl salvage`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SalvageReport {
     pub report: Report,
-    /// The greatest numbers that its directory knows of.
+    /// This and the next two fields are the greatest values known in the node's data directory.
     pub epoch: u64,
     pub oid_limit: u64,
     pub last_node: u64,
-    /// It has a Raft log, with the members and the settings.
+    /// The node has a Raft log, with the members and the settings.
     pub knows_cluster: bool,
 }
 
@@ -62,14 +62,15 @@ pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, Res
     })
 }
 
-/// The saved checksums of the current file. A start that finds damage drops those after it, although they prove most of these bytes.
+/// The saved checksums of the current file. A start that finds damage drops the checksums after the damage, although
+/// they can still verify most of those bytes.
 pub(in crate::node) struct Checksums {
     name: String,
     bytes: Vec<u8>,
 }
 
 impl Checksums {
-    /// Before the start. None if there are none, or if an earlier start has dropped them.
+    /// Reads the checksums before the core starts. None if there are none, or if an earlier start has dropped them.
     pub fn read(disk: &dyn Disk) -> Option<Checksums> {
         let name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
         let file =
@@ -79,7 +80,7 @@ impl Checksums {
         Some(Checksums { name, bytes })
     }
 
-    /// After the start: keeps them in `orphans/` if it has found damage.
+    /// Saves the checksums in `orphans/` if the start of the core has found damage.
     pub fn keep(self, disk: &dyn Disk, log: &Logger) {
         if matches!(disk.exists(RECOVERING), Ok(true))
             && let Err(error) = whole::write(disk, &format!("orphans/{}", self.name), &self.bytes)
@@ -96,7 +97,7 @@ pub fn decide(disk: &dyn Disk, decision: &SalvageDecision) -> Result<(), DiskErr
     whole::write(disk, NAME, &bytes)
 }
 
-/// The rescue of a complete decision, and its id.
+/// The rescue in a decision, and its id. None if the decision is incomplete.
 fn rescue_of(decision: &SalvageDecision) -> Option<(&Rescue, [u8; 16])> {
     let rescue = decision.rescue.as_ref()?;
     Some((rescue, rescue.id[..].try_into().ok()?))
@@ -138,7 +139,7 @@ pub(in crate::node) fn carry_out(
     Ok(disk.sync_dir()?)
 }
 
-/// Writes the new file, and decides on a rescue with it.
+/// On the chosen node: writes the new data file, and stores the decision for a rescue with that file.
 fn lead(
     disk: &dyn Disk,
     rescue: &Rescue,
@@ -172,7 +173,7 @@ fn lead(
     put_data_aside(disk, &file, rescue, me)
 }
 
-/// Leaves a directory that has this disk id, a blank file, and no Raft log.
+/// On the other nodes: resets the directory to this disk id, a blank data file, and no Raft log.
 fn follow(
     disk: &dyn Disk,
     rescue: &Rescue,
@@ -188,7 +189,7 @@ fn follow(
     Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
 }
 
-/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, and is named as `Source` looks for it.
+/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, under a name `Source` finds.
 fn put_data_aside(
     disk: &dyn Disk,
     keep: &str,

@@ -1,9 +1,9 @@
 //! Which members this node connects to, and whose connections it accepts.
 //!
-//! At first these are the members of the configuration. Then the core says which members there are, and where. An address in the
-//! configuration counts as long as the member has not moved, since nodes may reach each other by different addresses. Once a member has
-//! moved, the replicated state has its address, and the configured one is only tried if the member does not answer there
-//! (`links::elsewhere`).
+//! At first these are the members of the configuration. Later the core reports the members and their addresses. A
+//! configured address is used as long as the member has not moved, since nodes may reach each other by different
+//! addresses. Once a member has moved, its address in the replicated state is used, and the configured address is tried
+//! only if the member does not answer at the new one (`links::elsewhere`).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct AddressBook(watch::Sender<PeerAddresses>);
 #[derive(Default)]
 struct PeerAddresses {
     members: Vec<Member>,
-    /// For members that have moved: the address in the configuration, if it is another one.
+    /// For members that have moved: the address in the configuration, if it differs from the new address.
     configured: BTreeMap<NodeId, String>,
     /// Addresses that members have announced while no majority could agree on them.
     announced: BTreeMap<NodeId, String>,
@@ -39,7 +39,10 @@ impl AddressBook {
         let mut others = PeerAddresses::default();
         for member in told.into_iter().filter(|member| member.id != config.node.0) {
             let moved = member.moved;
-            let names = member.configured.as_ref().map(|it| (member.name.clone(), it.name.clone()));
+            let names = member
+                .configured
+                .as_ref()
+                .map(|configured| (member.name.clone(), configured.name.clone()));
             let told = of_message(member);
             let listed = config.members.iter().find(|member| member.id == told.id);
             let mut member = match listed {
@@ -71,18 +74,18 @@ impl AddressBook {
         self.all().members.iter().find(|member| member.id == id).cloned()
     }
 
-    /// The name that this member's certificate must have. A renamed member has two; then it is the one that is `shown`.
+    /// The name that this member's certificate must have. A renamed member may use either name, so `shown` selects it.
     pub fn certified_name(&self, id: NodeId, shown: &str) -> String {
-        let reported = self.all().reported_names.get(&id).filter(|it| *it == shown).cloned();
+        let reported = self.all().reported_names.get(&id).filter(|name| *name == shown).cloned();
         reported.or_else(|| Some(self.find(id)?.name)).unwrap_or_default()
     }
 
-    /// For a member that has moved: its address in this node's configuration, if that is another one.
+    /// For a member that has moved: its address in this node's configuration, if that differs from the new address.
     pub fn configured(&self, id: NodeId) -> Option<String> {
         self.all().configured.get(&id).cloned()
     }
 
-    /// It counts until the members change.
+    /// Records an address that a member has announced. It is used until the list of members changes.
     pub(super) fn announce(&self, id: NodeId, address: &str) {
         self.0.send_modify(|others| _ = others.announced.insert(id, address.to_owned()));
     }
@@ -91,18 +94,19 @@ impl AddressBook {
         self.all().announced.get(&id).cloned()
     }
 
-    /// For other nodes, which may be behind and lack a member.
+    /// The members as reported to other nodes, which may be behind and not know a member yet.
     pub fn told(&self) -> Vec<control::Member> {
         let all = self.all();
-        let told = |it: &Member| {
-            let name = all.reported_names.get(&it.id).filter(|name| **name != it.name).cloned();
+        let told = |member: &Member| {
+            let name =
+                all.reported_names.get(&member.id).filter(|name| **name != member.name).cloned();
             let configured = name.map(|name| control::Configured { name, ..Default::default() });
-            control::Member { configured, ..message(it) }
+            control::Member { configured, ..message(member) }
         };
         all.members.iter().map(told).collect()
     }
 
-    /// Returns when this node no longer accepts connections of that one.
+    /// Returns when this node no longer accepts connections from the node `id`.
     pub async fn until_unlisted(&self, id: NodeId) {
         let is_unlisted =
             |others: &PeerAddresses| others.members.iter().all(|member| member.id != id);
@@ -114,8 +118,8 @@ impl AddressBook {
     }
 }
 
-/// Whether this node's configuration has another peer address than when the cluster last heard of it, and the cluster does not have the
-/// new one yet.
+/// Whether this node's configured peer address has changed since it was last reported to the cluster, and the cluster
+/// does not have the new address yet.
 pub fn has_moved(told: &[control::Member], config: &Config) -> bool {
     let peer = &config.me().peer;
     let me = told.iter().find(|member| member.id == config.node.0);

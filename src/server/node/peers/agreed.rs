@@ -23,7 +23,7 @@ pub fn of(config: &Config) -> Vec<String> {
 /// The timing with defaults for everything that is not given.
 pub fn timing(raw: &RawTiming) -> Timing {
     let default = Timing::default();
-    // Whoever has said how long a silent master or Raft leader is waited for gets exactly that.
+    // An explicitly configured timeout for a silent master or Raft leader is not adapted.
     let is_fixed = raw.silence_ms.or(raw.raft_tick_ms).or(raw.raft_election_ticks).is_some();
     Timing {
         silence_adapts_after_ms: default.silence_adapts_after_ms.filter(|_| !is_fixed),

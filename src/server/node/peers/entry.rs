@@ -1,4 +1,4 @@
-//! A connection to the peer port that is for the port of entry: one request, and its reply.
+//! Serves an enrolment connection (the port of entry) on the peer port: one request, and its reply.
 
 use std::net::IpAddr;
 

@@ -35,15 +35,15 @@ pub struct OwnIdentity {
     pub tokens: Tokens,
     /// The greatest id that a member ever had; 0 while this node has no state of the cluster.
     pub last_node: Arc<AtomicU64>,
-    /// Tells this cluster from others with the same name. Set once the core knows it.
+    /// Distinguishes this cluster from others with the same name. Set once the core knows it.
     pub origin: Arc<OnceLock<Bytes>>,
-    /// This node's configuration has another peer address than before, and the cluster does not know that yet.
+    /// This node's configured peer address has changed, and the cluster does not know that yet.
     pub moved: Arc<AtomicBool>,
     /// What the configuration says about this node.
     pub member: Arc<control::Member>,
 }
 
-/// The origin of a connection.
+/// Who is at the other end of a connection.
 #[derive(Debug, PartialEq)]
 pub enum PeerKind {
     /// ctl or another administrative tool.
@@ -54,7 +54,7 @@ pub enum PeerKind {
         lane: Lane,
         disk_uuid: [u8; 16],
     },
-    /// A node that is no member, as it describes itself.
+    /// A node that is not a member, with its own description of itself.
     Newcomer(control::Member),
 }
 
@@ -139,7 +139,7 @@ impl OwnIdentity {
         }
     }
 
-    /// Judges the hello of an accepted connection.
+    /// Checks the hello of an accepted connection, and returns who sent it.
     pub fn admit(&self, hello: &Hello, book: &AddressBook) -> Result<PeerKind, HelloError> {
         // A tool may leave the cluster's name empty, to accept any cluster.
         let tool = hello.node == 0;
@@ -158,8 +158,8 @@ impl OwnIdentity {
         let disk_uuid = hello.disk_uuid[..].try_into();
         let disk_uuid = disk_uuid.map_err(|_| HelloError::DiskUuid)?;
         if book.find(node).is_none() {
-            let told = hello.member.clone().filter(|it| it.id == node.0);
-            let told = told.filter(|it| host_and_port(&it.peer).is_some());
+            let told = hello.member.clone().filter(|member| member.id == node.0);
+            let told = told.filter(|member| host_and_port(&member.peer).is_some());
             let disk_uuid = hello.disk_uuid.clone();
             return match told {
                 Some(member) => Ok(PeerKind::Newcomer(control::Member { disk_uuid, ..member })),
@@ -190,7 +190,7 @@ impl OwnIdentity {
         }
         Err(HelloError::NotThatNode {
             shown: shown.clone(),
-            // A node that is no member has chosen it.
+            // The name may come from a node that is not a member.
             name: printable(name),
             cluster: cluster.clone(),
         })

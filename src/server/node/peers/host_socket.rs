@@ -58,13 +58,13 @@ pub fn path(config: &Config) -> PathBuf {
         .unwrap_or_else(|| made.unwrap_or_else(|| config.data.clone()).join(NAME))
 }
 
-/// Opens the socket. Without a configured path, the node also works without one. Must be called before other threads create files (see
-/// `unix_socket::listen`).
+/// Opens the socket. A failure is fatal only if the path is configured. Must be called before other threads create
+/// files (see `unix_socket::listen`).
 pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindError> {
     const KEY: &str = "ctl.socket";
     let rules = config.ctl.clone();
     let path = path(config);
-    // Whoever may connect is still asked for a role.
+    // A user who is allowed to connect still needs a role.
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
     let as_ = UnixSockets { umask: Some(umask), ..UnixSockets::default() };
     let name = path.display().to_string();
@@ -221,7 +221,11 @@ fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, Ac
     let known = User::from_uid(Uid::from_raw(user)).ok().flatten();
     let name = known.as_ref().map_or_else(|| format!("user {user}"), |known| known.name.clone());
     let trusted = user == 0 || user == Uid::effective().as_raw();
-    let role = if trusted { Some(Role::Admin) } else { known.and_then(|it| of_groups(&it, rules)) };
+    let role = if trusted {
+        Some(Role::Admin)
+    } else {
+        known.and_then(|account| of_groups(&account, rules))
+    };
     let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", Host::name()));
     role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
 }

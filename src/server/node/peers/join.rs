@@ -4,8 +4,8 @@
 //! refuses such a hello, notes that this node asks to join, and answers with the members. If they include this node's name, that member
 //! is this node. Otherwise it asks again until an administrator has added it. It never forms a cluster: only `packmaster cluster init` does.
 //!
-//! The hello names the node's disk, and `ctl member add` binds that one to the member. So its uuid is stored before the first hello,
-//! although the identity, which has the node's id as well, can only be written afterwards.
+//! The hello names the node's disk, and `ctl member add` binds that disk to the member. So the disk's uuid is stored
+//! before the first hello, although the identity, which also contains the node's id, can only be written afterwards.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,7 +44,7 @@ const ANNOUNCED: &str = "joining";
 const ASK_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// Why an address has not told the members of this node's cluster.
+/// Why the node at an address has not reported the members of this node's cluster.
 #[derive(Debug, thiserror::Error)]
 enum NoAnswer {
     #[error(transparent)]
@@ -86,7 +86,7 @@ pub async fn complete(
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
         match announce(&PosixDisk::new(&config.data).private(), &config.me().name, new_disk) {
             Ok(announced) => new_disk = announced,
-            // The start of the core waits for space, and says so.
+            // The start of the core waits for space, and reports that.
             Err(error) if error.space_needed().is_some() => {}
             Err(error) => return Err(error.into()),
         }
@@ -98,18 +98,22 @@ pub async fn complete(
     };
     let mut members: Vec<Member> = members.into_iter().map(address_book::of_message).collect();
     let mut me = config.me().clone();
-    // Another name at the same address is a new name. At another address, this may be a copy of another node's directory.
+    // A different name at the same address is a rename. At another address, this may be a copied data directory.
     let was_named =
         |id| state.as_ref().and_then(|it| it.member(id)).is_some_and(|it| it.answers_to(&me.name));
-    let is_another = |it: &Member| it.name != me.name && it.peer != me.peer && !was_named(it.id);
-    if let Some(owner) = members.iter().find(|it| Some(it.id) == own_id && is_another(it)) {
+    let is_another =
+        |member: &Member| member.name != me.name && member.peer != me.peer && !was_named(member.id);
+    if let Some(owner) =
+        members.iter().find(|member| Some(member.id) == own_id && is_another(member))
+    {
         return Err(
             IdentityError::Other { cluster: config.cluster.clone(), node: owner.id.0 }.into()
         );
     }
-    let named = members.iter().find(|it| own_id.map_or(it.name == me.name, |id| it.id == id));
-    // The configured role only counts for `ctl member add`. A node that no list names begins a cluster, as its voter.
-    (me.id, me.role) = named.map_or((me.id, Role::Voter), |it| (it.id, it.role));
+    let named =
+        members.iter().find(|member| own_id.map_or(member.name == me.name, |id| member.id == id));
+    // The configured role is only used by `ctl member add`. A node that is not listed creates a cluster, as its voter.
+    (me.id, me.role) = named.map_or((me.id, Role::Voter), |member| (member.id, member.role));
     me.id = own_id.unwrap_or(me.id);
     config.node = me.id;
     members.retain(|member| member.id != me.id);
@@ -121,8 +125,8 @@ pub async fn complete(
     Ok(new_disk)
 }
 
-/// Returns the uuid that this node has announced before, or else stores `new`. A copy of the directory for a node of another name is
-/// another disk.
+/// Returns the uuid that this node has announced before, or else stores `new`. A copy of the directory that is used by
+/// a node with another name counts as another disk.
 fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], DiskError> {
     let mut uuid = new;
     if disk.exists(ANNOUNCED)? {
@@ -135,12 +139,12 @@ fn announce(disk: &dyn Disk, name: &str, new: [u8; 16]) -> Result<[u8; 16], Disk
                 .unwrap_or(new);
         }
     }
-    // An earlier process may have ended before its sync.
+    // Always written, since an earlier process may have exited before its sync.
     whole::write(disk, ANNOUNCED, &[&uuid[..], name.as_bytes()].concat())?;
     Ok(uuid)
 }
 
-/// To be called when the identity has the uuid. A directory that loses its identity must become another disk.
+/// Removes the announced uuid once the identity has it. A directory that loses its identity must get a new uuid.
 pub(in crate::node) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError> {
     if disk.exists(ANNOUNCED)? {
         disk.remove(ANNOUNCED)?;
@@ -149,7 +153,7 @@ pub(in crate::node) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError
     Ok(())
 }
 
-/// Asks until the members are known and, unless this node `has_id`, include its name. `former` are members that it once knew.
+/// Asks until the members are known and, unless this node `has_id`, include its name. `former` were known earlier.
 async fn wait_for_members(
     config: &Config,
     former: &[control::Member],
@@ -225,14 +229,16 @@ fn newcomer(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityErro
     OwnIdentity::new(&Config { node: me.id, members: vec![me], ..config.clone() }, boot, disk)
 }
 
-/// The members as the node with the newest state knows them, that node last; or what went wrong at each address.
+/// The members according to the node with the newest state, with that node last; or the error for each address.
 async fn ask_all(
     addresses: impl Iterator<Item = &String>,
     me: &OwnIdentity,
     guard: &Guard,
 ) -> Result<Vec<control::Member>, Vec<String>> {
     let mut asked = JoinSet::new();
-    for address in addresses.filter(|it| **it != me.member.peer).cloned().collect::<BTreeSet<_>>() {
+    for address in
+        addresses.filter(|address| **address != me.member.peer).cloned().collect::<BTreeSet<_>>()
+    {
         let (me, guard) = (me.clone(), guard.clone());
         asked.spawn(async move {
             let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
@@ -248,10 +254,10 @@ async fn ask_all(
     }
     failures.sort();
     let mut newest = answers.into_iter().max_by_key(|hello| hello.last_node).ok_or(failures)?;
-    let is_member = |it: &control::Member| (1..=newest.last_node).contains(&it.id);
+    let is_member = |member: &control::Member| (1..=newest.last_node).contains(&member.id);
     // A member that was renamed may still have its former name in its configuration.
     for member in &mut newest.members {
-        if member.configured.as_ref().is_some_and(|it| it.name == me.name) {
+        if member.configured.as_ref().is_some_and(|configured| configured.name == me.name) {
             member.name.clone_from(&me.name);
         }
     }
@@ -267,7 +273,7 @@ async fn ask_all(
 async fn ask(address: &str, me: &OwnIdentity, guard: &Guard) -> Result<Hello, NoAnswer> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
-    // A refused certificate shows only now.
+    // A refusal of our certificate becomes visible only at this read.
     let answer =
         FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await.map_err(
             |error| match &error {
@@ -276,7 +282,7 @@ async fn ask(address: &str, me: &OwnIdentity, guard: &Guard) -> Result<Hello, No
             },
         )?;
     let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
-    // Its text may quote this node's own.
+    // The text of a starting node's refusal may quote this node's own text.
     if hello.is_starting {
         return Err(NoAnswer::Refused(STARTING.to_owned()));
     }

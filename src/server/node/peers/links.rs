@@ -16,8 +16,8 @@
 //! own control connection to this node closes, the peer's port is checked at once in the same way, without waiting for
 //! a timer.
 //!
-//! The task of the bulk lane sends a pulse whenever it has been idle for a short time. So the peer can tell a stopped process
-//! from a busy core (`failover::silence`). It is this lane because the core's thread never writes to it.
+//! The task of the bulk lane sends a pulse whenever it has been idle for a short time. So the peer can distinguish a
+//! stopped process from a busy core (`failover::silence`). That lane is used as the core's thread never writes to it.
 //!
 //! A peer accepts our connections when they carry the token that it has sent to our address (`tokens`).
 
@@ -67,7 +67,7 @@ const BUSY_PULSES: u64 = 1000 / BUSY_PULSE_EVERY_MS;
 /// task.
 const ROUND_BYTES: usize = 64 << 10;
 
-/// All links. The core's thread sends through this. When it is dropped, every link sends what waits and closes.
+/// All links. The core's thread sends through this. When it is dropped, every link sends its queue and closes.
 pub struct Links {
     links: BTreeMap<NodeId, Lanes>,
     bells: PeerSignals,
@@ -93,7 +93,7 @@ pub struct Wiring {
     pub runtime: Handle,
 }
 
-/// Where a member is, and for one that has moved, its address in the configuration if that is another one.
+/// A member's address and, if the member has moved, its address in the configuration if that differs.
 type Addresses = (String, Option<String>);
 
 struct Link {
@@ -110,7 +110,7 @@ struct Link {
 /// State that is shared by the sender, the task and the listener.
 #[derive(Default)]
 struct Gate {
-    /// Whether messages wait; otherwise they are dropped.
+    /// Whether new messages are queued; otherwise they are dropped.
     accepts: AtomicBool,
     /// Messages of an earlier era are dropped unless a part of them was sent. They were meant for a connection that is
     /// lost, and perhaps for a process that is gone.
@@ -121,7 +121,7 @@ struct Gate {
     connected: AtomicBool,
     /// Whether pulses are sent on the connection.
     pulses: AtomicBool,
-    /// So many of the next pulses follow the shorter interval.
+    /// How many of the next pulses use the shorter interval.
     busy_pulses: AtomicU64,
     /// The connection, while the task sends on it.
     line: Mutex<Option<Arc<Connection>>>,
@@ -185,7 +185,7 @@ impl PeerSignals {
 }
 
 impl Links {
-    /// There are no links before the first `connect`. The core asks for that at its start, when it knows who has moved.
+    /// Creates no links until the first `connect`. The core requests that at its start, when it knows who has moved.
     pub fn new(wiring: Wiring) -> Links {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
         Links { links, bells: PeerSignals::default(), wiring, tasks }
@@ -195,7 +195,7 @@ impl Links {
         self.bells.clone()
     }
 
-    /// The members have changed: opens links to new ones, and closes those to others.
+    /// Follows a change of the members: opens links to new or moved members, and closes those to former members.
     pub fn connect(&mut self, book: &AddressBook) {
         let members = book.members();
         for peer in &members {
@@ -212,14 +212,14 @@ impl Links {
         lock(&self.bells.0).retain(|id, _| self.links.contains_key(id));
     }
 
-    /// From now on, nodes of another cluster with the same name are refused. Empty: it is not known yet.
+    /// Sets the origin, so that nodes of another cluster with the same name are refused. Empty means not known yet.
     pub fn set_origin(&self, origin: Bytes) {
         if !origin.is_empty() {
             self.wiring.me.origin.get_or_init(|| origin);
         }
     }
 
-    /// What this node tells the others from now on: the greatest id that a member ever had, and whether this node has moved.
+    /// Sets what later hellos report: the greatest id that a member ever had, and whether this node has moved.
     pub fn set_hello_fields(&self, last_node: u64, moved: bool) {
         self.wiring.me.last_node.store(last_node, Ordering::Release);
         self.wiring.me.moved.store(moved, Ordering::Release);
@@ -262,12 +262,12 @@ impl Links {
         self.links.insert(peer.id, Lanes { addresses, lanes });
     }
 
-    /// Closes all links. Their tasks first send what waits.
+    /// Closes all links. Their tasks first send the queued messages.
     pub fn close(self) -> JoinSet<()> {
         self.tasks
     }
 
-    /// Never waits. The message is sent at the next `flush` at the latest. Messages to unknown nodes are dropped.
+    /// Queues a message without waiting; it is sent by the next `flush`. Messages to unknown nodes are dropped.
     pub fn send(&mut self, to: NodeId, message: PeerMessage, log: &Logger) {
         let Some(links) = self.links.get_mut(&to) else {
             debug!(log, "dropped a message to a node that is not a member"; "node" => to.0);
@@ -350,12 +350,12 @@ impl Link {
 }
 
 impl Gate {
-    /// Messages that wait now are no longer sent.
+    /// Starts a new era, so that the messages queued so far are not sent.
     fn new_era(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Also drops later messages.
+    /// Drops the queued messages, and also later ones.
     fn shut(&self) {
         self.accepts.store(false, Ordering::Release);
         self.new_era();
@@ -372,7 +372,7 @@ struct Dialler {
     book: AddressBook,
     me: OwnIdentity,
     guard: Guard,
-    /// While the cluster changes to TLS: this peer does not use it yet.
+    /// While the cluster changes to TLS: this peer does not use TLS yet.
     is_plain: AtomicBool,
     peer: Member,
     routes: Routes,
@@ -380,7 +380,7 @@ struct Dialler {
     gate: Arc<Gate>,
     queued: UnboundedReceiver<QueuedMessage>,
     control: Arc<Gate>,
-    /// On the control link: the other lanes.
+    /// On the control link: the gates of the other lanes.
     others: Vec<Arc<Gate>>,
     to_core: InputSender,
     stop: StopSeen,
@@ -400,7 +400,7 @@ enum LinkEnd {
     Refused,
 }
 
-/// Sends pulses, if this link does that, until messages wait. Puts those into `batch`, which stays empty if the queue is closed.
+/// Waits for messages, sending pulses meanwhile if enabled. Fills `batch`, which stays empty if the queue is closed.
 async fn next_batch(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     batch: &mut Vec<QueuedMessage>,
@@ -453,7 +453,7 @@ async fn write_queued(
                     QueuedPayload::Message(message) => frame::encode(&*message, &mut out),
                     QueuedPayload::Frames(frames) => out.extend_from_slice(&frames),
                     QueuedPayload::Rest(_, rest) => {
-                        // Nothing waited when it was left over, so it comes first.
+                        // The queue was empty when this remainder was left over, so it comes first.
                         debug_assert!(out.is_empty(), "the rest of a message follows another one");
                         if let Err(error) = line.send_rest(&rest).await {
                             return LinkEnd::Lost(error.to_string());
@@ -487,7 +487,7 @@ async fn overflow(gate: &Gate) {
     }
 }
 
-/// Ends when the peer had to be checked and its port refuses.
+/// Checks the peer's port on each request, and returns once the port refuses connections.
 async fn refused(gate: &Gate, route: &Route) {
     loop {
         gate.verify.notified().await;

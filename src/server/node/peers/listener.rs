@@ -1,7 +1,7 @@
 //! The peer port: messages of other nodes and of proxies, and requests of administrators.
 //!
-//! A connection counts only after a matching hello, which must arrive within a few seconds; and in a member's name only
-//! if it comes from a process that answers at that member's address (`tokens`). Then the core's thread itself reads its
+//! A connection is used only after a matching hello, which must arrive within a few seconds. A member's connection must
+//! also come from a process that answers at that member's address (`tokens`). Then the core's thread itself reads its
 //! messages (`reactor`), so a peer that sends faster than the core can process waits in its own queue. An error ends
 //! only its own connection, with one line in the log that names the origin and the reason.
 
@@ -71,7 +71,7 @@ pub struct PeerPort {
     pub handshakes: Handshakes,
     pub admission: Arc<Admission>,
     pub proxies: ProxyLinks,
-    /// That of Durus clients. A proxy counts as one.
+    /// The quota of Durus clients. A proxy counts as one client.
     pub quota: Quota,
 }
 
@@ -156,7 +156,7 @@ pub(in crate::node) enum ProtocolError {
     Mute,
     #[error("{0}")]
     Stranger(String),
-    /// It is not valid for what its owner claims to be, or no longer valid.
+    /// The certificate is not valid for what its owner claims to be, or no longer valid.
     #[error("{0}")]
     WrongCertificate(String),
     #[error("the message is of an unknown kind")]
@@ -165,7 +165,7 @@ pub(in crate::node) enum ProtocolError {
     Crowded,
 }
 
-/// Accepts until the node stops. Connections notice that themselves and are not waited for.
+/// Accepts connections until the node stops. Each connection notices the stop by itself.
 pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
     let mut places = Places::default();
@@ -194,7 +194,7 @@ pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
     while connections.join_next().await.is_some() {}
 }
 
-/// The old address is given up first, since the new one may include it. After a failure it is opened again.
+/// Moves the listener to `address`. Closes the old one first, since the two may overlap, and reopens it on failure.
 async fn listen_at(
     old: TcpListener,
     address: &str,
@@ -226,7 +226,7 @@ async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: 
             debug!(port.log, "connection on the peer port lost"; "from" => from, "why" => %error);
         }
         Err(wrong) => {
-            // Invalid frames also come from members that were let in.
+            // Invalid frames also come from admitted members.
             if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
                 port.admission.count(Port::Peer);
             }
@@ -290,7 +290,7 @@ async fn converse(
         let certified = shown
             .as_ref()
             .filter(|_| user.is_none())
-            .map(|it| port.me.certify(&visitor, it, &port.book));
+            .map(|identity| port.me.certify(&visitor, identity, &port.book));
         certified
             .unwrap_or(Ok(()))
             .map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;
@@ -305,14 +305,14 @@ async fn converse(
         Ok(PeerKind::Peer { node, disk_uuid, .. }) => {
             turned_away(port, (*node, *disk_uuid), &hello, from, shown.is_some())
         }
-        Ok(PeerKind::Newcomer(it)) => Some(format!(
+        Ok(PeerKind::Newcomer(member)) => Some(format!(
             "{} is no member of this cluster. To add it: packmaster ctl member add {}",
-            printable(&it.name),
-            quoted(&it.name)
+            printable(&member.name),
+            quoted(&member.name)
         )),
         Err(why) => Some(why.to_string()),
     };
-    // The hello has the greatest id of a member, and must be no newer than the list.
+    // The hello has the greatest id of a member, and must be no newer than the list of members.
     let mut hello_back = port.me.hello(lane);
     if let Some((member, peer)) = hello_back
         .member
@@ -327,11 +327,11 @@ async fn converse(
     frame::send(frames.stream(), &answer).await.map_err(FrameError::Io)?;
     let address = from.ip().to_canonical();
     let shown = user
-        .or(shown.map(|it| Principal::Certificate(it, address)))
+        .or(shown.map(|identity| Principal::Certificate(identity, address)))
         .unwrap_or(Principal::Address(address));
     match admitted? {
         PeerKind::Newcomer(member) => {
-            // Its ids say something about this cluster only if it belongs to it.
+            // The newcomer's ids are meaningful only if it belongs to this cluster.
             let is_ours = port.me.origin.get().is_none_or(|origin| hello.origin == origin);
             let last_node = if is_ours { hello.last_node } else { 0 };
             port.to_core.put(Input::Newcomer { member, last_node });
@@ -360,7 +360,7 @@ async fn converse(
             let ended = tokio::select! {
                 ended = take_messages(port, frames, MessageSource { node, disk_uuid, lane }) => ended,
                 () = replaced.notified() => Ok(()),
-                // It was only listed in the configuration, or taken for a newer member. It asks to join when it connects again.
+                // The peer was only configured, or assumed to be a newer member. It asks to join when it reconnects.
                 () = port.book.until_unlisted(node) => Ok(()),
                 why = port.guard.until_refused(&certificate, true) => {
                     Err(ProtocolError::WrongCertificate(why))
@@ -376,8 +376,8 @@ async fn converse(
     }
 }
 
-/// The user of a member's host who is behind a connection, on a node that `serve` or `join` has made. The error is that
-/// of `identify`.
+/// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
+/// same form as that of `identify`.
 async fn host_user(
     port: &PeerPort,
     hello: &Hello,
@@ -413,13 +413,13 @@ async fn serve_proxy(
     }
 }
 
-/// The handshake, and the first message. The caller limits the time.
+/// Performs the handshake, and reads the first message. The caller limits the time.
 async fn greet(
     port: &PeerPort,
     stream: TcpStream,
 ) -> Result<(FrameReader<Socket>, Option<Bytes>), ProtocolError> {
     let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
-    // A node passes on its revocation lists there.
+    // A node sends its revocation lists on an enrolment connection.
     let is_long = frames.stream().is_entry()
         && frames
             .stream()
@@ -443,15 +443,15 @@ pub(in crate::node) fn identify(
                 .to_owned(),
             true,
         )),
-        Ok(Some(it)) if it.role == Role::Client || it.cluster != cluster => {
-            Err((format!("this certificate is that of {it}, not of a node or an administrator of cluster {cluster}"), false))
+        Ok(Some(shown)) if shown.role == Role::Client || shown.cluster != cluster => {
+            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster {cluster}"), false))
         }
         Ok(shown) => Ok(shown),
         Err(why) => Err((why.to_string(), false)),
     }
 }
 
-/// Why a connection in a member's name is refused: it has not proved that it comes from the member's address.
+/// The reason to refuse a connection in a member's name. None if it has proved that it comes from the member's address.
 fn turned_away(
     port: &PeerPort,
     (node, disk): (NodeId, [u8; 16]),
@@ -468,10 +468,9 @@ fn turned_away(
     }
     let member = port.book.find(node)?;
     let (name, address) = (&member.name, &member.peer);
-    let moved = hello
-        .member
-        .as_ref()
-        .filter(|it| hello.moved && it.id == node.0 && host_and_port(&it.peer).is_some());
+    let moved = hello.member.as_ref().filter(|claimed| {
+        hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
+    });
     if judged.stranger
         && let Some(said) = moved
     {
@@ -538,17 +537,17 @@ pub(in crate::node) async fn answer_admin(
     Ok(())
 }
 
-/// A reason goes into the history and the logs, where control characters could forge lines or command a terminal.
+/// Sanitizes a request's reason. In the history and logs, control characters could forge lines or control a terminal.
 fn make_printable(request: &mut AdminRequest) {
     let reason = match &mut request.verb {
-        Some(Verb::Promote(it)) => &mut it.reason,
+        Some(Verb::Promote(promote)) => &mut promote.reason,
         Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,
         Some(Verb::Drain(drain)) => &mut drain.reason,
         Some(Verb::SchedulePromote(promote)) => &mut promote.reason,
-        Some(Verb::AddMember(it)) => &mut it.reason,
-        Some(Verb::RemoveMember(it)) => &mut it.reason,
-        Some(Verb::SetMember(it)) => &mut it.reason,
-        Some(Verb::ReplaceDisk(it)) => &mut it.reason,
+        Some(Verb::AddMember(add)) => &mut add.reason,
+        Some(Verb::RemoveMember(remove)) => &mut remove.reason,
+        Some(Verb::SetMember(set)) => &mut set.reason,
+        Some(Verb::ReplaceDisk(replace)) => &mut replace.reason,
         _ => return,
     };
     *reason = printable(reason);

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The kernel may skip a row of a table that changes while it is read.
+/// How often each table is read. The kernel may skip a row of a table that changes while it is read.
 const READINGS: usize = 3;
 
-/// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. It blocks.
+/// The uid of the socket at `client` that is connected to `server`. None if no process has that socket. Blocking.
 pub(super) fn uid(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let mut tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].repeat(READINGS).into_iter();
     tables.find_map(|path| find(&std::fs::read_to_string(path).ok()?, client, server))
@@ -23,7 +23,7 @@ fn find(table: &str, client: SocketAddr, server: SocketAddr) -> Option<u32> {
     })
 }
 
-/// An address is printed as hexadecimal words of 32 bits, each in the byte order of the machine.
+/// Parses an address, which the kernel prints as hexadecimal words of 32 bits in native byte order.
 fn address(column: &str) -> Option<(IpAddr, u16)> {
     let (words, port) = column.split_once(':')?;
     let mut bytes = Vec::new();

@@ -1,7 +1,7 @@
 //! The peer port. `links` connects to the other nodes, and `listener` accepts their connections and those of
 //! administrators; `host_socket` is the same for `ctl` on this host. `hello` and `tokens` check who connects, `agreed`
-//! compares configurations, `address_book` has the members' addresses, and `join` asks a cluster for them. `entry` takes
-//! the connections of those who were invited.
+//! compares configurations, `address_book` has the members' addresses, and `join` asks a cluster for them. `entry`
+//! serves enrolment connections, such as those of invited hosts.
 
 pub mod address_book;
 pub(crate) mod agreed;

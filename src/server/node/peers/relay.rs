@@ -1,4 +1,4 @@
-//! Lets a user of a member's host ask the other members, without a certificate of their own.
+//! Lets a user of a member's host send requests to the other members, without a certificate of their own.
 //!
 //! `ctl` names another member in its hello on the host's socket. This node connects there with its own certificate,
 //! names the user and the role, and then copies bytes in both directions. The other member checks each request against
@@ -26,7 +26,7 @@ pub(super) enum Route {
     Through(Socket),
 }
 
-/// None if this node does not relay to that address, or cannot. Then `ctl` connects there itself.
+/// Opens the route to a member. None if this node does not or cannot relay there; then `ctl` connects directly.
 pub(super) async fn open(
     port: &PeerPort,
     address: &str,
@@ -57,7 +57,7 @@ pub(super) async fn open(
     timeout(CONNECT_WITHIN, connect).await.ok()?
 }
 
-/// The user for whom the owner of this certificate speaks, if that is a member.
+/// The user on whose behalf the owner of this certificate connects. None unless that owner is a member.
 pub(super) fn relayed_user(port: &PeerPort, hello: &Hello, shown: &Identity) -> Option<Principal> {
     port.gateway.enrolment()?;
     let user = hello.on_behalf_of.as_ref().filter(|_| hello.node == 0 && !hello.proxy)?;

@@ -8,7 +8,7 @@
 //! (A process that can read the traffic between the nodes can; only encryption helps against that.)
 //!
 //! A process that has just started knows no tokens. Its first connections are refused, but they deliver its own token.
-//! The other side needs that one, connects at once, and delivers the missing one.
+//! The other side needs that token, connects at once, and delivers its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -25,18 +25,18 @@ use crate::system::lock;
 const LEN: usize = 16;
 /// Number of tokens kept for a member besides the proved one, since anyone can send some.
 const CLAIMED_MAX: usize = 3;
-/// A process whose connections are refused for longer than this has not just started...
+/// A process whose connections are refused for longer than this has not just started.
 const START: Duration = Duration::from_secs(1);
-/// ...if no pause between the refusals is longer than this.
+/// Refusals count as one series if no pause between them is longer than this.
 const QUIET: Duration = Duration::from_secs(5);
-/// How long a member's host name may still lead elsewhere, or nowhere. Kubernetes gives a pod a new address at every start,
-/// and its name servers cache for 30 s.
+/// How long a member's host name may still resolve wrongly, or not at all. Kubernetes gives a pod a new address at
+/// every start, and its name servers cache for 30 s.
 const NAME_LAGS: Duration = Duration::from_secs(45);
 
 #[derive(Clone, Default)]
 pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, Peer>>>);
 
-/// Random.
+/// A random token.
 fn new_token() -> Result<Bytes, getrandom::Error> {
     let mut token = [0; LEN];
     getrandom::fill(&mut token)?;
@@ -45,24 +45,24 @@ fn new_token() -> Result<Bytes, getrandom::Error> {
 
 #[derive(Default)]
 struct Peer {
-    /// The token that was sent to its address, and nowhere else.
+    /// The token that was sent to the peer's address, and nowhere else.
     ours: Bytes,
     /// The token from a connection that has returned ours.
     proved: Option<Bytes>,
     /// Tokens from other connections, oldest first.
     claimed: VecDeque<Bytes>,
-    /// When connections in its name were first refused, and the last time.
+    /// When connections in the peer's name were first and last refused.
     turned_away: Option<(Instant, Instant)>,
 }
 
-/// The judgement about a hello.
+/// The result of checking a hello's tokens.
 #[derive(Debug, PartialEq)]
 pub struct HelloVerdict {
-    /// It comes from the member's address.
+    /// The hello comes from the process at the member's address.
     pub proved: bool,
-    /// It has brought a new token, so connections to this member may be accepted now.
+    /// The hello has brought a new token, so connections to this member may be accepted now.
     pub news: bool,
-    /// Connections in this member's name, which are not its own, come again and again.
+    /// Another process keeps connecting in this member's name.
     pub stranger: bool,
 }
 
@@ -98,7 +98,7 @@ impl Tokens {
         }
     }
 
-    /// Judges the hello of a connection in `peer`'s name.
+    /// Checks the tokens in the hello of a connection in `peer`'s name.
     pub fn check_hello(&self, peer: NodeId, hello: &Hello, now: Instant) -> HelloVerdict {
         let mut all = lock(&self.0);
         let Some(peer) = all.get_mut(&peer) else {

@@ -11,7 +11,7 @@ use time::macros::format_description;
 use super::rooms;
 use crate::terminal::escaped;
 
-/// Fields may be added, but never changed.
+/// One line of the log. Fields may be added, but never changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Line {
     /// RFC 3339 with a fixed length, so that lines can be sorted as text.
@@ -74,7 +74,7 @@ impl Line {
     }
 }
 
-/// For a terminal.
+/// Formats the line for a terminal.
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Line { ts, level, node, room, .. } = self;

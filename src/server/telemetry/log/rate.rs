@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use slog::Level;
 
-/// A kind that was quiet may log at once what its rate allows in this time.
+/// The burst allowance: a kind that was quiet may log at once as many lines as its rate allows in this time.
 const BURST: Duration = Duration::from_secs(20);
 const EVERY: Duration = Duration::from_millis(100);
-/// Somebody has asked for details, and wants to see them.
+/// The interval for debug lines is shorter, since somebody has asked to see them.
 const DEBUG_EVERY: Duration = Duration::from_millis(1);
 
 /// The file and the line of the statement that logs. So the number of kinds is fixed.
@@ -16,7 +16,7 @@ type Kind = (&'static str, u32);
 
 #[derive(Default)]
 pub(super) struct Rates {
-    /// Up to when the lines so far have used the rate, and how many were dropped since the last one.
+    /// For each kind: the time up to which its rate is used up, and how many lines were dropped since the last one.
     kinds: HashMap<Kind, (Instant, u64)>,
     pub suppressed: u64,
 }

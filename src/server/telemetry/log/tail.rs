@@ -9,7 +9,7 @@ use slog::Level;
 use super::Line;
 use super::rooms::{RaisedLevel, parse_level};
 
-/// Of each ring, as JSON. Both together fit into one answer.
+/// Greatest size of each ring, measured as JSON. Both rings together fit into one answer.
 const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
 
 /// The answer to `ReadLog`.
@@ -17,7 +17,7 @@ const BYTES_MAX: usize = ADMIN_BYTES_MAX as usize / 2 - (8 << 10);
 pub struct Excerpt {
     /// Oldest first.
     pub lines: Vec<Line>,
-    /// These two are for the request for the following lines.
+    /// `process` and `next` are the position from which the next request continues.
     pub process: u64,
     pub next: u64,
     /// How many lines since the previous request are no longer kept, whether or not they were wanted.
@@ -41,7 +41,7 @@ struct Ring {
 pub(super) struct Tail {
     process: u64,
     next: u64,
-    /// Details have a ring of their own, so that they do not displace the lines that made somebody ask for them.
+    /// Debug lines have their own ring, so that they do not displace the lines that made somebody ask for them.
     rings: [Ring; 2],
 }
 

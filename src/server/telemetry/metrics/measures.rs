@@ -19,12 +19,12 @@ pub(in crate::telemetry) const BOUNDS: [f64; 19] = [
     0.00001, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25,
     0.5, 1.0, 2.5, 5.0, 10.0, 60.0,
 ];
-/// Few, since there are many kinds of input.
+/// Bucket bounds for steps of the core. There are few, since each kind of input has its own histogram.
 const STEP_BOUNDS: [f64; 6] = [0.00001, 0.0001, 0.001, 0.01, 0.1, 1.0];
 
 type Labelled<M> = Family<[(&'static str, &'static str); 1], M>;
 
-/// Belongs to the process, since files are opened in many places.
+/// The durations of syncs. Global, since files are opened in many places.
 static FSYNC: LazyLock<Labelled<Histogram>> =
     LazyLock::new(|| Labelled::new_with_constructor(durations));
 
@@ -33,7 +33,7 @@ pub(in crate::telemetry) fn measure_syncs() {
     crate::disk::posix::SYNC_OBSERVER.get_or_init(|| note_fsync);
 }
 
-/// The file with this name was synced.
+/// Records the duration of a sync of the file with this name.
 pub(super) fn note_fsync(name: &str, took: Duration) {
     let file = match name {
         _ if name.ends_with(".durus") => "data",
@@ -54,7 +54,7 @@ pub fn reason_name(reason: Reason) -> String {
     }
 }
 
-/// `register` says what each one means.
+/// The histograms and counters of a node. `register` describes each one.
 pub struct Measures {
     pub started_wall_us: u64,
     pub commit: Histogram,
@@ -72,7 +72,7 @@ pub struct Measures {
     conflicts: Labelled<Counter>,
     packs: Labelled<Counter>,
     elections: Family<[(&'static str, String); 1], Counter>,
-    /// Since the last sample of the timeline.
+    /// The latency of commits since the last sample of the timeline.
     latency: Mutex<Latency>,
 }
 
@@ -98,7 +98,7 @@ impl Default for Measures {
             elections: Family::default(),
             latency: Mutex::default(),
         };
-        // Prometheus sees no increase in a counter that appears with its first event.
+        // Create all counters now: Prometheus sees no increase in a counter that appears with its first event.
         use Conflict::*;
         for why in [Write, Read, Packed, TooOld, Aborted, StaleLoad] {
             measures.conflict(why);

@@ -9,7 +9,7 @@ use super::Exposition;
 /// The unit of times in /proc, which is part of Linux's interface.
 const TICKS_PER_S: f64 = 100.0;
 
-/// What /proc does not provide is left out.
+/// Adds the build info and the metrics of the process. Values that /proc does not provide are left out.
 pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
     out.family("packmaster_build_info", "Which program this is; the value is always 1.");
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
@@ -50,7 +50,7 @@ pub(crate) fn put(started_wall_us: u64, out: &mut Exposition) {
 /// Fields 14 and 15 of proc_pid_stat(5). Field 2 is the name of the program, which may contain anything.
 fn cpu_seconds(stat: &str) -> Option<f64> {
     let ticks = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-    Some(ticks.map(|it| it.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
+    Some(ticks.map(|field| field.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_S)
 }
 
 /// The limits: key, value (a count, bytes or seconds), and how often each was exceeded since the process started.

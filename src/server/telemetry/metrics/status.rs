@@ -33,7 +33,7 @@ pub fn put(status: &Status, out: &mut Exposition) {
         node(status, own, out);
     }
     let learners = status.nodes.iter().filter(|node| node.is(NodeRole::Learner));
-    // Several proxies may have certificates with one name. The earliest end counts.
+    // Several proxies may have certificates with the same name. The earliest expiry is reported.
     let mut certificates =
         Vec::from_iter(status.proxies.connected.iter().flat_map(|proxy| &proxy.certificate));
     certificates.sort();

@@ -9,16 +9,16 @@ use slog::debug;
 use super::{Outputs, micros, seconds};
 use crate::telemetry::otlp::Span;
 
-/// For each list. Some commits never reach their next milestone, for example those that are refused.
+/// Greatest length of each list. Some commits never reach their next milestone, for example those that are refused.
 const FOLLOWED_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(super) struct Commits {
-    /// On the master: not appended yet.
+    /// On the master: commits that are not appended yet.
     arrived: BTreeMap<CommitId, Now>,
-    /// On the master: not acknowledged yet, in the order of the file.
+    /// On the master: commits that are not acknowledged yet, in the order of the file.
     open: VecDeque<CommitTrace>,
-    /// On a slave: not durable yet. Only those that are logged or traced.
+    /// On a slave: commits that are not durable yet, but only those that are logged or traced.
     copies: VecDeque<(CommitId, Seq, Now)>,
     pub is_master: bool,
 }
@@ -51,7 +51,7 @@ impl Commits {
 
     pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, to: &Outputs) {
         let is_wanted =
-            || to.control.may_debug() || to.traces.as_ref().is_some_and(|it| it.wants(id));
+            || to.control.may_debug() || to.traces.as_ref().is_some_and(|traces| traces.wants(id));
         match self.arrived.remove(&id) {
             Some(arrived) => {
                 push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
@@ -104,7 +104,7 @@ impl Commits {
             to.measures.commits.inc();
             to.measures.commit.observe(seconds(since, now));
             if self.is_master {
-                // It was counted when it was acknowledged, but may have waited for an election before it arrived.
+                // The commit was counted when acknowledged, but may have waited for an election before it arrived.
                 to.measures.note_slowest(micros(since, now))
             } else {
                 to.measures.note_latency(micros(since, now))

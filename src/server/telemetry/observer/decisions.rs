@@ -1,4 +1,4 @@
-//! Logs one line for each decision, and follows elections. The time of the fence and the epoch are their `trace` on every node.
+//! Logs each decision, and follows elections. On every node, an election's `trace` is its fence's time and epoch.
 
 use packmaster_core::control::Reason;
 use packmaster_core::milestones::Decided;
@@ -10,7 +10,7 @@ use crate::telemetry::otlp::Span;
 
 pub(super) struct Decisions {
     node: String,
-    /// A process applies older decisions again, which an earlier one has logged and counted.
+    /// When this process started. It applies older decisions again, which an earlier process has logged and counted.
     started_wall_us: u64,
     election: Option<Election>,
 }
@@ -43,7 +43,8 @@ impl Decisions {
         if decided.wall_us < self.started_wall_us {
             return;
         }
-        let election = self.election.as_mut().filter(|it| it.fence.epoch == decided.epoch);
+        let election =
+            self.election.as_mut().filter(|election| election.fence.epoch == decided.epoch);
         log(decided, election.as_deref(), to);
         match (what, election) {
             ("fence", Some(election)) => _ = to.measures.election(election.reason).inc(),

@@ -14,7 +14,7 @@ use super::micros;
 use crate::system::lock;
 use crate::telemetry::metrics::{BOUNDS, Measures};
 
-/// A histogram takes one value at a time, so this bounds the work for one ping. No proxy serves that many commands between two.
+/// Bounds the work for one ping, since a histogram takes one value at a time. No proxy has this many commands per ping.
 const COMMANDS_MAX: u32 = 200_000;
 
 /// On a proxy: what its clients did since the last ping.
@@ -61,7 +61,8 @@ fn add(buckets: &mut Vec<Durations>, us: u64) {
     buckets[nth].sum_us = buckets[nth].sum_us.saturating_add(us);
 }
 
-/// On a node. The master has timed these commits itself for its page, though not their wait for an election.
+/// Adds a proxy's measures to the node's. A master has already timed these commits for its page, though not their wait
+/// for an election.
 pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
     let commits = observe(&measured.commits, &measures.commit);
     observe(&measured.loads, &measures.load);
@@ -80,7 +81,7 @@ pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
     }
 }
 
-/// Returns the number of commands. The mean of a bucket is in that bucket, so counts and sum are exact.
+/// Observes each command at the mean of its bucket, which keeps counts and sum exact. Returns the number of commands.
 fn observe(buckets: &[Durations], histogram: &Histogram) -> u64 {
     let mut left = COMMANDS_MAX;
     for bucket in buckets {

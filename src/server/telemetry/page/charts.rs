@@ -14,7 +14,7 @@ const MINUTES: [u64; 4] = [1, 5, 15, 60];
 const MINUTE_US: u64 = 60_000_000;
 /// Samples are merged to about this many points.
 const POINTS: u64 = 180;
-/// Of the numbers of events that are closer than this share of the axis, only the newest one is written.
+/// If events are closer than this share of the axis, only the newest one is labelled with its number.
 const LABEL_DISTANCE: f64 = 0.07;
 
 struct Axis<'a> {
@@ -26,14 +26,14 @@ struct Axis<'a> {
     events: Vec<&'a Event>,
 }
 
-/// Its class in the style sheet, and its value at a point.
+/// A curve's class in the style sheet, and the function that gives its value at a point.
 type Curve = (&'static str, fn(&Sample) -> Option<f64>);
 
 pub fn section(page: &Page, events: &[Event]) -> Markup {
     let known_us =
         page.samples.first().map_or(0, |first| page.wall_us.saturating_sub(first.wall_us));
     let fitting = MINUTES.into_iter().find(|minutes| minutes * MINUTE_US >= known_us);
-    let minutes = page.minutes.filter(|it| MINUTES.contains(it)).or(fitting).unwrap_or(60);
+    let minutes = page.minutes.filter(|chosen| MINUTES.contains(chosen)).or(fitting).unwrap_or(60);
     let axis = Axis::new(page, events, minutes);
     let lag = axis.points.iter().map(|point| point.lag).max().unwrap_or(0);
     html! {
@@ -49,7 +49,7 @@ pub fn section(page: &Page, events: &[Event]) -> Markup {
             (rate(&axis))
             (latency(&axis))
             div.title { h3 { "Lag" } span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
-            (axis.plot(&format!("Lag over time, at most {lag} transactions"), &[("lag", |it| Some(it.lag as f64))], Scale::count(lag)))
+            (axis.plot(&format!("Lag over time, at most {lag} transactions"), &[("lag", |point| Some(point.lag as f64))], Scale::count(lag)))
             (axis.lanes())
         }
     }
@@ -77,7 +77,7 @@ fn latency(axis: &Axis<'_>) -> Markup {
     }
     let mut all = Latency::default();
     axis.points.iter().for_each(|point| all.add(point.latency));
-    let least = axis.points.iter().filter_map(|it| mean(it.latency)).reduce(f64::min);
+    let least = axis.points.iter().filter_map(|point| mean(point.latency)).reduce(f64::min);
     let scale = Scale::milliseconds(least.unwrap_or(1.0), slowest(all).unwrap_or(1.0));
     let curves: [Curve; 2] =
         [("slowest", |it| slowest(it.latency)), ("mean", |it| mean(it.latency))];
@@ -100,15 +100,16 @@ impl<'a> Axis<'a> {
         let length_us = minutes * MINUTE_US;
         let from_us = page.wall_us.saturating_sub(length_us);
         let step_us = (length_us / POINTS).max(SAMPLE_EVERY.as_micros() as u64);
-        let shown = &page.samples[page.samples.partition_point(|it| it.wall_us < from_us)..];
+        let shown =
+            &page.samples[page.samples.partition_point(|sample| sample.wall_us < from_us)..];
         let points =
             shown.chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us).map(merge).collect();
         let events =
-            events.iter().filter(|it| it.ended_us.is_none_or(|end| end >= from_us)).collect();
+            events.iter().filter(|event| event.ended_us.is_none_or(|end| end >= from_us)).collect();
         Axis { from_us, length_us, step_us, points, events }
     }
 
-    /// From 0 to 1.
+    /// The horizontal position of a time, from 0 to 1.
     fn x(&self, wall_us: u64) -> f64 {
         (wall_us.saturating_sub(self.from_us) as f64 / self.length_us as f64).min(1.0)
     }
@@ -137,7 +138,7 @@ impl<'a> Axis<'a> {
         }
     }
 
-    /// It has gaps where nothing is known.
+    /// Draws a curve, with gaps where nothing is known.
     fn curve(&self, (class, value): Curve, scale: Scale) -> Markup {
         let known =
             Vec::from_iter(self.points.iter().filter_map(|point| Some((point, value(point)?))));
@@ -213,7 +214,7 @@ impl<'a> Axis<'a> {
     }
 }
 
-/// Keeps the worst of everything, so that a short incident stays visible.
+/// Merges samples into one point. Keeps the worst values, so that a short incident stays visible.
 fn merge(samples: &[Sample]) -> Sample {
     let mut merged = samples[0];
     for sample in &samples[1..] {
@@ -222,7 +223,8 @@ fn merge(samples: &[Sample]) -> Sample {
         merged.lag = merged.lag.max(sample.lag);
         merged.commits += sample.commits;
         merged.span_us += sample.span_us;
-        merged.verdict = std::cmp::max_by_key(merged.verdict, sample.verdict, |it| check_code(*it));
+        merged.verdict =
+            std::cmp::max_by_key(merged.verdict, sample.verdict, |verdict| check_code(*verdict));
     }
     merged
 }
@@ -241,7 +243,10 @@ impl Scale {
         let most = most.max(10) as f64;
         let unit = 10f64.powf(most.log10().floor());
         Scale::Count(
-            [1.0, 2.0, 3.0, 4.0, 6.0, 8.0].into_iter().find(|it| it * unit >= most).unwrap_or(10.0)
+            [1.0, 2.0, 3.0, 4.0, 6.0, 8.0]
+                .into_iter()
+                .find(|factor| factor * unit >= most)
+                .unwrap_or(10.0)
                 * unit,
         )
     }
@@ -251,7 +256,7 @@ impl Scale {
         Scale::Milliseconds(low, (most.log10().ceil() as i32).max(low + 2))
     }
 
-    /// From 0 at the bottom to 1.
+    /// The vertical position of a value, from 0 at the bottom to 1 at the top.
     fn share(self, value: f64) -> f64 {
         match self {
             Scale::Count(top) => value / top,

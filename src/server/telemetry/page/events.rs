@@ -6,30 +6,31 @@ use packmaster_core::admin::render::milliseconds;
 
 use super::{clock, parse_time, span};
 
-/// Older ones are folded away.
+/// Number of events that are shown. Older ones are folded away.
 const SHOWN: usize = 4;
 
 #[derive(Debug)]
 pub struct Event {
-    /// Of its first decision.
+    /// The number of the event's first decision.
     pub number: u64,
     /// "election" or "pack".
     pub kind: &'static str,
     pub began_us: u64,
-    /// None while it is in progress.
+    /// None while the event is in progress.
     pub ended_us: Option<u64>,
     pub title: String,
     pub cause: String,
 }
 
-/// Oldest first.
+/// The events in the history, oldest first.
 pub fn of(history: &History) -> Vec<Event> {
     let all = &history.decisions;
     all.iter().enumerate().filter_map(|(at, first)| event(first, &all[at + 1..])).collect()
 }
 
 fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
-    let next = |kinds: &[&str]| later.iter().find(|it| kinds.contains(&it.what.as_str()));
+    let next =
+        |kinds: &[&str]| later.iter().find(|decision| kinds.contains(&decision.what.as_str()));
     let mut cause = first.why.clone();
     if first.asked_by != "automatic" && !cause.contains(&first.asked_by) {
         cause += &format!("; by {}", first.asked_by);

@@ -54,7 +54,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                     (fact("Address", node.addresses.for_people()))
                 }
             }
-            @if let Some(certificate) = node.certificate.as_ref().filter(|it| (0..30).contains(&it.days_left)) {
+            @if let Some(certificate) = node.certificate.as_ref().filter(|certificate| (0..30).contains(&certificate.days_left)) {
                 p { "Its certificate expires in " (certificate.days_left) " days." }
             }
         }
@@ -62,7 +62,10 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
 }
 
 fn position(node: &NodeStatus, status: &Status) -> Markup {
-    let (current, cut) = status.generation.as_ref().map_or((0, 0), |it| (it.number, it.cut_seq));
+    let (current, cut) = status
+        .generation
+        .as_ref()
+        .map_or((0, 0), |generation| (generation.number, generation.cut_seq));
     let has = node.seq.saturating_sub(cut) as f64;
     // The last heartbeat of the master may be older than what a slave knows.
     let lacks = if status.master.as_ref() == Some(&node.name) { 0 } else { node.lag.transactions };

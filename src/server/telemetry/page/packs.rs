@@ -20,7 +20,7 @@ pub fn section(page: &Page) -> Markup {
                 h2 #packs { "Garbage" }
                 span.note { "about " b { ((100.0 * share) as u64) " %" } ", " (bytes(garbage_bytes)) " of " (bytes(file_bytes)) }
             }
-            (bar(share, setting(page, "pack.garbage_share").and_then(|it| it.parse().ok())))
+            (bar(share, setting(page, "pack.garbage_share").and_then(|value| value.parse().ok())))
             @if let Some(pack) = &status.pack {
                 (progress(pack))
             } @else {
@@ -33,7 +33,7 @@ pub fn section(page: &Page) -> Markup {
     }
 }
 
-/// The text beside it has the same numbers.
+/// A progress bar. It is hidden from screen readers, since the text beside it has the same numbers.
 fn bar(share: f64, mark_percent: Option<f64>) -> Markup {
     html! {
         svg.bar aria-hidden="true" {
@@ -57,7 +57,7 @@ fn progress(pack: &PackStatus) -> Markup {
     }
 }
 
-/// None if the setting is switched off.
+/// The value of a setting; None if the setting is switched off.
 fn setting<'a>(page: &'a Page, name: &str) -> Option<&'a str> {
     let found = page.settings.settings.iter().find(|setting| setting.name == name)?;
     Some(found.value.as_str()).filter(|value| !matches!(*value, "" | "0" | "0s"))
@@ -65,7 +65,7 @@ fn setting<'a>(page: &'a Page, name: &str) -> Option<&'a str> {
 
 fn next(page: &Page) -> Markup {
     let share = setting(page, "pack.garbage_share").map(|share| format!("at {share} % of garbage"));
-    let written = setting(page, "pack.bytes").and_then(|it| it.parse().ok());
+    let written = setting(page, "pack.bytes").and_then(|value| value.parse().ok());
     let written = written.map(|written| format!("after {} of commits", bytes(written)));
     let causes = Vec::from_iter(share.into_iter().chain(written)).join(" or ");
     html! {

@@ -1,6 +1,6 @@
 //! Checks that this host sees an archive in a directory, also while another node writes it.
 //!
-//! An archiver that lacks the mount from the start writes to its own disk, and cannot know that. The other nodes can.
+//! An archiver that never had the mount writes to its own disk, and cannot notice that. The other nodes can.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct MountCheck {
-    /// A check that still runs has a clone. It has a thread of its own, since a network file system may hang.
+    /// The result of the last check. A running check holds a clone, on its own thread since a network file system may hang.
     is_unseen: Arc<AtomicBool>,
     began: Option<Instant>,
 }
@@ -25,7 +25,7 @@ impl MountCheck {
         self.is_unseen.load(Ordering::Relaxed)
     }
 
-    /// `known` is the newest report about the archive at `url`.
+    /// Starts a check if one is due. `known` is the newest report about the archive at `url`.
     pub fn begin_if_due(&mut self, url: &str, known: Option<&ArchiveReport>) {
         let known = known.filter(|known| !known.folder.is_empty());
         let Some((path, known)) = local_path(url).zip(known) else {

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use crate::enrolment::ENVIRONMENT_FILE;
 
-/// Text to put before the error. None if this is no such service, or its unit is not the cause.
+/// A hint to put before the error. None if this process is not such a service, or its unit is not the cause.
 pub(super) fn for_archive(url: &str) -> Option<String> {
     let environment = std::env::var(ENVIRONMENT_FILE).ok()?;
     if url.starts_with("s3://") {

@@ -1,5 +1,5 @@
-//! The newest report about the archive, in the data directory. Without it, a cluster that restarts while its archive is
-//! not mounted would begin a second one.
+//! Stores the newest report about the archive in the data directory. Without it, a cluster that restarts while its
+//! archive is not mounted would create a second archive.
 
 use std::fs;
 use std::io::{self, Write};
@@ -12,18 +12,18 @@ use prost::Message;
 use crate::disk::private::{create_file, parent, sync_dir};
 
 const NAME: &str = "archive-state";
-/// Mere progress is stored this often.
+/// A report in which only the progress has changed is stored at most this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) struct StoredReport {
     path: PathBuf,
-    /// What was last written, or tried.
+    /// The last report that was written, or whose write was attempted.
     last: ArchiveReport,
     at: Instant,
 }
 
 impl StoredReport {
-    /// A missing or damaged file has no report; the other nodes know it too.
+    /// Reads the stored report. A missing or damaged file gives None, which is tolerable: the other nodes have it too.
     pub fn read(directory: &Path) -> (StoredReport, Option<ArchiveReport>) {
         let path = directory.join(NAME);
         let report = fs::read(&path).ok().and_then(|bytes| ArchiveReport::decode(&bytes[..]).ok());

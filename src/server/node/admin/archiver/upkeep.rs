@@ -17,24 +17,24 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
 /// While there is a fault or an error, it is listed this often.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
-/// Old folders are removed at most this often. An attempt reads a whole folder, so after a failure it takes a day.
+/// Old folders are removed at most this often. An attempt reads a whole folder, so a retry waits up to a day.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
 struct ArchiveMaintenance<'a> {
     term: &'a Assignment,
     store: Arc<dyn Store>,
-    /// Of the last review.
+    /// `Review::next_removal_us` of the last review.
     next_removal_us: Option<u64>,
     oldest_piece: Option<(String, String)>,
-    /// The oldest piece before the archive lost it. It may come back before the writer has seen it go.
+    /// The former oldest piece, if the archive has lost it. It may come back before the writer has noticed the loss.
     lost_piece: Option<(String, String)>,
     reviewed: Instant,
     probed: Instant,
     /// When folders may be removed again.
     prune_due: Instant,
-    /// When a verification may begin again, after one that has not ended well.
+    /// When a verification may begin again after one that has failed.
     verification_due: Instant,
-    /// Why the last one has failed. A listing that works does not refute it.
+    /// Why the last verification has failed. A successful listing does not clear this.
     verification_error: Option<String>,
 }
 
@@ -53,7 +53,7 @@ pub(super) fn run(term: &Arc<Assignment>, store: Arc<dyn Store>) {
         verification_error: None,
     };
     while term.rest_until(Instant::now() + LOOK_EVERY) {
-        // What is there instead of a missing archive is none of our business.
+        // While the archive is missing, whatever is in its place is left alone.
         if term.health.report().missing.is_empty() {
             upkeep.step();
         }
@@ -61,7 +61,7 @@ pub(super) fn run(term: &Arc<Assignment>, store: Arc<dyn Store>) {
 }
 
 impl ArchiveMaintenance<'_> {
-    /// At most `longest`, and no longer than `scrub.every`.
+    /// The shorter of `longest` and `scrub.every`, or `longest` if that setting is 0.
     fn pause(&self, longest: Duration) -> Duration {
         let every = Duration::from_millis(self.term.settings.scrub_every_ms);
         if every.is_zero() { longest } else { longest.min(every) }
@@ -99,7 +99,7 @@ impl ArchiveMaintenance<'_> {
         if may_verify {
             self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
         }
-        // The writer can only repair the newest folder. It asks for a review afterwards, which must not ask it again.
+        // The writer can only repair the newest folder. The review that it requests afterwards must not trigger it again.
         let damaged = report.verification.map(|pass| pass.fault_folder).unwrap_or_default();
         term.is_damaged.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
         term.is_doubted.fetch_or(is_due, Ordering::Relaxed);
@@ -125,7 +125,7 @@ impl ArchiveMaintenance<'_> {
         Ok(())
     }
 
-    /// Returns false if the oldest piece was asked for and not provided, or a lost one is back.
+    /// Probes the store if that is due. Returns false if the oldest piece is unavailable, or a lost piece is back.
     fn probe(&mut self) -> bool {
         let every = if self.term.is_s3() {
             IDLE_S3_EVERY
@@ -142,7 +142,7 @@ impl ArchiveMaintenance<'_> {
         is_back.is_none() && self.oldest_piece.as_ref().is_none_or(is_there)
     }
 
-    /// Returns whether it has tried to remove folders.
+    /// Removes old folders if that is due. Returns whether it has tried.
     fn prune(&mut self) -> bool {
         let (term, keep_us, time) =
             (self.term, self.term.settings.archive_keep_us, self.term.time());
@@ -182,7 +182,7 @@ impl ArchiveMaintenance<'_> {
     }
 }
 
-/// A store that is read no faster than `scrub.rate`, and not used after the term.
+/// A store that is read no faster than `scrub.rate`, and is not used after this node's term as the archiver.
 struct PacedStore {
     store: Arc<dyn Store>,
     term: Arc<Assignment>,

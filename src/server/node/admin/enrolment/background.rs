@@ -1,5 +1,5 @@
-//! What an enrolled node does regularly: it reports what it knows of the authority, keeps its certificate and its
-//! configuration current, shares its ledger, and as a holder of the key signs the revocations.
+//! What an enrolled node does regularly: it reports what it knows of the CA, keeps its certificate and its
+//! configuration current, shares its ledger, and signs the revocations if it has the CA key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::system::lock;
 const SOON: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped.
+/// Runs the periodic enrolment work until the future is dropped.
 pub(in crate::node) async fn run_background(
     this: Arc<Enrolment>,
     gateway: AdminGateway,
@@ -143,7 +143,7 @@ fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> R
     moving::announce(this, status).and(is_removed.map(drop))
 }
 
-/// Asks all holders of the key, so that each learns what the others have revoked.
+/// Refreshes from all holders of the CA key, so that each learns what the others have revoked.
 pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
     let take =
         |reply| renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log);
@@ -171,7 +171,7 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
     Vec::from_iter(others.iter().map(ask)).into_iter().collect()
 }
 
-/// Writes the other members into `join`. A node that lists only itself would begin a second cluster if it lost its Raft log.
+/// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft log.
 fn list_members(this: &Enrolment, status: &Status) -> Result<()> {
     let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
     if others.is_empty() || !status.own().is_some_and(|own| own.in_step) {

@@ -1,4 +1,4 @@
-//! Answers a request on the port of entry. The caller has passed the handshake with a valid certificate, or without any.
+//! Answers a request at the enrolment endpoint. The caller has passed the handshake with a valid certificate or with none.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::security::Role;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
-/// Callers without a certificate get their refusals one after the other, with this pause. A right token does not wait.
+/// Callers without a certificate get their refusals one after the other, with this pause. A valid token does not wait.
 const REFUSE_EVERY: Duration = Duration::from_millis(200);
 const UNKNOWN: &str = "this request is not known, or is only for nodes";
 
-/// The two kinds of message that the port of entry takes.
+/// The two kinds of message that the enrolment endpoint accepts.
 pub(in crate::node) enum Call {
     Request(Kind),
     Node(node_request::Kind),
@@ -58,7 +58,7 @@ pub(in crate::node) async fn answer_caller(
     match error {
         EnrolmentError::NotNow(refused) => Reply { refused, may_pass: true, ..Reply::default() },
         EnrolmentError::Refused(refused) => Reply { refused, ..Reply::default() },
-        // The text has paths of this host.
+        // The error's text has paths of this host, which a stranger must not see.
         _ if is_stranger => {
             info!(this.log, "cannot use an invitation"; "why" => %error);
             Reply {
@@ -105,7 +105,7 @@ async fn answer(
     match call {
         Call::Request(request) => answer_with_key(this, gateway, request, caller, status).await,
         Call::Node(node_request::Kind::MergeLedger(json)) if is_node => {
-            // A revocation is signed before the caller goes on.
+            // A revocation is signed before the caller continues.
             this.blocking(move |this| {
                 let reply = sharing::merge(this, &json)?;
                 lock(&this.issuer).follow(&status).map(|()| reply)

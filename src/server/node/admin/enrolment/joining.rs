@@ -1,4 +1,4 @@
-//! A node that was invited asks to be made a member, and shows how far it has come.
+//! An invited node asks to be admitted as a member, and shows its progress.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use crate::security::entry;
 use crate::system::lock;
 
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// The first refusals only say that the cluster has not heard of this node yet.
+/// Refusals are not reported for this long, since the first ones only mean that the cluster has not heard of this node.
 const QUIET: Duration = Duration::from_secs(4);
 
 pub(in crate::node) fn is_joining(config: &Config) -> bool {
@@ -33,7 +33,7 @@ pub(in crate::node) fn why_not_admitted() -> Option<String> {
     lock(&NOT_ADMITTED).clone()
 }
 
-/// Asks on a thread of its own, until the node is a member.
+/// Asks for admission on a separate thread, until the node is a member.
 pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::io::Result<()> {
     let (Some(home), log) = (Home::of_node(config).filter(|_| is_joining(config)), log.clone())
     else {
@@ -55,7 +55,7 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
     std::thread::Builder::new().name("joining".into()).spawn(keep_asking).map(drop)
 }
 
-/// `peer` is this node's address. A member that the others cannot reach would count against the majority.
+/// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the majority.
 fn ask(home: &Home, peer: &str) -> Result<()> {
     let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
     let mut failure = None;
@@ -82,7 +82,7 @@ fn ask(home: &Home, peer: &str) -> Result<()> {
     if note.is_joining { Err(failure.unwrap_or_else(none)) } else { Ok(()) }
 }
 
-/// The bar is visible only on a terminal.
+/// The progress bar of a joining node. It is visible only on a terminal.
 pub(super) struct Joining(ProgressBar);
 
 impl Joining {
@@ -93,7 +93,7 @@ impl Joining {
         Joining(ProgressBar::new(0).with_style(style.expect("the template is right")))
     }
 
-    /// Returns true when the node has its role.
+    /// Updates the progress bar. Returns true when the node has its role.
     pub fn show(&self, status: &Status) -> bool {
         let (Some(own), Some(master)) =
             (status.own(), status.master.as_ref().and_then(|name| status.node(name)))

@@ -25,7 +25,7 @@ use crate::security::entry;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
-/// Tells the others where this node is, if they may be looking for it elsewhere.
+/// Announces this node's address to the other members, if they may be looking for it elsewhere.
 pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
     let peer = this.own_peer(status);
     let mut addresses = BTreeSet::new();
@@ -48,13 +48,13 @@ pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
     let tls = entry::certified(&this.keys.get());
     for address in addresses {
         let request = Kind::CallBack(CallBack { peer: peer.clone(), is_joining: false });
-        // It is repeated while the reason lasts.
+        // A failure is ignored: the announcement is repeated as long as it is needed.
         let _ = call_node(&address, &tls, None, request);
     }
     Ok(())
 }
 
-/// `look_at` makes the links try another address for a member.
+/// Connects back to the address that a node has announced. `look_at` makes the links try another address for a member.
 pub(super) async fn call_back(
     this: &Arc<Enrolment>,
     gateway: &AdminGateway,

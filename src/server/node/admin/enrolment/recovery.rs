@@ -1,5 +1,5 @@
-//! A node whose certificate the others refuse asks them without one: it may have expired, or the node may have been
-//! removed.
+//! A node whose certificate the other members refuse contacts them anonymously, to find out whether the certificate has
+//! expired and can be renewed, or whether the node was removed.
 
 use packmaster_core::admin::model::Status;
 use packmaster_proto::entry::node_request::Kind;
@@ -14,7 +14,7 @@ use crate::security::entry;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
-/// Asks the other members, if there is a reason. Returns whether one of them knows that this node was removed.
+/// Asks the other members if this node's certificate is invalid or none answers. Returns whether this node was removed.
 pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
     let file = this.home.files().cert;
     let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
@@ -40,7 +40,7 @@ pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
     refusal.map_or(Ok(false), Err)
 }
 
-/// The caller is not known. It learns nothing but what concerns the certificate that it has sent.
+/// Answers an unauthenticated caller, which learns only about the certificate that it has sent.
 pub(super) fn answer(this: &Enrolment, certificate: &str, status: &Status) -> Result<Reply> {
     let Ok(issued) = CertificateFields::parse(certificate) else {
         return refuse("this is no certificate");

@@ -1,5 +1,5 @@
-//! `packmaster invite` and `ctl authority`. A node without the CA key passes the orders that need it on to one that has
-//! it.
+//! Answers `packmaster invite` and `ctl authority`. A node without the CA key forwards the orders that need the key to a
+//! node that has it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
             "no certificate or invitation has the name {name:?}: see `packmaster invite --list`"
         ));
     }
-    // It is repeated until a member with the CA key answers.
+    // A failure is ignored: the background work repeats this until a member with the CA key answers.
     let _ = background::refresh(this, status);
     Ok(())
 }
@@ -217,7 +217,7 @@ fn no_holder(status: &Status) -> Result<Value> {
     ))
 }
 
-/// `invite` often follows `serve` or `service` at once. Gives up well before the administrator does.
+/// The status after waiting up to 5 s for a master, since `invite` often follows `serve` or `service` at once.
 async fn status_with_master(gateway: &AdminGateway) -> Result<Status> {
     let until = Instant::now() + Duration::from_secs(5);
     loop {

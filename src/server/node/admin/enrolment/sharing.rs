@@ -1,4 +1,4 @@
-//! Merges this node's ledger with those of the other members, and invites under a name that none of them gives out.
+//! Merges this node's ledger with those of the other members, and issues invitations under names that are unique.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::system::lock;
 const ATTEMPTS: usize = 3;
 const PAUSE_MS_MAX: u64 = 200;
 
-/// Answers `merge_ledger`, and takes the reply to it.
+/// Merges another member's ledger into this node's. Handles both a `merge_ledger` request and the reply to one.
 pub(super) fn merge(this: &Enrolment, json: &[u8]) -> Result<Reply> {
     let theirs = serde_json::from_slice(json).or_else(|_| refuse("this ledger cannot be read"))?;
     Ledger::change(&this.home, |ledger| {
@@ -40,8 +40,8 @@ fn exchange(this: &Enrolment, node: &NodeStatus, own: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Exchanges ledgers with the members that answer and may lack something; with `always`, with all that answer. Returns
-/// the names of those with which that has worked.
+/// Exchanges ledgers with the answering members whose ledger may be out of date; with `always`, with all answering
+/// members. Returns the names of those with which the exchange succeeded.
 pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<BTreeSet<String>> {
     let own = Ledger::read(&this.home)?.shared();
     let is_due =
@@ -56,13 +56,13 @@ pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<B
     }))
 }
 
-/// The invitations of a member of 0.3.0, which keeps them to itself.
+/// Fetches the invitations of a member that runs 0.3.0, which does not share its ledger.
 pub(super) fn list_of(this: &Enrolment, node: &NodeStatus) -> Result<Vec<InvitationRow>> {
     let order = Order { kind: Some(order::Kind::List(List {})), ..Order::default() };
     Ok(serde_json::from_value(pass_on(this, &order, node)?).unwrap_or_default())
 }
 
-/// Learns the names that members of 0.3.0 have given out. Returns the names of those members.
+/// Records the names that members running 0.3.0 have given out. Returns the names of the members that answered.
 fn learn_from_old_releases(this: &Enrolment, status: &Status) -> Result<Vec<String>> {
     let mut reached = Vec::new();
     for node in other_holders(status).filter(|node| lacks_ledger(node)) {
@@ -77,7 +77,7 @@ fn learn_from_old_releases(this: &Enrolment, status: &Status) -> Result<Vec<Stri
     Ok(reached)
 }
 
-/// On a node with the CA key. The module `names` has the reasoning.
+/// Issues an invitation, on a node with the CA key. The module `names` explains how names are kept unique.
 pub(super) fn invite(
     this: &Enrolment,
     wanted: &Invite,
@@ -94,8 +94,8 @@ pub(super) fn invite(
         let mut reached = share(this, status, true)?;
         reached.extend(old.iter().cloned());
         let is_contested = Ledger::read(&this.home)?.is_contested(&secret, is_chosen_here, now_s());
-        // A name that the administrator has chosen is not refused for a lack of answers: it may be needed to get them
-        // back.
+        // A name that the administrator has chosen is accepted even if too few members answer: the invitation may be
+        // needed to bring them back.
         if !is_contested && (!is_chosen_here || has_asked_enough(status, &reached)) {
             return Ok(invited);
         }

@@ -16,10 +16,10 @@ use tokio::process::{Child, Command};
 use crate::config::{Hook, HookAction};
 use crate::telemetry::retry_after::retry_after;
 
-/// So much of the end of a command's standard error is kept for the log.
+/// Number of bytes at the end of a command's standard error that are kept for the log.
 const OUTPUT_BYTES_MAX: usize = 1024;
 
-/// The texts go into the history, so they contain neither the URL nor the command.
+/// Why an attempt failed. The texts go into the history, so they contain neither the URL nor the command.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AttemptError {
     #[error("not finished after {0}")]
@@ -28,7 +28,7 @@ pub(super) enum AttemptError {
     Start(#[from] io::Error),
     #[error("{0}")]
     Exit(ExitStatus),
-    /// With the pause that the server has asked for.
+    /// The HTTP status, and the pause before a retry that the server has asked for.
     #[error("HTTP status {0}")]
     Status(StatusCode, Duration),
     #[error("cannot post: {0}")]
@@ -64,13 +64,13 @@ pub(super) async fn run(
         .unwrap_or(Err(AttemptError::TimedOut(hook.timeout.into())))
 }
 
-/// If the command has not ended when this is dropped, it is killed with all that it has started.
+/// Kills the command's whole process group when dropped, unless the command has exited.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
     fn drop(&mut self) {
         if let Some(group) = self.0.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-            // Fails if it has just ended.
+            // Fails if the process has just exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -88,13 +88,13 @@ async fn command(
             .or_else(|| value.as_u64().map(|number| number.to_string()));
         command.env(format!("PACKMASTER_HOOK_{}", field.to_uppercase()), text.unwrap_or_default());
     }
-    // systemd would log each message of a hook's `systemctl` as one of a stranger.
+    // systemd would log each notification from a hook's `systemctl` as coming from an unknown process.
     command.env_remove("NOTIFY_SOCKET");
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut running = ChildGuard(command.spawn()?);
     let (mut stdin, mut stderr) =
         running.0.stdin.take().zip(running.0.stderr.take()).expect("both are pipes");
-    // The command need not read it.
+    // The command need not read its standard input.
     let _ = stdin.write_all(format!("{event}\n").as_bytes()).await;
     drop(stdin);
     let reading = async {
@@ -108,13 +108,13 @@ async fn command(
         () = reading => running.0.wait().await?,
         status = running.0.wait() => status?,
     };
-    // Without a reader, such a process would be killed by its next line.
+    // Without a reader, such a process would be killed when it writes its next line.
     tokio::spawn(async move { tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
     if status.success() { Ok(()) } else { Err(AttemptError::Exit(status)) }
 }
 
 async fn post(url: &Url, json: String) -> Result<(), AttemptError> {
-    // Fails if it is installed already.
+    // Fails if a provider is installed already.
     #[allow(deprecated, reason = "the same library as for archives and the peer port")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     // A redirect would turn the request into a GET without the event.

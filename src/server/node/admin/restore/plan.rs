@@ -19,33 +19,33 @@ use crate::disk::last::Last;
 use crate::false_times;
 use crate::node::admin::files::{CoreClient, DataFile, Files};
 
-/// So many commits are listed, and classes for each.
+/// Greatest number of commits that are listed, and of classes that are listed for each commit.
 const LISTED_MAX: usize = 1000;
 const CLASSES_MAX: usize = 4;
 
-/// How the refusal of a state begins that an archive or a backup may still have.
+/// The beginning of the error for a state that is too old for the files. An archive or a backup may still have it.
 pub const TOO_OLD: &str = "the files go back only to";
 
 /// What a restore would do.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Plan {
-    /// None for a file that was sent.
+    /// The state to restore. None for an uploaded file.
     pub state: Option<PastState>,
     pub classes: BTreeMap<String, Changes>,
-    /// None for a file that was sent, which need not be of this history.
+    /// The commits that would be discarded. None for an uploaded file, which need not belong to this history.
     pub given_up: Option<Commits>,
-    /// The newest transaction when this was made.
+    /// The newest transaction when the plan was computed.
     pub present_seq: u64,
-    /// All that the root reaches is as it is now. 0.3.0 does not send this and the following fields.
+    /// Every object reachable in that state is unchanged today. 0.3.0 does not send this and the following fields.
     #[serde(default)]
     pub is_present_state: bool,
     /// Why the present state cannot be read, so that nothing was compared.
     #[serde(default)]
     pub damage: Option<String>,
-    /// The references to objects that the state lacks: their number, and the oids at both ends of the first.
+    /// The references to objects missing from the state: their number, and the source and target oids of the first.
     #[serde(default)]
     pub dangling: Option<(u64, (u64, u64))>,
-    /// The length of the state's records.
+    /// The total length of the state's reachable records.
     #[serde(default)]
     pub bytes: u64,
 }
@@ -59,7 +59,7 @@ pub struct PastState {
     pub last: TransactionRef,
 }
 
-/// Numbers of objects.
+/// How many objects a restore would change, remove and bring back.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Changes {
     pub changed: u64,
@@ -72,7 +72,7 @@ pub struct Commits {
     pub count: u64,
     pub first: Option<TransactionRef>,
     pub last: Option<TransactionRef>,
-    /// The newest ones, if a list was asked for.
+    /// The newest commits, if a list was requested.
     pub listed: VecDeque<Commit>,
 }
 
@@ -81,7 +81,7 @@ pub struct Commit {
     pub at: TransactionRef,
     pub objects: usize,
     pub classes: BTreeSet<String>,
-    /// By a restore.
+    /// An earlier restore has discarded this commit.
     pub is_given_up: bool,
 }
 
@@ -116,13 +116,13 @@ pub(in crate::node::admin) fn make(state: Option<State>, asker: &CoreClient) -> 
         let is_same = compare(&mut earlier, &mut present, &reached, is_current, &mut plan.classes)?;
         Ok(is_same && missing.iter().all(|(_, to)| present.place(*to).is_none()))
     });
-    // A restore needs nothing of the present state, and may be the way out of its damage.
+    // A restore needs nothing from the present state, and may be the remedy if that state is damaged.
     plan.is_present_state = matches!(compared, Ok(true));
     plan.damage = compared.err().map(|error| error.to_string());
     Ok(plan)
 }
 
-/// Counts the differences by class. Returns whether the `reached` objects of the earlier state are all as they are now.
+/// Counts the differences by class. Returns whether all `reached` objects of the earlier state are unchanged today.
 fn compare(
     earlier: &mut Objects,
     present: &mut Objects,
@@ -155,13 +155,13 @@ fn class(record: &[u8]) -> String {
     class_of(record).unwrap_or_else(|| "?".to_owned())
 }
 
-/// The build verifies the chain, so this does not.
+/// Finds the objects of a file at a point in time. Does not verify the chain, since the restore's build does.
 fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<Objects> {
     let scan = Scan::up_to(file.file.clone(), end).believing().at_moment(moment);
     Ok(Objects::found_by(scan, &mut |_, _| {})?)
 }
 
-/// The objects at that moment, and whether the current file has them.
+/// Returns the objects at a point in time, and whether they come from the current file.
 fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool)> {
     let mut later: Option<(&DataFile, TransactionRef)> = None;
     for file in &files.all {
@@ -207,7 +207,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
     bail!("{TOO_OLD} {}{}", words::point(oldest), if has_older { " without a gap" } else { "" })
 }
 
-/// For each restore, newest first: its first transaction, and the one whose state it has.
+/// For each restore, newest first: its first transaction, and the transaction whose state it restored.
 pub struct Restores(pub Vec<(Seq, Seq)>);
 
 impl Restores {
@@ -220,7 +220,7 @@ impl Restores {
         Ok(Restores(restores))
     }
 
-    /// Whether the present state does not descend from this commit. One restore may have taken back another.
+    /// Whether the present state does not descend from this commit. One restore may have undone another.
     pub fn give_up(&self, seq: Seq) -> bool {
         self.is_outside(Seq(u64::MAX), seq)
     }
@@ -237,11 +237,11 @@ impl Restores {
     }
 }
 
-/// The commits that a restore of a seq would give up, or a list of those after a time, as far as this node has them.
+/// The commits in this node's files that a restore to a seq would discard, or a list of the commits after a time.
 fn commits(files: &Files, after: Moment) -> Result<Commits> {
     let (mut commits, restores) = (Commits::default(), Restores::of(files)?);
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
-    // A state that was given up may also lack earlier commits of the present one.
+    // A discarded state may also be missing earlier commits of the present state.
     let after =
         if state.is_some_and(|seq| restores.give_up(seq)) { Moment::Seq(Seq(0)) } else { after };
     let is_unaffected =

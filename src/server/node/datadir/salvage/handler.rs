@@ -19,7 +19,7 @@ use crate::system::lock;
 const OBJECTS_MAX: usize = 100_000;
 /// The results of this many examinations are kept, for administrators who ask at the same time.
 const RESULTS_MAX: usize = 4;
-/// The node stops this long after a decision, so that its answer can leave.
+/// The node stops this long after a decision, so that its reply can be sent first.
 const STOP_AFTER: Duration = Duration::from_millis(200);
 
 /// The state of salvages in one core's lifetime.
@@ -27,7 +27,7 @@ pub(in crate::node) struct SalvageHandler {
     disk: Arc<CheckedDisk>,
     disk_uuid: [u8; 16],
     to_core: InputSender,
-    /// By the number that ctl gives them, the newest last. Only that one may be running, and has no answer then.
+    /// Each examination's number from ctl and its reply, newest last. Only the newest may be running, without a reply.
     examinations: Mutex<VecDeque<(u64, Option<AdminReply>)>>,
     is_decided: AtomicBool,
 }
@@ -60,7 +60,7 @@ impl SalvageHandler {
         AdminReply { id: request.id, data: self.disk_uuid.to_vec().into(), ..reply }
     }
 
-    /// Begins the examination, unless another one is running. The answer has no JSON until it has ended.
+    /// Starts the examination, unless another one is running. The reply has no JSON until the examination has ended.
     fn examine(self: &Arc<SalvageHandler>, number: u64) -> AdminReply {
         let mut all = lock(&self.examinations);
         if let Some((_, Some(reply))) = all.iter().find(|(other, _)| *other == number) {
@@ -83,7 +83,7 @@ impl SalvageHandler {
     }
 
     fn read_file(&self) -> AdminReply {
-        // The checksums in memory are older than the damage. Without them, as on a full disk, less can be proved.
+        // The checksums in memory predate the damage. If saving them fails, as on a full disk, less can be verified.
         let _ = self.disk.save_tables(true);
         match examine(&*self.disk, OBJECTS_MAX) {
             Ok(finding) => {

@@ -29,7 +29,7 @@ const BACKOFF: Backoff = Backoff::from_millis(20, 250);
 // A member must reach a node with a new disk before that node forms another cluster.
 const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128);
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
-/// (`Bells::heard`).
+/// (`PeerSignals::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
@@ -62,8 +62,8 @@ impl Dialler {
                             self.tell("connection lost", &why);
                             self.gate.new_era();
                             self.drop_queued();
-                            // If the process has died, the control lane finds that out. Attempts of the others would only
-                            // take processor time from the failover.
+                            // If the process has died, the control lane finds that out. Attempts on the other lanes
+                            // would only take processor time from the failover.
                             if self.lane != Lane::Control || opened.elapsed() < BACKOFF.pause {
                                 sleep(BACKOFF.pause).await;
                             }
@@ -108,7 +108,7 @@ impl Dialler {
             }
             return;
         }
-        // The core sends messages because of this. The other lanes must be ready to queue them.
+        // The core reacts to `PeerUp` by sending messages, so the other lanes must be ready to queue them.
         for gate in &self.others {
             gate.accepts.store(true, Ordering::Release);
             gate.dial_now.notify_one();
@@ -148,7 +148,7 @@ impl Dialler {
                 self.is_turned_away(STARTING);
             }
             _ => {
-                // What a process has answered says nothing about the next one.
+                // A refusal by the previous process says nothing about the next process.
                 if refused && self.turned_away.take().is_some() {
                     self.is_turned_away("");
                 }
@@ -184,7 +184,7 @@ impl Dialler {
         self.control.connected.load(Ordering::Acquire)
     }
 
-    /// All lanes usually connect and fail together, so only the control lane is logged as INFO.
+    /// Logs an event of this link. All lanes usually connect and fail together, so only the control lane logs as INFO.
     pub(super) fn tell(&self, what: &str, why: &str) {
         let (log, address) = (&self.log, &self.peer.peer);
         match self.lane {
@@ -193,12 +193,12 @@ impl Dialler {
         }
     }
 
-    /// Frees the memory. These messages belong to an older era and would not be sent anyway.
+    /// Empties the queue to free its memory. The messages belong to an older era and would not be sent anyway.
     fn drop_queued(&mut self) {
         while self.queued.try_recv().is_ok() {}
     }
 
-    /// A failover may wait for the first attempt after the control connection was lost.
+    /// Connects, and watches for a refused port after the control connection was lost: a failover may wait for this.
     async fn dial_watching(&self) -> Result<Socket, Failure> {
         if self.lane == Lane::Control && self.up {
             self.routes.present().unless_refused(self.dial()).await
@@ -239,7 +239,7 @@ impl Dialler {
         Ok(socket)
     }
 
-    /// Connects, and returns the answer of the peer, which may refuse the connection. An error if it is not the peer.
+    /// Connects, and returns the peer's hello, which may be a refusal. Fails if another process answers.
     pub(super) async fn greet(
         &self,
         route: &Route,
@@ -289,7 +289,7 @@ impl Dialler {
         Ok((socket, hello))
     }
 
-    /// The handshake of TLS, if this connection uses it.
+    /// Performs the TLS handshake, if this connection uses TLS.
     async fn protect(&self, stream: TcpStream) -> Result<Socket, Failure> {
         if self.is_plain.load(Ordering::Relaxed) {
             return Ok(Socket::Plain(stream));

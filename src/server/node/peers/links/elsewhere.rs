@@ -1,12 +1,12 @@
-//! Where a member that has moved is looked for.
+//! Finds a member that has moved at its alternative address.
 //!
-//! The replicated state says where each member is, and that counts. But if all hosts move at once, or move back, no majority can agree on
-//! the new addresses. So while a member that has moved before does not answer at its agreed address, the control lane also asks at the one
-//! in this node's configuration. A node made by `serve` or `join` lists no members there, and takes an address that the
-//! member has announced instead (`enrolment::moving`).
+//! The address in the replicated state is authoritative. But if all hosts move at once, or move back, no majority can
+//! agree on the new addresses. So while a member that has moved before does not answer at its agreed address, the
+//! control lane also tries the address in this node's configuration. A node created by `serve` or `join` configures no
+//! members, and instead tries an address that the member has announced (`enrolment::moving`).
 //!
-//! A process there counts only if it knows that it was moved, or where the member is now. Otherwise it is the old host, which may still
-//! have the member's directory and start it. It gets no token, so it cannot send in the member's name.
+//! A process at that address is accepted only if it knows that it was moved, or where the member is now. Otherwise it
+//! is the old host, which may still start the old directory. It gets no token, so it cannot send in the member's name.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,17 +16,17 @@ use packmaster_proto::control::{Hello, Lane};
 
 use super::{Dialler, Route};
 
-/// A member that only restarts is back before this.
+/// How long the agreed address must be silent before another is tried. A member that only restarts is back sooner.
 const ELSEWHERE_AFTER: Duration = Duration::from_secs(1);
 
 /// The routes to a member.
 pub(super) struct Routes {
     agreed: Route,
-    /// For a member that has moved: its address in this node's configuration, if that is another one.
+    /// For a member that has moved: its address in this node's configuration, if that differs from the agreed one.
     configured: Option<Route>,
-    /// The address that has replaced that one.
+    /// The address that the member has announced, which has replaced the one in `configured`.
     announced: Option<String>,
-    /// Whether the member was found there. All lanes follow the control lane.
+    /// Whether the member was found at the `configured` address. All lanes follow the control lane.
     is_elsewhere: Arc<AtomicBool>,
     /// Since when the member does not answer at the agreed address.
     silent: Option<Instant>,
@@ -61,7 +61,7 @@ impl Routes {
 }
 
 impl Dialler {
-    /// Called after each failed attempt to connect.
+    /// Looks for the member at its alternative address. Called after each failed attempt to connect.
     pub(super) async fn look_elsewhere(&mut self) {
         let announced = self.book.announced(self.peer.id);
         if announced.is_some() && announced != self.routes.announced {
@@ -95,7 +95,7 @@ impl Dialler {
     }
 }
 
-/// `agreed` is the member's address in the replicated state, or the one that it has announced.
+/// Whether the answering process knows of the move. `agreed` is the member's replicated or announced address.
 fn knows_of_move(answer: &Hello, agreed: &str) -> bool {
     answer.moved || answer.member.as_ref().is_some_and(|member| member.peer == agreed)
 }

@@ -18,7 +18,7 @@ use crate::runtime::reactor;
 use crate::runtime::reactor::{ReadStatus, Source};
 use crate::security::{Records, Socket};
 
-/// Well below the time after which the core suspects a link.
+/// How often a partial message is reported. Well below the time after which the core suspects a link.
 const PARTIAL_EVERY: Duration = Duration::from_millis(300);
 
 pub(super) async fn take_messages(
@@ -44,14 +44,14 @@ pub(super) struct MessageSource {
 /// The part of a peer's lane that the core's thread reads.
 struct ReadHalf {
     stream: OwnedFd,
-    /// None: without TLS.
+    /// The TLS state for decrypting; None without TLS.
     opener: Option<Records>,
     from: MessageSource,
     /// The beginning of an incomplete message.
     begun: BytesMut,
-    /// When that message began to arrive, or when the core was last told of it.
+    /// When that message began to arrive, or when it was last reported to the core.
     partial_since: Option<Instant>,
-    /// Taken when the connection has ended.
+    /// Reports the end of the connection to its task. None after that.
     says_end: Option<EndSender>,
 }
 
@@ -81,8 +81,8 @@ impl ReadHalf {
         Ok(())
     }
 
-    /// Tells the core from time to time that a long message is still arriving, so that it does not take a slow line for a
-    /// stalled one.
+    /// Reports to the core from time to time that a long message is still arriving, so that the core does not mistake a
+    /// slow connection for a stalled one.
     fn report_partial(&mut self, out: &mut Vec<Input>) {
         let now = Instant::now();
         if now - *self.partial_since.get_or_insert(now) >= PARTIAL_EVERY {
