@@ -31,21 +31,21 @@ pub mod proxy {
 }
 
 impl control::Beat {
-    /// What it tells for people. Without a report: nothing is known yet.
+    /// The node's report for status displays. If the heartbeat has none, an empty report: nothing is known yet.
     pub fn report(&self) -> &control::NodeReport {
         static NOTHING: LazyLock<control::NodeReport> = LazyLock::new(Default::default);
         self.report.as_deref().unwrap_or(&NOTHING)
     }
 
-    /// Epoch and seq of its durable position. The greater one has more.
+    /// Epoch and seq of the node's durable position. The node with the greater pair is further ahead.
     pub fn order(&self) -> (u64, u64) {
         self.position
             .as_ref()
-            .and_then(|it| it.tip.as_ref())
+            .and_then(|position| position.tip.as_ref())
             .map_or((0, 0), |tip| (tip.epoch, tip.seq))
     }
 
-    /// The same, to be filled.
+    /// The node's report for filling in. It is created if the heartbeat has none.
     pub fn report_mut(&mut self) -> &mut control::NodeReport {
         self.report.get_or_insert_default()
     }
@@ -57,7 +57,7 @@ impl control::Quarantine {
         first_clause(&self.why)
     }
 
-    /// Whether the node ends it by itself: it recovers what its damaged file has lost.
+    /// Whether the node ends the quarantine by itself, by recovering what its damaged file has lost.
     pub fn is_recovery(&self) -> bool {
         use control::QuarantineCause::{AwaitsEpoch, Recovering};
         matches!(self.cause(), Recovering | AwaitsEpoch)
@@ -87,7 +87,7 @@ impl From<&str> for control::Quarantine {
 }
 
 impl control::ControlState {
-    /// What is arranged, which may be nothing.
+    /// The planned maintenance, which may be empty.
     pub fn maintenance(&self) -> &control::Maintenance {
         static NOTHING: LazyLock<control::Maintenance> = LazyLock::new(Default::default);
         self.maintenance.as_ref().unwrap_or(&NOTHING)

@@ -1,5 +1,5 @@
-//! Protobuf messages are recorded in their own encoding. Deriving serde's traits for all of them would take much longer to compile.
-//! Only the two messages of every commit are recorded field by field, which needs no lengths, no buffer and no second copy.
+//! Records protobuf messages in their own encoding, since deriving serde's traits for all would slow the build a lot.
+//! Only the two messages of every commit are recorded field by field, which needs no lengths, buffer or second copy.
 
 use bytes::Bytes;
 use prost::Message;
@@ -121,8 +121,8 @@ enum Peer<A, R, O> {
 impl Serialize for PeerMessage {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let recorded = match &self.kind {
-            Some(peer_message::Kind::Append(it)) => Peer::Append(it),
-            Some(peer_message::Kind::AppendReply(it)) => Peer::Reply(it),
+            Some(peer_message::Kind::Append(append)) => Peer::Append(append),
+            Some(peer_message::Kind::AppendReply(reply)) => Peer::Reply(reply),
             _ => Peer::Other(Encoded(self)),
         };
         recorded.serialize(to)
@@ -132,8 +132,8 @@ impl Serialize for PeerMessage {
 impl<'de> Deserialize<'de> for PeerMessage {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let kind = match Peer::<_, _, Bytes>::deserialize(from)? {
-            Peer::Append(it) => peer_message::Kind::Append(it),
-            Peer::Reply(it) => peer_message::Kind::AppendReply(it),
+            Peer::Append(append) => peer_message::Kind::Append(append),
+            Peer::Reply(reply) => peer_message::Kind::AppendReply(reply),
             Peer::Other(bytes) => return Self::decode(bytes).map_err(de::Error::custom),
         };
         Ok(PeerMessage { kind: Some(kind) })

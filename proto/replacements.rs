@@ -1,4 +1,4 @@
-//! Questions to the record of replaced disks, which nodes also send to each other.
+//! Queries on the record of replaced disks, which nodes also send to each other.
 
 use bytes::Bytes;
 
@@ -17,7 +17,7 @@ impl Replacements {
             || self.disks_of(node).any(|former| former.index > applied && is_meant(former))
     }
 
-    /// Whether this is known to have been a disk of `node`.
+    /// Whether `disk` is known to be a former disk of `node`.
     pub fn was_disk_of(&self, node: impl Into<u64>, disk: &[u8]) -> bool {
         self.disks_of(node).any(|former| former.disk_uuid == disk)
     }
@@ -27,7 +27,7 @@ impl Replacements {
         self.complete_after > 0 || self.disks_of(node).next().is_some()
     }
 
-    /// The part about one member.
+    /// The part of the record that concerns `node`.
     pub fn of(&self, node: impl Into<u64>) -> Replacements {
         let disks = self.disks_of(node).cloned().collect();
         Replacements { disks, complete_after: self.complete_after }

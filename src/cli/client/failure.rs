@@ -32,7 +32,7 @@ impl Failure {
     }
 }
 
-/// Checks the outcome of a reply. An outcome of a later version does not count as success.
+/// Checks the outcome of a reply. An outcome that only a later version knows does not count as success.
 pub(crate) fn accepted(reply: AdminReply) -> Result<AdminReply, Failure> {
     match Outcome::try_from(reply.outcome) {
         Ok(Outcome::Done) => Ok(reply),
@@ -45,7 +45,7 @@ pub(crate) fn refused(error: impl std::fmt::Display) -> Failure {
     Failure::Refused(error.to_string())
 }
 
-/// The request may or may not have been carried out, or may still be.
+/// The failure of a request that may or may not have been carried out, or may still be.
 pub(crate) fn unknown(why: &str) -> Failure {
     Failure::Unknown(format!(
         "{why}\nIt is unknown whether the request was carried out. See `packmaster ctl history` and `packmaster ctl status`."

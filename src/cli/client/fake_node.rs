@@ -1,4 +1,4 @@
-//! A node for tests: it greets, and a closure answers each request.
+//! A fake node for tests: it exchanges hellos, and a closure answers each request.
 
 use std::net::{TcpListener, TcpStream};
 
@@ -12,7 +12,7 @@ pub struct FakeNode {
 }
 
 impl FakeNode {
-    /// If `answer` returns `None`, the connection is closed without an answer. Runs until the process ends.
+    /// Starts a node that runs until the process exits. If `answer` returns `None`, it closes the connection.
     pub fn start(
         mut answer: impl FnMut(AdminRequest) -> Option<AdminReply> + Send + 'static,
     ) -> FakeNode {

@@ -26,7 +26,7 @@ pub(crate) enum ConnectionError {
     TooLong(usize),
     #[error("sent invalid data: this is not a packmaster node")]
     Undecodable,
-    /// With the explanation and the remedy.
+    /// A TLS failure. The text has the explanation and the remedy.
     #[error("{0}")]
     Tls(String),
     #[error(transparent)]

@@ -32,7 +32,7 @@ pub(crate) enum NoGreeting {
     Unreachable(String),
     /// Something has accepted the connection, but TLS or the exchange of hellos has failed, or the node is starting.
     Failed(String),
-    /// It runs, but accepts no requests from here.
+    /// The node runs, but accepts no requests from this client.
     TurnedAway(String),
 }
 
@@ -89,7 +89,7 @@ impl<'a> Greetings<'a> {
                 }
                 continue;
             };
-            let place = self.under_way.iter().position(|it| *it == node).unwrap_or(0);
+            let place = self.under_way.iter().position(|pending| *pending == node).unwrap_or(0);
             self.under_way.remove(place);
             match greeted {
                 Ok(stream) => {
@@ -160,14 +160,14 @@ pub(crate) fn greet(
     Err(NoGreeting::Unreachable(why))
 }
 
-/// A connection to the member at `node` that the node at this `socket` relays. None if it does not.
+/// A connection to the member at `node`, relayed by the local node at `socket`. `None` if that node does not relay.
 pub(super) fn greet_through(socket: &str, node: &str, deadline: Instant) -> Option<Stream> {
     let mut stream = connect_here(socket, left(deadline).min(GREETING_MAX)).ok()?;
     let answer = exchange(&mut stream, node).ok()?;
     (answer.relay_to == node).then_some(stream)
 }
 
-/// The hello of the node at this socket, also if it refuses this user.
+/// The hello of the local node at this socket, even if the node refuses this user.
 pub(super) fn hello_here(socket: &str, deadline: Instant) -> Option<Hello> {
     hello(&mut connect_here(socket, left(deadline)).ok()?).ok()
 }

@@ -1,4 +1,4 @@
-//! The nodes and directories on this host that `serve` or `join` has begun.
+//! Finds the nodes and directories on this host that `serve` or `join` has created.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
@@ -22,7 +22,7 @@ pub(crate) struct RunningNode {
     pub home: Home,
 }
 
-/// To a path, or to an abstract name after an @.
+/// Connects to a Unix socket: a path, or an abstract name after an `@`.
 pub(super) fn connect(address: &str) -> std::io::Result<UnixStream> {
     match address.strip_prefix('@') {
         Some(name) => UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?),
@@ -44,7 +44,7 @@ pub(crate) fn running_in(home: &Home) -> Option<RunningNode> {
     running().into_iter().find(|node| node.home.is_same(home))
 }
 
-/// The directories of nodes and proxies that fit: in the working directory, or else those that run or have a unit.
+/// The node and proxy directories that `fits` accepts: in the working directory, or else those that run or have a unit.
 pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
     let near = entries.chain([".".into()]).filter_map(|path| Home::new(&path).ok());
@@ -60,7 +60,7 @@ pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
     found
 }
 
-/// The directory that was `given`, or the only one of `homes`. `option` is how it is given.
+/// The directory that was `given`, or else the only result of `homes`. Error messages suggest `option` to name one.
 pub(crate) fn home(
     given: Option<&Path>,
     fits: impl Fn(&Home) -> bool,

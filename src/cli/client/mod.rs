@@ -33,9 +33,9 @@ use packmaster_server::system::lock;
 use packmaster_server::telemetry::parse_status;
 use serde::de::DeserializeOwned;
 
-/// When one node has sent its status, the others have this much time.
+/// When one node has sent its status, the others have this much more time to send theirs.
 const OTHERS_MAX: Duration = Duration::from_millis(500);
-/// A node that greets but does not send its status within this time is skipped as well.
+/// A node that greets but does not send its status within this time is skipped.
 const READING_MAX: Duration = Duration::from_secs(3);
 
 /// The verdict of a node that considers commits impossible.
@@ -47,21 +47,21 @@ const UNAVAILABLE: &str = "unavailable";
 pub struct Client {
     nodes: Vec<String>,
     timeout: Duration,
-    /// For nodes without TLS; the others take it from the certificate.
+    /// Who sends the requests, for nodes without TLS. Other nodes take the name from the certificate.
     asked_by: String,
     credentials: Credentials,
     /// The socket of a node on this host, which may relay requests to `nodes`.
     relay: Option<String>,
-    /// Nodes that answered later than others after them.
+    /// Nodes that answered the greeting later than a node that was greeted after them.
     slow: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// Why there is no status from an address.
 #[derive(Debug)]
 pub(super) enum NoStatus {
-    /// Nothing accepts a connection there.
+    /// Nothing accepts a connection at the address.
     Absent(String),
-    /// Something does.
+    /// Something accepts connections at the address, but has returned no status.
     Running(String),
 }
 
@@ -96,7 +96,7 @@ impl Client {
         Client { nodes: vec![node.to_owned()], relay, ..self.clone() }
     }
 
-    /// A certificate of the user's own may allow more than the role on this host.
+    /// Connects to `node`. Uses the relay only without a certificate, which may allow more than the role on this host.
     fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, NoGreeting> {
         let relay = self.relay.as_ref().filter(|_| self.credentials.is_empty());
         match relay.and_then(|socket| greeting::greet_through(socket, node, deadline)) {
@@ -118,7 +118,7 @@ impl Client {
         self.nodes.len() == 1
     }
 
-    /// Who types the commands.
+    /// The user who runs the commands.
     pub fn asked_by(&self) -> &str {
         &self.asked_by
     }
@@ -132,7 +132,7 @@ impl Client {
         self.reply_to(verb, true).and_then(accepted)
     }
 
-    /// The same, but a node's refusal is returned as its reply.
+    /// Like `change`, but a node's refusal is returned as its reply.
     pub(super) fn try_change(&self, verb: Verb) -> Result<AdminReply, Failure> {
         self.reply_to(verb, true)
     }
@@ -146,7 +146,7 @@ impl Client {
         understood(&self.status_raw()?)
     }
 
-    /// None if no node answers, or one of 0.3.0.
+    /// The cluster's wall clock time in microseconds. `None` if no node answers, or the node has version 0.3.0.
     pub(crate) fn cluster_time_us(&self) -> Option<u64> {
         let reply = self.look(Verb::Status(admin::Status {})).ok()?;
         let time = <admin::ClusterTime as prost::Message>::decode(reply.data).ok()?;
@@ -187,7 +187,7 @@ impl Client {
     }
 
     /// The status as JSON. A node that is cut off, or whose disk hangs, knows less than the others. So if the first
-    /// answer calls the cluster unavailable, all nodes are asked, and the one with the latest epoch is believed.
+    /// answer calls the cluster unavailable, all nodes are asked, and the status with the latest epoch is returned.
     pub fn status_raw(&self) -> Result<serde_json::Value, Failure> {
         let status = || Verb::Status(admin::Status {});
         let rank = |status: &serde_json::Value| {
@@ -309,7 +309,7 @@ impl Client {
         Ok(stream)
     }
 
-    /// In the given order.
+    /// The addresses of the nodes, in the order in which they were given.
     pub fn nodes(&self) -> &[String] {
         &self.nodes
     }
@@ -345,7 +345,7 @@ fn not_understood(error: serde_json::Error) -> Failure {
     Failure::Refused(format!("cannot read the answer ({error}): use the ctl of the node's version"))
 }
 
-/// Never zero, which would mean "no timeout" for sockets.
+/// The time until `deadline`. Never zero, which would mean "no timeout" for sockets.
 fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
 }

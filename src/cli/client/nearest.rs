@@ -22,7 +22,7 @@ const HELLO_WITHIN: Duration = Duration::from_secs(1);
 /// A node that runs on this host, or is starting.
 struct Candidate {
     address: String,
-    /// None if this user cannot see the process.
+    /// The node's directory. `None` if this user cannot see the process.
     home: Option<Home>,
 }
 
@@ -31,7 +31,7 @@ impl Candidate {
         Candidate { home: home_of_process(&address), address }
     }
 
-    /// None if the node does not know it yet, or does not answer.
+    /// The origin of the node's cluster. `None` if the node does not know it yet, or does not answer.
     fn origin(&self) -> Option<Bytes> {
         let hello = greeting::hello_here(&self.address, Instant::now() + HELLO_WITHIN)?;
         Some(hello.origin).filter(|origin| !origin.is_empty())
@@ -48,7 +48,7 @@ impl Candidate {
     }
 }
 
-/// From the `--config` of the process that listens at this socket.
+/// The directory of the process that listens at this socket, taken from its `--config` argument.
 fn home_of_process(address: &str) -> Option<Home> {
     let pid = rustix::net::sockopt::socket_peercred(here::connect(address).ok()?).ok()?.pid;
     let process = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
@@ -67,8 +67,8 @@ fn running() -> Vec<Candidate> {
     Vec::from_iter(findable::all().into_iter().map(|node| Candidate::at(node.address)))
 }
 
-/// The directories that may be those of nodes here: those in the working directory, those that a file in it was
-/// imported into, and the working directory with its parents.
+/// The candidates for node directories: those in the working directory, those into which one of its files was imported,
+/// and the working directory itself with its parents.
 fn directories_here() -> Vec<PathBuf> {
     let Ok(here) = std::env::current_dir() else { return Vec::new() };
     let entries = std::fs::read_dir(&here).into_iter().flatten().flatten();
@@ -137,8 +137,8 @@ fn why_silent(home: &Home) -> String {
     }
 }
 
-/// For a command that has reached no node: sentences about the services of this host, and a proxy of the working
-/// directory.
+/// Sentences about this host's stopped services, and about a stopped proxy in the working directory. They are shown
+/// when a command has reached no node.
 pub(crate) fn stopped_here() -> Vec<String> {
     let told = directories_here();
     let is_told =
@@ -155,7 +155,7 @@ pub(crate) fn stopped_here() -> Vec<String> {
         homes.iter().filter(|home| !is_told(home)).filter(is_silent).map(why_silent),
     );
     for unit in units::installed().iter().filter(|unit| !unit.home.has_note()) {
-        // This user may not read its directory, or there is none.
+        // This user may not read the unit's directory, or the directory is missing.
         let is_stopped = unit.state().is_ok_and(|state| !state.is_running);
         sentences.extend(
             unit.missing_directory().or_else(|| is_stopped.then(|| why_silent(&unit.home))),

@@ -1,4 +1,4 @@
-//! Finds the process that uses a directory now, and stops it. A process id from earlier may belong to another program.
+//! Finds and stops the process that uses a directory. A stored process id might by now belong to another program.
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,7 @@ use packmaster_server::enrolment::home::Home;
 use packmaster_server::errln;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// As in the systemd units.
+/// Time that a process gets to exit, as in the systemd units.
 const STOP_WITHIN: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -19,7 +19,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     id(one).is_some() && id(one) == id(other)
 }
 
-/// Whether it is a node that has locked the directory, or a node or proxy with the configuration there. A node that
+/// Whether `pid` is a node that has locked the directory, or a node or proxy that uses its configuration. A node that
 /// waits for its cluster has no lock yet.
 fn uses(pid: Pid, home: &Home) -> bool {
     let process = Path::new("/proc").join(pid.as_raw_nonzero().to_string());
@@ -46,7 +46,7 @@ fn uses(pid: Pid, home: &Home) -> bool {
     }
 }
 
-/// None also if this user may not look at the process.
+/// The process that uses `home`. `None` if there is none, or this user may not inspect it.
 pub(crate) fn find(home: &Home) -> Option<Pid> {
     let entries = std::fs::read_dir("/proc").ok()?.flatten();
     let mut all =
@@ -54,10 +54,10 @@ pub(crate) fn find(home: &Home) -> Option<Pid> {
     all.find(|pid| uses(*pid, home))
 }
 
-/// Returns when the process has given up the directory; false if there was none. One that hangs is killed.
+/// Stops the process that uses `home`, kills it if it hangs, and waits for its exit. Returns false if there was none.
 pub(crate) fn stop(home: &Home) -> Result<bool> {
     let Some(pid) = find(home) else { return Ok(false) };
-    // Its arguments vanish before its files are closed.
+    // A process's arguments vanish before its files are closed.
     let status = Path::new("/proc").join(pid.as_raw_nonzero().to_string()).join("status");
     let has_ended = || match std::fs::read_to_string(&status) {
         Ok(text) => text.contains("\nState:\tZ") && text.contains("\nThreads:\t1\n"),
@@ -65,7 +65,7 @@ pub(crate) fn stop(home: &Home) -> Result<bool> {
     };
     for signal in [Signal::TERM, Signal::KILL] {
         kill_process(pid, signal).context("cannot stop its process: use sudo")?;
-        // It may have been suspended, or have ended already.
+        // The process may be suspended, or have exited already.
         let _ = kill_process(pid, Signal::CONT);
         let began = Instant::now();
         while began.elapsed() < STOP_WITHIN {

@@ -21,11 +21,11 @@ pub(crate) const CONDITION: &str = "ConditionPathExists=";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Unit {
-    /// With the suffix `.service`.
+    /// The unit's name, with the suffix `.service`.
     pub name: String,
     /// The unit file, or the drop-in of a packaged unit.
     pub file: PathBuf,
-    /// None for a unit of the system.
+    /// The user whose systemd instance has the unit. `None` for a system unit.
     pub user: Option<String>,
     pub home: Home,
 }
@@ -58,7 +58,7 @@ fn units_in(directory: &Path, user: Option<String>) -> Vec<Unit> {
     std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(unit).collect()
 }
 
-/// Those of the system, and those of the user who runs this command.
+/// The system's units, and those of the user who runs this command.
 pub(crate) fn installed() -> Vec<Unit> {
     let mut all = units_in(Path::new(SYSTEM_UNITS), None);
     all.extend(
@@ -68,7 +68,7 @@ pub(crate) fn installed() -> Vec<Unit> {
 }
 
 impl Unit {
-    /// It may also be a unit of the user who owns the directory.
+    /// The unit for `home`. The units of the user who owns that directory are searched too.
     pub fn of(home: &Home) -> Option<Unit> {
         let owner =
             home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
@@ -80,7 +80,7 @@ impl Unit {
             .find(|unit| unit.home.is_same(home))
     }
 
-    /// If its directory is missing or empty: a text that says so, and what to do.
+    /// If the unit's directory is missing or empty, a message that says so and what to do.
     pub fn missing_directory(&self) -> Option<String> {
         let is_missing = |file: PathBuf| matches!(file.try_exists(), Ok(false));
         (is_missing(self.home.configuration()) && is_missing(self.home.left())).then(|| {
@@ -104,7 +104,7 @@ impl Unit {
         self.file.ends_with(DROP_IN)
     }
 
-    /// Whether it belongs to another user's instance of systemd.
+    /// Whether the unit belongs to another user's instance of systemd.
     pub fn is_foreign(&self) -> bool {
         self.user.as_ref().is_some_and(|user| *user != user_name(geteuid().as_raw()))
     }
@@ -114,7 +114,7 @@ impl Unit {
         Account::named(self.user.as_ref().filter(|_| self.is_foreign())?)
     }
 
-    /// The command for people.
+    /// The `systemctl` command line for `verb`, as the user would have to run it.
     pub fn command(&self, verb: &str) -> String {
         let prefix = match (&self.user, self.other_user()) {
             (_, Some(user)) => {
@@ -173,6 +173,6 @@ pub(crate) struct UnitState {
     pub has_started: bool,
     pub pid: u32,
     pub restarts: u32,
-    /// What the process has told systemd.
+    /// The status text that the process has sent to systemd.
     pub text: String,
 }

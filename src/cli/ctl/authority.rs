@@ -12,7 +12,7 @@ use super::invite::send;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure, refused, unknown};
 
-/// Each step takes about 15 s while all members run.
+/// Time limit for each step of replacing the CA. A step takes about 15 s while all members run.
 const STEP_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ pub struct Args {
     force: bool,
 }
 
-/// Also returns the members that need a new invitation. If there are none, it returns when the change is complete.
+/// Replaces the CA, and also returns the members that need a new invitation. If there are none, waits for completion.
 fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>), Failure> {
     let mut authority = read(client)?;
     let answer =
@@ -62,7 +62,7 @@ fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>
         std::thread::sleep(POLL);
         match read(client) {
             Ok(now) => authority = now,
-            // The certificate of this administrator ends with the old authority.
+            // This administrator's certificate becomes invalid with the old CA.
             Err(_) if authority.changing && authority.not_certified.is_empty() => {
                 authority.changing = false
             }

@@ -1,4 +1,4 @@
-//! `ctl backup` and `ctl at`: the database as it is, or was at an earlier moment, while commits continue.
+//! `ctl backup` and `ctl at`: copy the database as it is, or was at an earlier point in time, while commits continue.
 //!
 //! A backup is a copy of a generation's file up to a transaction. So its chain proves it, stock Durus can open it, and
 //! a new cluster can start with it. Any node can provide it, once a majority has confirmed that the node has every
@@ -8,7 +8,8 @@
 //! * `damage`: waits if no node has an undamaged file
 //! * `part`: the file until it is complete; `unnamed`: the file of `ctl at`
 //! * `name`: the names of backups in a directory
-//! * `rotation`: removes the backups that `retention` does not keep; `lineage` decides which of those that 0.2.0 has named are of this database
+//! * `rotation`: removes the backups that `retention` does not keep
+//! * `lineage`: decides which backups with names from version 0.2.0 are of this database
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -58,7 +59,7 @@ mod rotation;
 mod transfer;
 mod unnamed;
 
-/// Stands for standard output.
+/// The destination that stands for standard output.
 const OUT: &str = "-";
 
 #[derive(Debug, clap::Args)]
@@ -105,7 +106,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     args.state.at.check_clock(client)?;
     let answer = write(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
-        // Only for the status. Nodes of 0.2.0 refuse it.
+        // The notice only serves the status, so a failure is ignored. Nodes of 0.2.0 refuse it.
         let _ = client.look(Verb::NoteBackup(NoteBackup {}));
     }
     Ok(answer)
@@ -220,7 +221,7 @@ fn to_directory(
     Ok(answer)
 }
 
-/// Serves the database of that moment until the process is stopped.
+/// Serves the database as of the requested point in time, until the process is stopped.
 pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
     args.state.at.check_clock(client)?;
     // Binds first, so that nothing is copied if the address is in use.
@@ -254,7 +255,7 @@ fn answer(file: &str, copied: &VerifiedCopy) -> Answer {
     Answer { text, json, code: 0 }
 }
 
-/// For how long the cluster may have committed what the node lacks. None if the copy is current, or nobody knows.
+/// For how long the cluster may have made commits that the copy is missing. `None` if it is current, or if unknown.
 fn stale_for(copied: &VerifiedCopy) -> Option<Duration> {
     let since_us = copied.plan.newest.time_us;
     let is_known = !copied.plan.provenance.confirmed && since_us > 0;
@@ -286,7 +287,7 @@ impl Answer {
     }
 }
 
-/// Makes a single copy of any source. A failed one leaves no files.
+/// Makes a single copy of any source. A failed copy leaves no files.
 pub(super) fn take(
     source: &SharedSource,
     options: Options,

@@ -43,7 +43,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
         Verb::Show => show(client),
         Verb::Set { name, value } => {
             if name == ARCHIVE_RECIPIENT {
-                // The nodes check only how a key looks.
+                // The nodes check only the format of a key.
                 let keys = check_setting(name, value).map_err(refused)?.unwrap_or_default();
                 Keys::for_recipients(&keys).map_err(refused)?;
             }
@@ -66,7 +66,7 @@ fn is_faulty_archive(client: &Client, url: &str) -> bool {
     archive.is_some_and(|archive| archive.fault.is_some() && Some(archive.url) == url)
 }
 
-/// The nodes forget what they know of an archive when the setting changes.
+/// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.
 fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
     errln!("the archive is turned off and on again; if this is interrupted, repeat it");
     set(client, ARCHIVE_URL, "default")?;

@@ -55,7 +55,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     })
 }
 
-/// None while the node still works.
+/// The command's answer once the node is drained. `None` while it has clients, or no other node is master.
 fn drained(status: &Status, name: &String) -> Option<Answer> {
     let master = status.master.as_ref().filter(|master| *master != name)?;
     let node = status

@@ -46,17 +46,18 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
         return commits(client, args.since.unwrap_or(0));
     }
     let mut history = client.history(args.explain.unwrap_or(0))?;
-    let newest = history.decisions.last().map_or(0, |it| it.number);
+    let newest = history.decisions.last().map_or(0, |decision| decision.number);
     if let Some(since) = args.since.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
         // Leaders have different clocks, so everything after the first match counts.
-        let older = history.decisions.iter().take_while(|it| time_of(it) < Some(since)).count();
+        let older =
+            history.decisions.iter().take_while(|decision| time_of(decision) < Some(since)).count();
         if older == 0 {
             tell_of_gap(&history, 0);
         }
         history.decisions.drain(..older);
     }
     if args.follow {
-        // An error means that nobody reads any more.
+        // An error means that standard output is closed.
         let _ = follow(client, history.decisions, newest, output);
         return Ok(Answer::silent());
     }
@@ -103,7 +104,7 @@ fn follow(
     output: Output,
 ) -> io::Result<()> {
     let mut is_lost = false;
-    // A node that is cut off answers, but learns nothing new. So each is asked first in its turn.
+    // A node that is cut off answers, but learns nothing new. So the nodes take turns at being asked first.
     let mut nodes = client.nodes().to_vec();
     loop {
         for decision in new.drain(..) {
@@ -127,7 +128,9 @@ fn follow(
         match answer {
             Ok(history) => {
                 tell_of_gap(&history, known);
-                new.extend(history.decisions.into_iter().filter(|it| it.number > known));
+                new.extend(
+                    history.decisions.into_iter().filter(|decision| decision.number > known),
+                );
             }
             Err(failure) if !was_lost => errln!("packmaster ctl: {failure}\nStill following."),
             Err(_) => {}
@@ -136,7 +139,7 @@ fn follow(
 }
 
 fn tell_of_gap(history: &History, known: u64) {
-    if let Some(oldest) = history.decisions.first().filter(|it| it.number > known + 1) {
+    if let Some(oldest) = history.decisions.first().filter(|decision| decision.number > known + 1) {
         errln!("decisions {} to {} are no longer kept", known + 1, oldest.number - 1);
     }
 }

@@ -1,4 +1,4 @@
-//! `packmaster invite`: makes, lists and withdraws invitations.
+//! `packmaster invite`: creates, lists and withdraws invitations.
 
 use std::time::Duration;
 

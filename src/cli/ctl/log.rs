@@ -1,4 +1,4 @@
-//! `ctl log`: the newest lines of the nodes' logs, and more details for a while.
+//! `ctl log`: shows the newest lines of the nodes' logs, and raises their log level for a while.
 //!
 //! Each node is asked directly, and answers even if its core hangs.
 
@@ -67,7 +67,7 @@ struct Source {
     name: String,
     client: Client,
     wanted: ReadLog,
-    /// Until the node has taken it.
+    /// The log level to set. `None` once the node has accepted it.
     level: Option<SetLogLevel>,
 }
 
@@ -112,7 +112,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
 fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
     let source = |name: &str, client: Client| {
         let [room, level, trace] =
-            [&args.room, &args.level, &args.trace].map(|it| it.clone().unwrap_or_default());
+            [&args.room, &args.level, &args.trace].map(|option| option.clone().unwrap_or_default());
         let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
         Source {
             name: name.to_owned(),
@@ -127,9 +127,13 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
     };
     let status = match client.status() {
         Ok(status) => status,
-        // Only the names need a core that works.
+        // Only the status, which has the nodes' names, needs a working core. The logs can be read without it.
         Err(_) if args.target.is_none() => {
-            return Ok(client.nodes().iter().map(|it| source(it, client.only(it))).collect());
+            return Ok(client
+                .nodes()
+                .iter()
+                .map(|address| source(address, client.only(address)))
+                .collect());
         }
         Err(failure) => return Err(failure),
     };
@@ -153,7 +157,7 @@ impl Source {
         Ok(excerpt)
     }
 
-    /// Returns when standard output is closed.
+    /// Prints the node's new lines until standard output is closed.
     fn follow(mut self, mut answered: bool, output: Output) {
         loop {
             std::thread::sleep(2 * POLL);
@@ -182,13 +186,13 @@ fn raised(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
     let alike = rooms.chunk_by(|a, b| (&a.level, a.seconds_left) == (&b.level, b.seconds_left));
     let notes = alike.map(|rooms| {
         let left = humantime::format_duration(Duration::from_secs(rooms[0].seconds_left));
-        let names = Vec::from_iter(rooms.iter().map(|it| it.room.as_str())).join(", ");
+        let names = Vec::from_iter(rooms.iter().map(|level| level.room.as_str())).join(", ");
         format!("{node} logs at level {} for another {left}: {names}", rooms[0].level)
     });
     notes.collect()
 }
 
-/// False if nobody reads any more.
+/// Prints the lines. Returns false if standard output is closed.
 fn print(lines: &[Line], output: Output) -> bool {
     let mut out = EscapingWriter(std::io::stdout().lock());
     lines.iter().all(|line| match output {

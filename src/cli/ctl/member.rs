@@ -266,7 +266,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     })
 }
 
-/// Takes the reply to a change. With `--wait`, follows the node's row in the status until `is_complete`, and answers with `complete`.
+/// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`, and answers with `complete`.
 fn follow(
     client: &Client,
     Common { node, wait, .. }: &Common,
@@ -308,7 +308,7 @@ fn follow(
     }
 }
 
-/// A node on another disk than the cluster knows never gets in step by itself, so there is nothing to wait for.
+/// Fails if the node runs on another disk than the cluster knows, since it then never gets in sync by itself.
 fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
     let dry_run =
         admin::ReplaceDisk { node: node.into(), dry_run: true, force: true, reason: String::new() };

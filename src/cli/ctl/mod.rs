@@ -159,16 +159,16 @@ enum Verb {
 /// The result of a command.
 #[derive(Debug, Default)]
 struct Answer {
-    /// For people; without a newline at the end.
+    /// The output for people, without a newline at the end.
     text: String,
-    /// For scripts.
+    /// The output for scripts.
     json: serde_json::Value,
     /// The exit status. Other than 0 only for commands that report something by it.
     code: u8,
 }
 
 impl Answer {
-    /// Everything was printed already.
+    /// The answer of a command that has already printed everything.
     fn silent() -> Answer {
         Answer::default()
     }

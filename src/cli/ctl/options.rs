@@ -40,7 +40,7 @@ pub(super) struct Options {
 impl Options {
     pub fn client(&self) -> anyhow::Result<Client> {
         if let Some(directory) = self.tls.directory() {
-            // While the certificate is valid, the command works without. Its last weeks are warned of.
+            // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
             let _ = renew_if_due(&Files::of_directory(directory));
         }
         Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
@@ -69,7 +69,7 @@ impl Options {
     }
 }
 
-/// The list may be empty, since PACKMASTER_NODES may be set but empty.
+/// Validates a list of addresses. It may be empty, since PACKMASTER_NODES may be set but empty.
 fn checked_list(text: &str) -> anyhow::Result<String> {
     let addresses = peer_addresses(&[text.to_owned()]);
     addresses

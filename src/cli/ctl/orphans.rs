@@ -1,4 +1,4 @@
-//! `ctl orphans`: data that nodes have cut off their files or replaced, and kept.
+//! `ctl orphans`: data that nodes have set aside when they cut it off their files or replaced it.
 //!
 //! Data that was cut off was never committed, or was damaged. Together with the beginning of the file it gives a Durus
 //! file: the database as that node had it. Its hash chain proves it, like every copy.
@@ -27,7 +27,7 @@ use crate::tools::shelf::past::class_of;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
-/// Greater numbers in a name are times, in microseconds since 1970.
+/// Numbers in a file name from this value on are times, in microseconds since 1970.
 const TIMES_FROM: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, clap::Subcommand)]
@@ -55,13 +55,13 @@ pub enum Verb {
     },
 }
 
-/// One kept file, and the node that has it.
+/// A file that was set aside, and the node that has it.
 struct Orphan {
     node: String,
     address: String,
     name: String,
     len: u64,
-    /// Only for transactions that were cut off.
+    /// The file's header. Only files with transactions that were cut off have one.
     cut: Option<Cut>,
 }
 
@@ -73,7 +73,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     }
 }
 
-/// The kept files of all nodes that answer, and why others could not be asked.
+/// The files that all answering nodes have set aside, and why the other nodes could not be asked.
 fn all(client: &Client) -> Result<(Vec<Orphan>, Vec<String>), Failure> {
     let (mut orphans, mut troubles) = (Vec::new(), Vec::new());
     for row in &client.status()?.nodes {

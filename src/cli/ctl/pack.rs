@@ -95,7 +95,7 @@ impl Follow {
         }
     }
 
-    /// Returns `None` while the outcome is open. A cancelled pack is a refusal.
+    /// The command's answer once the pack has ended, and `None` until then. A cancelled pack is a refusal.
     fn settled(&mut self, client: &Client, now: &Status) -> Result<Option<Answer>, Failure> {
         self.decisions = now.decisions;
         if self.is_switched(now) {
@@ -202,7 +202,7 @@ impl Follow {
     }
 }
 
-/// For example "mark 1.2 s, build 8.0 s, switch 0.1 s; ...", from the decision that made the generation current.
+/// The pack's summary from the decision that made the generation current, such as "mark 1.2 s, build 8.0 s, ...".
 fn how_it_went(client: &Client, generation: u64) -> Option<String> {
     let begins = format!("generation {generation} ");
     let history = client.history(0).ok()?;

@@ -57,7 +57,7 @@ pub fn member_as_argument(mut words: Vec<OsString>) -> Vec<OsString> {
         if let Some(name) = word.strip_prefix("--node=").filter(|name| is_name(name)) {
             words[at] = name.into();
         } else if word == "--node"
-            && words.get(at + 1).and_then(|it| it.to_str()).is_some_and(is_name)
+            && words.get(at + 1).and_then(|next| next.to_str()).is_some_and(is_name)
         {
             words.remove(at);
             break;

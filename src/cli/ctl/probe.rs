@@ -1,4 +1,4 @@
-//! `ctl probe`: the answers of the HTTP pages for load balancers, where there is no HTTP client, as in the container image.
+//! `ctl probe`: answers like the HTTP pages for load balancers, for hosts without an HTTP client, such as containers.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -52,13 +52,13 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         Question::Slave => judge(|status| is_slave(status, None)),
     };
     match answer {
-        // Its pages answer 503.
+        // The HTTP pages of a starting node answer 503.
         Err(Failure::Unreachable(why)) if why.contains(STARTING) => Ok(yes_or_no(None, false, why)),
         answer => answer,
     }
 }
 
-/// Like `http::for_balancers`.
+/// Answers `question` with the same time limits as `http::for_balancers`.
 fn for_balancers(client: &Client, question: fn(&Status) -> Judgement) -> Result<Answer, Failure> {
     let (began, limit) = (Instant::now(), Duration::from_millis(CUT_OFF_MS));
     let may_wait = Duration::from_millis(SWITCH_PATIENCE_MS).min(client.timeout() / 2);

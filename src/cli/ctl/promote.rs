@@ -53,7 +53,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     if args.dry_run || before.master.as_deref() == Some(&args.node) {
         return reply.map(done);
     }
-    // The target restarts when commits are given up, possibly before it has answered. The status then shows the outcome.
+    // The target restarts when commits are discarded, possibly before it has answered. The status shows the outcome.
     if !(args.accept_loss && matches!(reply, Err(Failure::Unknown(_)))) {
         reply?;
     }
@@ -61,7 +61,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     // target that lacks much data catches up first. ctl waits as long as the leader reports progress.
     let (mut heard, mut said) = (started, false);
     while heard.elapsed() < client.timeout() {
-        // A request for the status at once would come in the middle of the election, and prolong it.
+        // An immediate status request would arrive in the middle of the election, and prolong it.
         std::thread::sleep(POLL);
         if let Ok(now) = client.status() {
             if let Some(answer) = settled(client, args, &before, &now)? {
@@ -91,7 +91,7 @@ fn ours<'a>(args: &Args, before: &Status, now: &'a Status) -> Option<&'a Promote
     now.promote.as_ref().filter(|promote| promote.node == args.node && Some(promote.id) != known)
 }
 
-/// Returns `None` while the outcome is open.
+/// The command's answer once the promote has ended, and `None` until then.
 fn settled(
     client: &Client,
     args: &Args,
@@ -127,7 +127,7 @@ fn settled(
     Ok(Some(Answer { text, json, code: 0 }))
 }
 
-/// From the decision that opened the epoch; `None` if unknown.
+/// How long clients waited, according to the decision that opened `epoch`. `None` if unknown.
 pub(super) fn clients_waited_ms(client: &Client, epoch: u64) -> Option<f64> {
     let history = client.history(0).ok()?;
     let newest_first = history.decisions.into_iter().rev();

@@ -54,7 +54,7 @@ pub(super) fn member<'a>(status: &'a Status, name: &str) -> Result<&'a NodeStatu
     })
 }
 
-/// Asks only this node. The address that was given comes first, since it may be a socket that needs no certificate.
+/// A client that asks only `node`. It prefers the given address, which may be a socket that needs no certificate.
 pub(super) fn client_of(client: &Client, status: &Status, node: &NodeStatus) -> Client {
     match client.nodes() {
         [given] if node.name == status.answered_by => client.only(given),
@@ -74,7 +74,7 @@ pub(super) fn fetch(node: &Client) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// A new file with the mode of a copy of the data.
+/// Creates a new file with the same restricted permissions as a copy of the database.
 pub(super) fn create(path: &Path) -> Result<File, Failure> {
     check_file(path).map_err(refused)?;
     private::create_file(path).map_err(|error| {

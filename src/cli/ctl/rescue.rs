@@ -1,7 +1,7 @@
-//! `ctl rescue`: begins a new cluster when a majority of the disks is lost for good.
+//! `ctl rescue`: creates a new cluster when a majority of the disks is lost for good.
 //!
-//! `show` compares what is left, and says what may be lost with each choice. `apply` wants that figure typed. It only writes the
-//! decision into the chosen directory; the node's next start carries it out (`datadir::rescue`).
+//! `show` compares what is left, and says what may be lost with each choice. `apply` must be given that figure. It only
+//! writes the decision into the chosen directory; the node's next start carries it out (`datadir::rescue`).
 //!
 //! `search` finds the survivors, and the core's `datadir::survivors` decides.
 
@@ -73,12 +73,12 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
     let (mut loss, mut next) = (serde_json::Value::Null, None);
     let best = remains.best();
     let tip = best.and_then(|best| best.tip).unwrap_or_default();
-    for it in &remains.survivors {
-        for (name, to) in it.orphans.iter().filter(|(_, to)| *to > tip.seq) {
+    for survivor in &remains.survivors {
+        for (name, to) in survivor.orphans.iter().filter(|(_, to)| *to > tip.seq) {
             let _ = write!(
                 text,
                 "\n{} has transactions up to seq {to} in {name}, which were cut off",
-                it.name
+                survivor.name
             );
         }
     }
@@ -115,7 +115,7 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
     }
     let survivors: Vec<_> = remains.survivors.iter().map(row).collect();
     let json = json!({
-        "survivors": survivors, "missing": found.missing, "best": best.map(|it| &it.name), "loss": loss, "next": next
+        "survivors": survivors, "missing": found.missing, "best": best.map(|survivor| &survivor.name), "loss": loss, "next": next
     });
     Ok(Answer { text, json, code: 0 })
 }
@@ -127,10 +127,10 @@ fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String
             data_dir.clone().unwrap_or_else(|| "/var/lib/packmaster".to_owned())
         }
     };
-    // Running nodes are found by themselves.
-    let stopped = remains.survivors.iter().filter(|it| it.directory().is_some());
-    let others = stopped.map(|it| &it.place).filter(|place| **place != chosen.place);
-    let places: Vec<String> = [&dir].into_iter().chain(others).map(|it| quoted(it)).collect();
+    // Running nodes are found automatically, so the command need not list them.
+    let stopped = remains.survivors.iter().filter(|survivor| survivor.directory().is_some());
+    let others = stopped.map(|survivor| &survivor.place).filter(|place| **place != chosen.place);
+    let places: Vec<String> = [&dir].into_iter().chain(others).map(|place| quoted(place)).collect();
     format!("packmaster ctl rescue apply {} --accept-loss {}", places.join(" "), loss.figure())
 }
 
@@ -138,33 +138,35 @@ fn table(remains: &Survivors) -> String {
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["NODE", "GENERATION", "EPOCH", "SEQ", "TIME", "STATE"]);
-    for it in &remains.survivors {
-        let tip = it.tip.unwrap_or_default();
-        let state = match (&it.is, it.troubles.is_empty()) {
-            (_, false) => it.troubles.join("; "),
-            _ if it.is_witness() && it.tip.is_none() => "witness, without data".to_owned(),
+    for survivor in &remains.survivors {
+        let tip = survivor.tip.unwrap_or_default();
+        let state = match (&survivor.is, survivor.troubles.is_empty()) {
+            (_, false) => survivor.troubles.join("; "),
+            _ if survivor.is_witness() && survivor.tip.is_none() => {
+                "witness, without data".to_owned()
+            }
             (RunState::Stopped(_), true) => "stopped, verified".to_owned(),
             (RunState::Running { .. }, true) => "running".to_owned(),
         };
         table.add_row([
-            it.name.clone(),
-            it.generation.to_string(),
+            survivor.name.clone(),
+            survivor.generation.to_string(),
             tip.epoch.to_string(),
             tip.seq.to_string(),
-            it.time.clone().unwrap_or_default(),
+            survivor.time.clone().unwrap_or_default(),
             state,
         ]);
     }
     table.trim_fmt()
 }
 
-fn row(it: &Survivor) -> serde_json::Value {
+fn row(survivor: &Survivor) -> serde_json::Value {
     let orphan = |(name, to): &(String, Seq)| json!({"name": name, "to_seq": to.0});
-    let orphans: Vec<_> = it.orphans.iter().map(orphan).collect();
+    let orphans: Vec<_> = survivor.orphans.iter().map(orphan).collect();
     json!({
-        "name": it.name, "place": it.place, "running": it.directory().is_none(), "generation": it.generation.0,
-        "epoch": it.tip.map(|tip| tip.epoch.0), "seq": it.tip.map(|tip| tip.seq.0), "time": it.time,
-        "verified_bytes": it.tip.map(|tip| tip.offset), "troubles": it.troubles, "orphans": orphans
+        "name": survivor.name, "place": survivor.place, "running": survivor.directory().is_none(), "generation": survivor.generation.0,
+        "epoch": survivor.tip.map(|tip| tip.epoch.0), "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.time,
+        "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.troubles, "orphans": orphans
     })
 }
 

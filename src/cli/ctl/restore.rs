@@ -1,7 +1,7 @@
-//! `ctl restore`: makes an earlier state the present one of a running cluster.
+//! `ctl restore`: returns a running cluster to an earlier state.
 //!
-//! A node finds the state in its files and says what would change (`plan`). A file that no node has is sent to one of them first. Then
-//! the Raft leader is asked, and the rest is a pack.
+//! A node finds the state in its files and reports what would change (`plan`). A file that no node has is first
+//! uploaded to a node. Then the request goes to the Raft leader, and the rest runs as a pack.
 
 mod interrupt;
 pub(super) mod plan;
@@ -68,13 +68,13 @@ pub struct Args {
 
 pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     if args.release {
-        // Without a source, an older node refuses it.
+        // The request has no source, so an older node refuses it.
         return client
             .change(Verb::Restore(Restore { release: true, ..Restore::default() }))
             .map(done);
     }
     let interrupt = Interrupt::watch(!args.yes && io::stdin().is_terminal())?;
-    // First, so that a refusal does not wait for the files to be read.
+    // A dry run comes first, so that a refusal does not wait for the files to be read.
     client.look(Verb::Restore(Restore {
         source: Some(Default::default()),
         dry_run: true,
@@ -197,7 +197,7 @@ fn follow(client: &Client, known: u64, interrupt: &Interrupt) -> Result<(String,
                                 "cancelling the restore; if you interrupt this too, it may still take effect"
                             );
                         }
-                        // It is refused while the new generation is being elected. The history tells the outcome.
+                        // The cancel is refused during the new generation's election. The history shows the outcome.
                         let _ = client.change(Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));
                     }
                     _ => {}

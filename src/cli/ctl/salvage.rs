@@ -1,9 +1,9 @@
-//! `ctl salvage`: brings a cluster back whose file is damaged at the same place on every node that has it.
+//! `ctl salvage`: recovers a cluster whose file is damaged at the same place on every node that has it.
 //!
-//! Every node reads its own file. The master is chosen, or without one the node that has most. When the loss is typed, the other
-//! nodes leave the old cluster first, so that it acknowledges nothing any more. Only then the chosen node gets the decision, and
-//! begins the new cluster with all that it has by then (`datadir::salvage`). Until then it has its damaged file, and the command can be
-//! repeated.
+//! Every node examines its own file. The master is chosen, or else the most advanced node. When the administrator has
+//! accepted the loss, the other nodes leave the old cluster first, so that it acknowledges nothing any more. Only then
+//! does the chosen node get the decision, and create the new cluster with all that it has by then (`datadir::salvage`).
+//! Until then it keeps its damaged file, and the command can be repeated.
 
 mod members;
 
@@ -51,9 +51,9 @@ pub struct Args {
 struct Preview {
     text: String,
     json: serde_json::Value,
-    /// What has to be typed.
+    /// The value that `--accept-loss` must have.
     figure: String,
-    /// Nothing can be lost, so nothing has to be typed.
+    /// Nothing can be lost, so `--accept-loss` is not needed.
     is_harmless: bool,
 }
 
@@ -186,9 +186,9 @@ fn decision(
 }
 
 impl Members {
-    /// The master has every acknowledged commit. Without one: the node with most, and among those the one that loses least.
+    /// Chooses the master, which has every acknowledged commit; or else the most advanced node that loses least.
     fn choose(&self) -> Result<&Member, Failure> {
-        // A master that the others have left in an interrupted salvage still calls itself one.
+        // After an interrupted salvage, a master that the others have left still reports itself as master.
         let is_resumed =
             self.with_data().any(|member| member.report().is_aside && !member.knows_cluster());
         let rank = |member: &&Member| {
@@ -230,7 +230,7 @@ impl Preview {
         }
     }
 
-    /// None if the salvage may go on.
+    /// The answer to give unless the loss is accepted. `None` if the salvage may continue.
     fn unless_accepted(&self, args: &Args) -> Result<Option<Answer>, Failure> {
         let command =
             command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));

@@ -20,7 +20,7 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// None if the promote is to begin now.
+    /// The request that schedules or cancels a promote. `None` if the promote is to begin now.
     pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
         let (at_wall_us, cancel) = (self.at.unwrap_or(0), self.cancel);
         let request = SchedulePromote {

@@ -39,7 +39,7 @@ impl Args {
     }
 }
 
-/// For a command that has found no node on this host: says what runs here instead, or should. `why` is its error.
+/// Reports what runs or should run on this host, after a command has found no node here. `why` is the command's error.
 pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failure> {
     let (stopped, proxies) = (nearest::stopped_here(), local_proxies());
     if !stopped.is_empty() && proxies.is_empty() {
@@ -75,7 +75,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     if output == Output::Json {
         return Ok(Answer { json, ..Answer::silent() });
     }
-    // It has colours, and none of the control characters of others. The reader may have left.
+    // Not escaped: the text has colours, and no control characters from others. Standard output may be closed.
     let _ = std::io::stdout().write_all(text(&status, args.all).as_bytes());
     Ok(Answer::silent())
 }
@@ -89,7 +89,7 @@ pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failur
     Ok((understood(&json)?, json))
 }
 
-/// Runs forever and shows an unreachable cluster as such, since that is when people watch.
+/// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.
 fn watch(client: &Client, all: bool, output: Output) -> Result<Answer, Failure> {
     if output == Output::Table && std::io::stdout().is_terminal() {
         return super::watch::run(client);

@@ -1,4 +1,4 @@
-//! `ctl support`: one archive for a bug report.
+//! `ctl support`: collects everything for a bug report into one archive.
 
 use std::path::PathBuf;
 
@@ -38,12 +38,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
             .append_data(&mut header, format!("packmaster-support/{name}"), content)
             .map_err(refused)
     };
-    // All at once, so that the recordings are of the same time.
+    // The nodes are asked in parallel, so that their recordings cover the same time.
     let parts: Vec<Vec<Part>> = std::thread::scope(|scope| {
         let clients = status.nodes.iter().map(|node| record::client_of(client, &status, node));
         let asking: Vec<_> =
             clients.map(|node| scope.spawn(move || collect(&node, args.with_data))).collect();
-        asking.into_iter().map(|it| it.join().expect("asking does not panic")).collect()
+        asking.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
     let mut missing = Vec::new();
     for (node, parts) in status.nodes.iter().zip(parts) {
@@ -92,18 +92,18 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
     parts
 }
 
-/// The advice to start a node repeats its `--set` arguments, which may be secret. Such lines are cut before the first one.
+/// The node's status as JSON. Its advice may repeat secret `--set` arguments, so such lines are cut before the first.
 fn status(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut status = node.raw(Verb::Status(admin::Status {}))?;
-    for line in status.get_mut("next").and_then(|it| it.as_array_mut()).into_iter().flatten() {
-        if let Some((before, _)) = line.as_str().and_then(|it| it.split_once(" --set ")) {
+    for line in status.get_mut("next").and_then(|next| next.as_array_mut()).into_iter().flatten() {
+        if let Some((before, _)) = line.as_str().and_then(|text| text.split_once(" --set ")) {
             *line = format!("{before} --set (left out)").into();
         }
     }
     Ok(format!("{status:#}\n").into_bytes())
 }
 
-/// Without the output of hooks, which may repeat their arguments.
+/// The node's log without the output of hooks, which may repeat their arguments.
 fn log(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut lines = node.log_tail(u32::MAX)?;
     lines.iter_mut().for_each(|line| _ = line.fields.remove("output"));

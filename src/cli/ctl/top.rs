@@ -44,7 +44,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         if !node.answering {
             return Err(refused(&node.state));
         }
-        // It may join a longer count of somebody else. Only `change` waits for that long.
+        // The request may join somebody else's longer count. Only `change` waits that long.
         let patience = client.timeout() + Duration::from_millis(COUNT_MS_MAX.into());
         let client = client_of(client, &status, node).waiting(patience);
         serde_json::from_slice(&client.change(Verb::Top(Top { for_ms: args.for_ms }))?.json)
@@ -78,16 +78,17 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     Ok(Answer { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
 }
 
-/// The objects of all nodes; those with most conflicts first.
+/// The objects' counts summed over all nodes, with the most conflicts first.
 fn added_up(tops: &[NodeTop]) -> Vec<TopObject> {
     let mut all = BTreeMap::new();
-    for it in tops.iter().flat_map(|top| &top.objects) {
-        let sum = all.entry(it.oid).or_insert(TopObject { oid: it.oid, ..TopObject::default() });
-        sum.counts += it.counts;
-        sum.class = sum.class.take().or_else(|| it.class.clone());
+    for object in tops.iter().flat_map(|top| &top.objects) {
+        let sum =
+            all.entry(object.oid).or_insert(TopObject { oid: object.oid, ..TopObject::default() });
+        sum.counts += object.counts;
+        sum.class = sum.class.take().or_else(|| object.class.clone());
     }
     let mut all: Vec<TopObject> = all.into_values().collect();
-    all.sort_by_key(|it| Reverse((it.counts.conflicts, it.counts.sum())));
+    all.sort_by_key(|object| Reverse((object.counts.conflicts, object.counts.sum())));
     all
 }
 
@@ -101,29 +102,34 @@ fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
         "in the last {seconds:.1} s: {connected} clients, {commits} commits, {conflicts} conflicts, {loads} loads"
     );
     let mut clients: Vec<_> =
-        tops.iter().flat_map(|top| top.clients.iter().map(move |it| (top, it))).collect();
-    clients.sort_by_key(|(_, it)| Reverse(it.counts.sum()));
-    let clients = clients.iter().take(rows).map(|(top, it)| {
-        let from = it.from.as_deref().unwrap_or("(has left)");
-        (format!("{from} on {}", top.node), it.counts, bytes(it.written_bytes))
+        tops.iter().flat_map(|top| top.clients.iter().map(move |client| (top, client))).collect();
+    clients.sort_by_key(|(_, client)| Reverse(client.counts.sum()));
+    let clients = clients.iter().take(rows).map(|(top, client)| {
+        let from = client.from.as_deref().unwrap_or("(has left)");
+        (format!("{from} on {}", top.node), client.counts, bytes(client.written_bytes))
     });
     out += &table("busiest clients", "written", clients);
     let by = |count: fn(&Counts) -> u64| {
-        let mut hot: Vec<&TopObject> = objects.iter().filter(|it| count(&it.counts) > 0).collect();
-        hot.sort_by_key(|it| Reverse(count(&it.counts)));
-        hot.into_iter().take(rows).map(|it| {
-            (format!("oid {}", it.oid), it.counts, it.class.clone().unwrap_or("?".into()))
+        let mut hot: Vec<&TopObject> =
+            objects.iter().filter(|object| count(&object.counts) > 0).collect();
+        hot.sort_by_key(|object| Reverse(count(&object.counts)));
+        hot.into_iter().take(rows).map(|object| {
+            (
+                format!("oid {}", object.oid),
+                object.counts,
+                object.class.clone().unwrap_or("?".into()),
+            )
         })
     };
-    out + &table("by conflicts", "class", by(|it| it.conflicts))
-        + &table("by loads", "class", by(|it| it.loads))
+    out + &table("by conflicts", "class", by(|counts| counts.conflicts))
+        + &table("by loads", "class", by(|counts| counts.loads))
 }
 
-/// Empty without rows.
+/// Renders one table. Returns an empty text if there are no rows.
 fn table(first: &str, last: &str, rows: impl Iterator<Item = (String, Counts, String)>) -> String {
     let mut table = plain_table();
     table.set_width(80).set_header([first, "commits", "conflicts", "loads", last]);
-    // A long class is broken between its names.
+    // A long class name is wrapped at its dots.
     table.column_iter_mut().skip(4).for_each(|column| _ = column.set_delimiter('.'));
     for (first, Counts { commits, conflicts, loads }, last) in rows {
         table.add_row([

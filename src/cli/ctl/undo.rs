@@ -1,4 +1,4 @@
-//! `ctl undo`: takes back one transaction by a new one, which stores the earlier versions of its objects.
+//! `ctl undo`: reverts one transaction with a new one, which stores the earlier versions of its objects.
 //!
 //! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`), which
 //! has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
@@ -18,7 +18,7 @@ use super::Answer;
 use crate::client::{Client, Failure, refused};
 use crate::tools::error_text;
 
-/// Longer lists are counted.
+/// Lists show at most this many lines, and only count the rest.
 const SHOWN: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answer, Failure> {
-    // First, so that a lack of permission shows before the file is read.
+    // A session is opened first, so that a missing permission is reported before the file is read.
     drop(client.open_session()?);
     let mut undo = search::search(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
     let unanswered =
@@ -53,7 +53,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
             listed(undo.obstacles.into_values())
         )));
     }
-    // What the session has loaded keeps its oid. Before that, a pack may have given one to another object.
+    // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
         return Err(refused("nothing was changed, since a pack has ended meanwhile: repeat this"));
     }
@@ -92,7 +92,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
     Ok(Answer { text, json, code: 0 })
 }
 
-/// Adds the obstacles that are newer than the files.
+/// Loads the objects, and adds obstacles for changes that happened after the files were read.
 fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
         let why = match session.load(*oid)? {

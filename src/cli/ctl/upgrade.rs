@@ -30,9 +30,9 @@ Example: ./packmaster-new ctl upgrade check")]
 struct Check {
     /// The version of this program.
     program: String,
-    /// Whether the first node of `order` may be restarted with it now.
+    /// Whether the first node of `order` may be restarted with this program now.
     may_proceed: bool,
-    /// Why not.
+    /// The reasons why the upgrade may not proceed.
     obstacles: Vec<String>,
     /// The nodes that run another version, in the best order.
     order: Vec<String>,
@@ -43,7 +43,7 @@ struct Check {
 struct Node {
     name: String,
     role: String,
-    /// None if it has not been heard.
+    /// The node's version. `None` if the node has not been heard from.
     version: Option<String>,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<Answer, Failure
     Ok(Answer { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
 }
 
-/// The check usually follows a restart, and goes to that very node, which has not heard the others yet or still catches up.
+/// Waits for a settled status. The check often asks a just restarted node that has not heard the others or caught up.
 fn settled_status(client: &Client) -> Result<Status, Failure> {
     let began = Instant::now();
     loop {
@@ -82,7 +82,7 @@ fn check(status: &Status, program: &str) -> Check {
             status.command_level
         ));
     }
-    // Also after the last node: the upgrade is over only when that one works.
+    // This applies after the last node too: the upgrade is over only when that node works.
     obstacles.extend(trouble(status));
     if !others.is_empty() && status.pack.is_some() {
         obstacles.push(PACKS.to_owned());
@@ -90,7 +90,7 @@ fn check(status: &Status, program: &str) -> Check {
     let node = |node: &NodeStatus| Node {
         name: node.name.clone(),
         role: node.role.clone(),
-        version: Some(printable(&node.version)).filter(|it| !it.is_empty()),
+        version: Some(printable(&node.version)).filter(|version| !version.is_empty()),
     };
     Check {
         program: program.to_owned(),
@@ -134,8 +134,8 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     ))
 }
 
-/// Only neighbouring releases are tested together. The third number marks corrections, which change no format. Between major versions
-/// the numbers do not tell, and the formats decide.
+/// Whether two versions are more than one release apart. Only neighbouring releases are tested together. The third
+/// number marks fixes, which change no format. Between major versions this is false, and the formats decide.
 fn skips_a_release(one: &str, other: &str) -> bool {
     let release = |version: &str| {
         let mut numbers = version.split('.').map(str::parse::<u64>);

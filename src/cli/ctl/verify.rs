@@ -123,7 +123,7 @@ fn follow(asked: &mut [NodeResult], patience: Duration) {
     }
 }
 
-/// None while the verification is running.
+/// The result of the node's verification. `None` while it is running.
 fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
     let row = status.node(&node.name)?;
     let scrub = row.scrub.as_ref()?;

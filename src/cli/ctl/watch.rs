@@ -1,4 +1,5 @@
-//! `ctl status --watch` on a terminal. A thread asks the cluster, so that keys work and ages grow while no node answers. `screen` draws.
+//! `ctl status --watch` on a terminal, drawn by `screen`. A separate thread asks the cluster, so that keys work and
+//! ages grow while no node answers.
 
 mod screen;
 
@@ -69,7 +70,7 @@ pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
     })
 }
 
-/// SIGTERM must not leave the terminal unusable.
+/// Turns SIGTERM into an event, so that the signal does not leave the terminal unusable.
 fn on_terminate(tell: SyncSender<WatchEvent>) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut terminate = runtime.block_on(async { signal(SignalKind::terminate()) })?;
@@ -79,7 +80,7 @@ fn on_terminate(tell: SyncSender<WatchEvent>) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns when the screen is gone.
+/// Polls the cluster and sends the results to the screen, until the screen is gone.
 fn ask(client: &Client, tell: &SyncSender<WatchEvent>) -> Option<()> {
     let mut known = 0;
     loop {

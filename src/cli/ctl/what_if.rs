@@ -122,10 +122,15 @@ fn imitate(
     }
     // Automatic packs and scrubs depend on the real file.
     let is_copied = |name: &str| !name.starts_with("pack.") && !name.starts_with("scrub.");
-    for it in settings.settings.iter().filter(|it| !it.is_default && is_copied(&it.name)) {
+    for setting in
+        settings.settings.iter().filter(|setting| !setting.is_default && is_copied(&setting.name))
+    {
         world.ask(
             at,
-            Verb::ConfigSet(admin::ConfigSet { name: it.name.clone(), value: it.value.clone() }),
+            Verb::ConfigSet(admin::ConfigSet {
+                name: setting.name.clone(),
+                value: setting.value.clone(),
+            }),
         )?;
     }
     world.start_clients(at)?;
@@ -133,13 +138,15 @@ fn imitate(
         world.ask(at, Verb::Drain(admin::Drain { node, ..Default::default() }))?;
     }
     let mut assumed = Vec::new();
-    // A node that is only out of step because of a broken link runs, and that link is cut below.
+    // A node that is out of sync only because of a broken link keeps running, and that link is cut below.
     let is_cut = |name: &String| {
         live.broken_links.iter().any(|ends| {
             ends.contains(name) && live.master.as_ref().is_some_and(|master| ends.contains(master))
         })
     };
-    for node in live.nodes.iter().filter(|it| !it.answering || (!it.in_step && !is_cut(&it.name))) {
+    for node in
+        live.nodes.iter().filter(|node| !node.answering || (!node.in_step && !is_cut(&node.name)))
+    {
         world.kill(world.index(&node.name));
         assumed.push(format!("{} stays away ({})", node.name, node.state));
     }
@@ -148,16 +155,16 @@ fn imitate(
         .for_each(|[one, other]| world.cut(world.index(one), world.index(other)));
     world.run(2 * SECOND_US);
     let planned = &live.maintenance;
-    let paused = planned.paused.iter().map(|it| (it.node.clone(), &it.until));
+    let paused = planned.paused.iter().map(|pause| (pause.node.clone(), &pause.until));
     for (node, until) in paused.chain(live.paused.then(|| (String::new(), &planned.pause_until))) {
-        let for_ms = until.as_ref().map_or(0, |it| it.seconds_left.saturating_mul(1000).max(1));
+        let for_ms = until.as_ref().map_or(0, |end| end.seconds_left.saturating_mul(1000).max(1));
         world.ask(at, Verb::SetPause(admin::SetPause { paused: true, node, for_ms }))?;
     }
     assumed.extend(
         planned
             .promote
             .iter()
-            .map(|it| format!("the scheduled promote of {} is not due yet", it.node)),
+            .map(|promote| format!("the scheduled promote of {} is not due yet", promote.node)),
     );
     let simulated = world.status(at)?;
     ensure!(
@@ -182,10 +189,11 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
                 "a pack is in progress already: packmaster ctl pack --wait"
             );
             let short =
-                live.nodes.iter().filter(|it| it.disk.free_bytes < it.disk.pack_needs_bytes);
-            at_risk.extend(
-                short.map(|it| format!("{} has too little free space for a real pack", it.name)),
-            );
+                live.nodes.iter().filter(|node| node.disk.free_bytes < node.disk.pack_needs_bytes);
+            at_risk
+                .extend(short.map(|node| {
+                    format!("{} has too little free space for a real pack", node.name)
+                }));
             let asked =
                 world.ask(at, Verb::Pack(admin::Pack { verb: admin::PackVerb::Start.into() }));
             at_risk.extend(asked.err().map(|why| format!("the pack is refused: {why}")));
@@ -195,17 +203,22 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     let (at, after) = world.newest_status()?;
     let history: History =
         serde_json::from_slice(&world.ask(at, Verb::History(admin::History::default()))?.json)?;
-    let new = history.decisions.iter().filter(|it| it.number > before.decisions);
-    let decisions = new.map(|it| {
-        let time = it.time.as_ref().and_then(|time| {
+    let new = history.decisions.iter().filter(|decision| decision.number > before.decisions);
+    let decisions = new.map(|decision| {
+        let time = decision.time.as_ref().and_then(|time| {
             humantime::parse_rfc3339(time).ok()?.duration_since(std::time::UNIX_EPOCH).ok()
         });
         let after_ms =
             (time.unwrap_or_default().as_millis() as u64).saturating_sub(began_us / 1000);
         // The other reasons name positions of the simulated file.
-        let detail =
-            if it.what == "fence" { &it.why } else { it.node.as_deref().unwrap_or_default() };
-        format!("at {after_ms} ms, {}: {detail}", it.what).trim_end_matches([':', ' ']).to_owned()
+        let detail = if decision.what == "fence" {
+            &decision.why
+        } else {
+            decision.node.as_deref().unwrap_or_default()
+        };
+        format!("at {after_ms} ms, {}: {detail}", decision.what)
+            .trim_end_matches([':', ' '])
+            .to_owned()
     });
     let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
     at_risk.push(
@@ -221,7 +234,7 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
         },
     );
     let clients = world.seen_by_clients();
-    if clients.iter().all(|it| it.still_waiting || it.disconnected) {
+    if clients.iter().all(|client| client.still_waiting || client.disconnected) {
         at_risk.insert(0, "no commit is taken until nodes return or an administrator acts".into());
     }
     Ok(Forecast {

@@ -30,7 +30,7 @@ use super::{error_text, style, word_of};
 const MAKE_BATCH: usize = 500;
 /// Greatest number of oids that one request can ask for.
 const OIDS_MAX: usize = 255;
-/// Greater latencies are counted as this one, in microseconds.
+/// Latencies are capped at this value, in microseconds.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
 #[derive(Debug, clap::Args)]
@@ -174,7 +174,7 @@ fn store(client: &mut Client, records: &[(u64, Vec<u8>)]) -> Result<()> {
     }
 }
 
-/// Lets all clients work until the time is over. Also returns the duration in seconds.
+/// Runs all clients until the time is over. Returns their combined results and the duration in seconds.
 fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(Results, f64)> {
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);

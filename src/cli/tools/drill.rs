@@ -1,8 +1,8 @@
 //! `packmaster drill`: a year in the life of a cluster, in minutes and on one machine.
 //!
-//! The `steps` type an operator's commands into a `shell`, against the real node processes of a `site`. Stock Python `clients`
-//! work all the time and record what they are told. After each step the database is read through every node, and `check`
-//! compares it with those records. The first step that fails ends the drill. Nothing here talks to a node directly.
+//! The `steps` run an operator's commands in a `shell`, against the real node processes of a `site`. Stock Python
+//! `clients` work all the time and record their answers. After each step the database is read through every node, and
+//! `check` compares it with those records. The first failed step ends the drill. Nothing here talks to a node directly.
 
 mod archive;
 mod check;
@@ -121,7 +121,7 @@ fn old_program(given: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// All processes have ended when this returns.
+/// Runs the steps until one fails. All processes have exited when this returns.
 fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();

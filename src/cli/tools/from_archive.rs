@@ -15,7 +15,7 @@ use packmaster_server::system::lock;
 use super::archive::{self, IdentityOption, Reader, RestoreError, RestorePoint};
 use super::{command_replacing, place, progress};
 
-/// Returns what the archive says about the cluster of that state. `command` begins messages.
+/// Writes the state to `file`, and returns what the archive says about its cluster. `command` prefixes the messages.
 pub(crate) fn take_state(
     command: &str,
     archive: &str,

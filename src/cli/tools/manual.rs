@@ -65,7 +65,7 @@ fn with_paragraphs(command: Command) -> Command {
 /// The width of help, in columns.
 const WIDTH: usize = 80;
 
-/// Lets the help of a command and of all below it fit a terminal.
+/// Formats the help of a command and of all its subcommands to fit a terminal.
 pub fn fitted(command: clap::Command) -> clap::Command {
     let after_help = command.get_after_help().map(|text| reflowed(&text.to_string()));
     let command = command.max_term_width(WIDTH).mut_subcommands(fitted);

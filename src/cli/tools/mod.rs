@@ -43,7 +43,7 @@ pub(crate) fn open_read_only(file: &Path) -> Result<Arc<dyn DiskFile>> {
     Ok(PosixDisk::read_only(dir).open(name)?)
 }
 
-/// Prints a line. A reader that has left, such as `head`, is no error.
+/// Prints a line. A closed pipe, as after `head`, is not an error.
 pub(crate) fn print(line: &str) {
     let _ = try_print(line);
 }
@@ -65,12 +65,12 @@ pub(crate) fn error_text(error: &anyhow::Error) -> String {
     text
 }
 
-/// The command line of this process with one more flag, for advice that loses none of the others.
+/// The command line of this process with `flag` added, so that a suggested command keeps the user's other flags.
 pub(crate) fn command_with(flag: &str) -> String {
     command_replacing(&[], flag)
 }
 
-/// The same without these long options and their values.
+/// Like `command_with`, but leaves out these long options and their values.
 pub(crate) fn command_replacing(options: &[&str], flag: &str) -> String {
     let mut given = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
     let mut words = Vec::new();
@@ -101,7 +101,7 @@ pub(crate) fn style(template: &'static str) -> ProgressStyle {
     ProgressStyle::with_template(template).expect("the template is right")
 }
 
-/// The same as a function that takes the bytes done and the total.
+/// A progress bar in the form of a callback that takes the bytes done and the total.
 pub(crate) fn progress() -> Box<dyn FnMut(u64, u64) + Send> {
     let bar = progress_bar();
     Box::new(move |done, whole| {

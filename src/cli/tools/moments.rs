@@ -1,4 +1,4 @@
-//! Moments on the command line. Each parser repeats on standard error how it has understood its text.
+//! Parses points in time on the command line. Each parser prints to standard error how it has understood its text.
 
 use anyhow::{Result, bail};
 use packmaster_core::admin::render::seconds;
@@ -16,11 +16,11 @@ pub fn time_us(text: &str) -> Result<u64> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastTime {
     pub time_us: u64,
-    /// It was counted back from this host's clock.
+    /// The time was given as a duration, and counted back from this host's clock.
     pub is_relative: bool,
 }
 
-/// The same for an earlier state. Nobody knows the state of a time that has not come yet.
+/// Like `time_us`, for the time of an earlier state. Rejects a future time, whose state is not known yet.
 pub(crate) fn past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
     let time = moment_us(text, now, Side::Past)?;
@@ -35,7 +35,7 @@ pub(crate) fn past_time(text: &str) -> Result<PastTime> {
     Ok(PastTime { time_us: repeated(text, time, now), is_relative })
 }
 
-/// A duration counts from now on. Never 0.
+/// Like `time_us`, but a duration counts forward from now. Never returns 0.
 pub(crate) fn future_us(text: &str) -> Result<u64> {
     let now = wall_us();
     Ok(repeated(text, moment_us(text, now, Side::Future)?, now).max(1))

@@ -183,9 +183,9 @@ struct Supervisor<'a> {
     screen: Screen,
     opened: bool,
     waiting_since: Instant,
-    /// With `--chaos`. The nodes need them until they have stopped.
+    /// The relays for `--chaos`. The nodes need them until they have stopped.
     relays: Option<Arc<Relays>>,
-    /// With `--chaos`, once the cluster has opened.
+    /// The events of `--chaos`, once the cluster has opened.
     chaos: Option<Receiver<Event>>,
 }
 
@@ -194,7 +194,7 @@ impl Supervisor<'_> {
     fn run(&mut self, nodes: &mut [Node]) -> anyhow::Result<()> {
         let peers = self.plan.nodes.iter().map(|node| node.peer.clone()).collect();
         let told = observe(peers, self.stop.clone());
-        // The chaos counts the commits once more after a signal, and then ends by itself.
+        // After a signal, the chaos thread counts the commits once more, and then ends by itself.
         while !self.stop.asked() || self.chaos.is_some() {
             for node in nodes.iter_mut() {
                 self.look_after(node)?;
@@ -213,7 +213,7 @@ impl Supervisor<'_> {
         Ok(())
     }
 
-    /// Does what the chaos asks for. Returns its result when it has ended.
+    /// Handles the events of the chaos thread. Returns its result when it has ended.
     fn follow_chaos(&self, nodes: &mut [Node]) -> Option<anyhow::Result<()>> {
         for event in self.chaos.as_ref()?.try_iter() {
             match event {
@@ -257,7 +257,7 @@ impl Supervisor<'_> {
                 Some(time) => format!("restarting in {}", humantime::format_duration(time)),
                 None => "not restarted".to_owned(),
             };
-            // The chaos reports its own kills.
+            // The chaos thread reports its own kills.
             if !node.was_killed {
                 self.screen.event(&format!("{name} died ({how}); {then}"));
             }
@@ -284,7 +284,7 @@ impl Supervisor<'_> {
         };
         if !self.opened && status.verdict != Verdict::Unavailable {
             self.opened = true;
-            // Its clients create the root, so they come before all others.
+            // The chaos clients create the root, so they must start before all other clients.
             self.start_chaos()?;
             let text = match self.args.output {
                 Output::Json => words::json(nodes),

@@ -65,8 +65,8 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
         if all || is_news || !logged.is_empty() {
             previous.clone_from(&input);
             line(format!("{:<24} step {number}: {input}", time(now.wall_us)));
-            logged.into_iter().for_each(|it| line(format!("    {it}")));
-            actions.into_iter().for_each(|it| line(format!("    -> {it}")));
+            logged.into_iter().for_each(|message| line(format!("    {message}")));
+            actions.into_iter().for_each(|action| line(format!("    -> {action}")));
         }
     })?;
     let (from, to) = times.context(
@@ -90,7 +90,7 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
     Ok(outcome)
 }
 
-/// Takes the core's log, one line for each record.
+/// Collects the core's log, one line for each record.
 struct Lines(Sender<String>);
 
 struct Line(String);

@@ -146,7 +146,7 @@ enum Failure {
 }
 
 impl Failure {
-    /// Whether the source is gone, and nothing speaks against the replica.
+    /// Whether the failure lies with the source, and nothing indicates that the replica is bad.
     fn is_of_source(&self) -> bool {
         matches!(self, Failure::Replica(ReplicaError::Source(_)) | Failure::Advised { .. })
     }
@@ -266,7 +266,7 @@ fn prepare(args: &Args) -> anyhow::Result<(Replica, Option<Archiver>)> {
     Ok((replica.retiring_to(Box::new(move |held| waiting.retire(held))), Some(archiver)))
 }
 
-/// Changes with each write to the file. A program can set the mtime back, but not the ctime.
+/// A text that changes with each write to the file. It includes the ctime, since a program can set the mtime back.
 fn stamp(file: &Path) -> Option<String> {
     let meta = file.metadata().ok()?;
     let (changed, modified) =

@@ -1,6 +1,6 @@
-//! The way without a configuration: `serve` begins a cluster, `join` adds a host, `service` hands either to systemd, and
-//! `leave` goes back to stock Durus. `serve` and `join` write a configuration, and then become `packmaster node`, or
-//! start a service.
+//! Set-up without writing a configuration by hand: `serve` creates a cluster, `join` adds a host, `service` hands
+//! either to systemd, and `leave` goes back to stock Durus. `serve` and `join` write a configuration, and then become
+//! `packmaster node`, or start a service.
 
 mod addresses;
 mod imported;
@@ -30,12 +30,12 @@ fn exit(command: &str, result: Result<()>) -> ExitCode {
     )
 }
 
-/// The path as a word of a command.
+/// The path, quoted for the shell.
 fn word(path: &std::path::Path) -> String {
     quoted(&path.to_string_lossy())
 }
 
-/// Makes the directory, and keeps nodes and other commands out of it. The lock ends with `exec`.
+/// Creates the directory, and locks it against nodes and other commands. `exec` releases the lock.
 fn claim(home: &Home) -> Result<DirLock> {
     packmaster_server::node::datadir::prepare::make_private(home.path()).with_context(|| {
         format!("cannot create {}: name another directory with --data", home.path().display())
@@ -43,7 +43,7 @@ fn claim(home: &Home) -> Result<DirLock> {
     Ok(PosixDisk::new(home.path()).private().lock()?)
 }
 
-/// For a start. With `as_service`, a node may run there: it is stopped only when everything else has worked.
+/// Locks the directory for a start. With `as_service`, a running node keeps the lock until everything else has worked.
 fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
     check_service(home, as_service)?;
     match (process::find(home), Unit::of(home)) {
@@ -59,7 +59,7 @@ fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
     }
 }
 
-/// Refuses what would harm the service of this directory, or could not become one. It changes nothing.
+/// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
 fn check_service(home: &Home, as_service: bool) -> Result<()> {
     let Some(unit) = Unit::of(home) else {
         return if as_service { service::check_directory(home) } else { Ok(()) };
@@ -103,7 +103,7 @@ fn refuse_if_left(home: &Home) -> Result<()> {
     Ok(())
 }
 
-/// The directory may have been moved.
+/// Writes the node's configuration with up-to-date paths, since the directory may have been moved.
 fn write_node(home: &Home, raw: RawConfig) -> Result<()> {
     Ok(home.write_node(&RawConfig { data: home.path().to_owned(), tls: home.raw_tls(), ..raw })?)
 }

@@ -142,7 +142,7 @@ pub fn run(args: Args) -> ExitCode {
     }
 }
 
-/// Scans a file up to a moment, with a progress bar.
+/// Scans a file up to a point in time, with a progress bar.
 fn scan_at(
     file: &Arc<dyn DiskFile>,
     at: &PointInTime,

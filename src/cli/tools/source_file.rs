@@ -27,7 +27,7 @@ impl View for SourceFile {
     }
 }
 
-/// It ends where the source has offered it.
+/// Opens an offered file for reading. It ends at the length that the source has offered.
 pub fn open(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
     Arc::new(ReadOnly(SourceFile(source.clone(), offer.clone())))
 }

@@ -1,5 +1,5 @@
-//! A backup needs every byte of a file. If no node has them all, it waits for the repair, or for the pack that removes
-//! damaged garbage.
+//! Waits until damage is gone, since a backup needs every byte of a file. If no node has them all, the backup waits for
+//! the repair, or for the pack that removes damaged garbage.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use packmaster_server::errln;
 use crate::client::Client;
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The longest wait while no node examines the damage and no pack runs, and the longest one of all.
+/// The longest wait while no node examines the damage and no pack runs, and the longest wait overall.
 const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// What has become of the damage.
 pub(super) enum RepairWait {
-    /// The status shows none, or there is no status.
+    /// The status shows no damage, or there is no status.
     NoDamage,
     Gone,
-    /// With the way on, for people.
+    /// The damage remains. The text tells the user what to do.
     Stays(&'static str),
 }
 
@@ -54,12 +54,12 @@ pub(super) fn wait(client: &Client) -> RepairWait {
     }
 }
 
-/// The way on, if the status shows damage now.
+/// What the user should do, if the status shows damage now.
 pub(super) fn advice(client: &Client) -> Option<&'static str> {
     content(&client.status().ok()?).map(way_on)
 }
 
-/// What the damage in the master's current file holds. All other nodes have less of that file, or the same.
+/// What the damaged blocks of the master's current file hold. No other node has more of that file.
 fn content(status: &Status) -> Option<Content> {
     let generation = status.generation.as_ref()?.number;
     let master = status.master.as_deref();

@@ -1,8 +1,8 @@
 //! Decides by its hashes whether a backup whose name has no origin is of this database.
 //!
-//! A chain stands for every byte before it. So a backup is an earlier state of this database if a file of the cluster,
-//! or another of its backups, has the same chain at the same place. If no such file is left, the cluster's memory of its
-//! generations must do. The first base proves nothing: all databases have it that began empty or with the same file.
+//! A chain identifies all bytes before it. So a backup is an earlier state of this database if a file of the cluster,
+//! or another of its backups, has the same chain at the same offset. If no such file is left, the cluster's record of
+//! its generations decides. The first base proves nothing: databases that began empty or with the same file share it.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +17,7 @@ use super::transfer::Plan;
 use crate::tools::last::Last;
 use crate::tools::open_read_only;
 
-/// A file that ends with a chained transaction. The order is that of the states, and then of the names.
+/// A backup file that ends with a chained transaction. Backups are ordered by their state, and then by name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Backup {
     last: Last,
@@ -25,7 +25,7 @@ pub(super) struct Backup {
     path: PathBuf,
 }
 
-/// What the cluster has and remembers.
+/// The cluster's files and its record of generations and restores, against which backups are checked.
 pub(super) struct Lineage<'a> {
     source: SharedSource,
     plan: &'a Plan,
@@ -44,7 +44,7 @@ impl Backup {
             == Some(other.last)
     }
 
-    /// The chain of its transaction at which the pack for `next` was cut.
+    /// The chain of the backup's transaction at which the pack for `next` was cut.
     fn chain_at_cut(&self, next: &KnownBase) -> Option<Chain> {
         let scan = Scan::up_to(open_read_only(&self.path).ok()?, self.last.len);
         let mut scan = scan.skipping_base().at_moment(Some(Moment::Seq(next.cut)));
@@ -54,7 +54,7 @@ impl Backup {
 }
 
 impl<'a> Lineage<'a> {
-    /// `restores`: oldest first.
+    /// `restores` must be ordered oldest first.
     pub fn new(source: SharedSource, plan: &'a Plan, restores: &[Restore]) -> Lineage<'a> {
         let of = |restore: &Restore| {
             let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
@@ -64,7 +64,7 @@ impl<'a> Lineage<'a> {
         Lineage { source, plan, restores: Restores(restores.iter().rev().map(of).collect()) }
     }
 
-    /// Whether it has commits that a restore has discarded. It may then be their only copy.
+    /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.
     pub fn is_discarded(&self, backup: &Backup) -> bool {
         self.restores.give_up(backup.last.seq)
     }
@@ -73,18 +73,18 @@ impl<'a> Lineage<'a> {
         self.plan.provenance.origin
     }
 
-    /// Whether it is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
+    /// Whether `backup` is from before a rescue or an accepted loss. It may then be the only copy of the lost commits.
     pub fn may_be_given_up(&self, backup: &Backup) -> bool {
         self.plan.provenance.rollback.is_some_and(|rollback| backup.last.epoch < rollback)
     }
 
-    /// `proved` are backups that are known to be of this database.
+    /// Whether `backup` is an earlier state of this database. `proved` are backups that are already known to be.
     pub fn includes<'b>(
         &self,
         backup: &Backup,
         mut proved: impl Iterator<Item = &'b Backup>,
     ) -> bool {
-        // It ends with the seal of a first generation.
+        // The backup ends with the seal of a first generation, which proves nothing.
         if backup.last.time_us == 0 {
             return false;
         }

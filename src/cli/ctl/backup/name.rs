@@ -16,7 +16,7 @@ use super::transfer::Plan;
 
 const STAMP: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second]Z");
-/// Hex digits of the origin.
+/// Number of the origin's hex digits in a name.
 const TAG_LEN: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,12 +26,12 @@ pub(super) enum Kind {
     Stale,
 }
 
-/// A name that packmaster has given.
+/// A backup name that packmaster has generated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum BackupName {
-    /// For this cluster.
+    /// The name has this cluster's origin.
     Own(Kind),
-    /// By version 0.2.0.
+    /// The name is from version 0.2.0, and has no origin.
     WithoutOrigin,
 }
 
@@ -60,7 +60,7 @@ pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: Kind) -> 
     format!("backup-{stamp}-{}{}.durus", tag(origin), kind.suffix())
 }
 
-/// None for the names of people and of other clusters.
+/// Classifies a backup's name. `None` for names that users have chosen, and for those of other clusters.
 pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupName> {
     let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
     let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
@@ -73,7 +73,7 @@ pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupName
     kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupName::Own)
 }
 
-/// The day in a name that packmaster has given.
+/// The date in a name that packmaster has generated.
 pub(super) fn day_of(name: &str) -> Date {
     let stamp =
         name.split(['-', '.']).nth(1).and_then(|stamp| PrimitiveDateTime::parse(stamp, STAMP).ok());

@@ -1,7 +1,7 @@
-//! A backup's file until it is complete and durable: NAME.part.
+//! The temporary file NAME.part, which holds a backup until it is complete and durable.
 //!
-//! The running backup holds a lock on it. A part without a lock was left by a process that has ended, and whoever
-//! removes it holds the lock meanwhile.
+//! The running backup holds a lock on the file. A part without a lock was left by a process that has exited. A process
+//! that removes such a part holds the lock meanwhile.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write};
@@ -26,18 +26,18 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// Bytes are sent to the disk in runs of this length, so that the final sync has little to do.
 const RUN_BYTES: u64 = 8 << 20;
 
-/// See the module. It is removed if it is dropped unfinished.
+/// An unfinished backup file, locked by this process. It is removed if it is dropped unfinished.
 pub(super) struct Part {
     file: File,
     path: PathBuf,
     dest: PathBuf,
     written: u64,
-    /// The disk was told to write the bytes before this offset.
+    /// Writeback was requested for the bytes before this offset.
     sent: u64,
 }
 
 impl Part {
-    /// For a backup with the name `dest`.
+    /// Creates and locks the part for a backup with the name `dest`.
     pub fn claim(dest: &Path) -> Result<Part, Failure> {
         let path = with_suffix(dest, SUFFIX);
         remove_abandoned(&path);
@@ -49,7 +49,7 @@ impl Part {
         })
     }
 
-    /// For a backup with a new name in `dir`. If the name of this second is taken, it waits for the next.
+    /// Creates and locks a part with a new name in `dir`. If this second's name is taken, waits for the next second.
     pub fn claim_in(dir: &Path, origin: Option<Origin>, kind: Kind) -> Result<Part, Failure> {
         let mut time = OffsetDateTime::now_utc();
         loop {
@@ -63,7 +63,7 @@ impl Part {
         }
     }
 
-    /// None if the name is in use.
+    /// Creates and locks the part for `dest`. `None` if its name is in use.
     fn create(dest: &Path) -> Result<Option<Part>, Failure> {
         let path = with_suffix(dest, SUFFIX);
         let file = match private::create_file(&path) {
@@ -76,7 +76,7 @@ impl Part {
         Ok(is_ours.then(|| Part { file, path, dest: dest.to_owned(), written: 0, sent: 0 }))
     }
 
-    /// Makes the file durable under its final name, and returns that. No other file is replaced.
+    /// Makes the file durable under its final name, and returns that name. No other file is replaced.
     pub fn finish(self) -> Result<PathBuf, Failure> {
         let Part { file, path, dest, .. } = &self;
         file.sync_all().map_err(|error| refused(failed("sync", path, &error)))?;
@@ -118,7 +118,7 @@ impl Drop for Part {
     }
 }
 
-/// Removes a part that no process writes any more, and says whether it did.
+/// Removes a part if no process writes it any more. Returns whether it was removed.
 pub(super) fn remove_abandoned(path: &Path) -> bool {
     let Some(meta) = path.symlink_metadata().ok().filter(|meta| meta.is_file()) else {
         return false;

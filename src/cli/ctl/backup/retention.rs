@@ -19,7 +19,7 @@ pub(super) struct Retention {
     keep_monthly: Option<u32>,
 }
 
-/// Tells a day's period from all others.
+/// Maps a day to a key that identifies its period: its day, week or month.
 type Period = fn(Date) -> (i32, u16);
 
 impl Retention {
@@ -32,7 +32,7 @@ impl Retention {
         self.keep_daily.or(self.keep_weekly).or(self.keep_monthly).is_some()
     }
 
-    /// For each of the `days` on which backups were made, the newest state first: whether that one stays. The first always does.
+    /// Whether each backup stays. `days` are the dates of the backups, newest state first. The first always stays.
     pub fn keeps(&self, days: &[Date]) -> Vec<bool> {
         let mut keeps =
             Vec::from_iter((0..days.len()).map(|nth| nth < self.keep.unwrap_or(1) as usize));

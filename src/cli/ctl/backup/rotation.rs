@@ -1,7 +1,7 @@
-//! Removes what a new backup makes needless: the oldest backups, and the unfinished files of earlier runs.
+//! Removes what a new backup makes obsolete: the oldest backups, and the unfinished files of earlier runs.
 //!
-//! Backups are ordered by the states in them, so a clock that went back removes no newer one. Their days count only if
-//! the cluster confirms this host's clock.
+//! Backups are ordered by the states in them, so a clock that went back cannot cause a newer backup to be removed.
+//! Their dates count only if the cluster confirms this host's clock.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -18,20 +18,20 @@ use super::retention::Retention;
 use super::transfer::Plan;
 use crate::client::{Failure, refused};
 
-/// Names of files in the directory.
+/// The names of the files that a rotation has removed, and of those that it has left alone, by reason.
 #[derive(Default)]
 pub(super) struct RotationResult {
     pub removed: Vec<String>,
-    /// Named by version 0.2.0, perhaps for another cluster; or from before a rescue.
+    /// Not proved to be of this database: named by version 0.2.0, perhaps for another cluster, or from before a rescue.
     pub unproved: Vec<String>,
-    /// They must not take the place of a good backup, and a person should look at them.
+    /// Unreadable or incomplete files. They must not take the place of a good backup, and a person should look at them.
     pub incomplete: Vec<String>,
     pub discarded: Vec<String>,
-    /// Their days do not fit the order of their states. They must not take the place of another day's backup.
+    /// Backups whose dates do not fit the order of their states. They must not take the place of another day's backup.
     pub misdated: Vec<String>,
 }
 
-/// Clocks that differ by less put a backup on the right day, or next to it.
+/// The tolerated difference between clocks. It puts a backup on the right day, or on an adjacent one.
 const CLOCKS_APART_US_MAX: u64 = 3_600_000_000;
 
 /// Why no backup may be removed now. `noted` is empty if the node is older than 0.4.0.
@@ -84,7 +84,7 @@ pub(super) fn clear_unfinished(
     let mut cleared = Vec::new();
     for name in files.iter().filter(is_part) {
         if part::remove_abandoned(&dir.join(name)) {
-            // Version 0.2.0 has a note beside its part.
+            // Version 0.2.0 writes a metadata file beside its part.
             let _ = fs::remove_file(dir.join(note_name(name)));
             cleared.push(name.clone());
         }
@@ -92,7 +92,7 @@ pub(super) fn clear_unfinished(
     cleared
 }
 
-/// Keeps `new`, which must be durable, and what else `keep` asks for among the files that were there `before`.
+/// Removes the backups listed in `before` that `keep` does not retain. `new` always stays, and must be durable.
 pub(super) fn rotate(
     dir: &Path,
     before: &[String],
@@ -146,7 +146,7 @@ pub(super) fn rotate(
     for Backup { name, .. } in own {
         match fs::remove_file(dir.join(&name)) {
             Ok(()) => rotated.removed.push(name),
-            // Another backup was faster.
+            // A concurrent backup has removed it first.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => {
                 return Err(format!("the older backup {name} cannot be removed: {error}"));

@@ -1,7 +1,7 @@
 //! Reads one state of the database from the nodes in a single pass, while a scan verifies it.
 //!
-//! If the node fails, another one that has the same file continues. If none has it, or a node's file is damaged or
-//! lacks the moment, the copy begins again with the next node, unless some of it has gone to a stream.
+//! If the node fails, another node that has the same file continues. If none has it, or a node's file is damaged or
+//! does not contain the point in time, the copy restarts with the next node, unless part of it has gone to a stream.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -32,7 +32,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// describe damage.
 const PENDING_MAX: usize = 64 << 20;
 
-/// See the module.
+/// Copies and verifies one state of the database, from whichever node can provide it.
 pub(super) struct Transfer<'a> {
     client: &'a Client,
     nodes: Arc<Mutex<Nodes>>,
@@ -44,7 +44,7 @@ pub(super) struct Transfer<'a> {
 pub(super) struct Plan {
     pub provenance: Provenance,
     pub moment: Option<Moment>,
-    /// The newest first.
+    /// The offered files, newest first.
     pub files: Vec<FileOffer>,
     /// How the newest file ends.
     pub newest: Last,
@@ -54,7 +54,7 @@ pub(super) struct Plan {
 /// A complete and verified copy.
 pub(super) struct VerifiedCopy {
     pub plan: Plan,
-    /// In bytes.
+    /// Length of the copy in bytes.
     pub len: u64,
     /// The seq and the time of its last transaction.
     pub seq: Seq,
@@ -63,7 +63,7 @@ pub(super) struct VerifiedCopy {
 
 /// Why an attempt has failed.
 enum AttemptError {
-    /// Another node may do better.
+    /// The failure concerns this node, so another node may succeed.
     OfNode(String),
     Final(Failure),
 }
@@ -79,7 +79,7 @@ impl<'a> Transfer<'a> {
         self.nodes.clone()
     }
 
-    /// Copies into what `open` returns. Each attempt opens a new one, after the one before was dropped.
+    /// Copies into the writer that `open` returns. Each attempt opens a new writer, after the previous one was dropped.
     pub fn run<W: Write>(
         &self,
         mut open: impl FnMut(&Plan) -> Result<W, Failure>,
@@ -132,7 +132,7 @@ impl<'a> Transfer<'a> {
         Err(refused(format!("no node provides that state ({})\n{next}", causes.join("; "))))
     }
 
-    /// None if all nodes have failed, for the reasons that are added to `causes`.
+    /// Tries the nodes in turn. Returns `None` if all have failed, and adds the reasons to `causes`.
     fn with_each_node<T>(
         &self,
         mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
@@ -267,7 +267,7 @@ impl Write for Stream<'_> {
     }
 }
 
-/// A node's file that keeps what is read of it until it is written. So the very bytes are written that were verified.
+/// A node's file that buffers what is read until it is written out, so that exactly the verified bytes are written.
 struct BufferedSource {
     nodes: Arc<Mutex<Nodes>>,
     file: FileOffer,
@@ -322,7 +322,7 @@ impl BufferedSource {
         }
     }
 
-    /// Whether the next node has the same file.
+    /// Switches to the next node, and returns whether that node has the same file.
     fn move_to_next(&self, nodes: &mut Nodes) -> bool {
         let files = nodes.list().unwrap_or_default();
         let Some(same) = files.iter().find(|file| file.identity == self.file.identity) else {

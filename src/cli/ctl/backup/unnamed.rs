@@ -1,4 +1,4 @@
-//! A temporary file without a name, which the kernel removes however the process ends.
+//! A temporary file without a name, which the kernel removes however the process exits.
 
 use std::fs::{File, Permissions};
 use std::io;

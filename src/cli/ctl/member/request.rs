@@ -1,7 +1,7 @@
-//! Requests a change of the members, and repeats it while the refusal may pass by itself.
+//! Requests a membership change, and repeats the request while the refusal may be temporary.
 //!
-//! Many refusals do: no voter is in step during an election, and the automatic steps of an earlier change count as changes too. The
-//! node says so in its reply. Only for nodes of 0.2.0, which do not, the status has to show it.
+//! Many refusals are: no voter is in sync during an election, and the automatic steps of an earlier change count as
+//! changes too. A node's reply says whether to try again. Nodes of 0.2.0 do not say that, so their status is used.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use crate::ctl::POLL;
 /// The Raft leader may hear a starting node this much later than the node whose status has suggested the command.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
-/// A refusal is final at the latest after the timeout. `may_be_starting`: the node that the change is about is waited for.
+/// Retries temporary refusals until the timeout. With `may_be_starting`, also waits for the affected node to start.
 pub(super) fn request(
     client: &Client,
     change: Request,
@@ -38,7 +38,7 @@ pub(super) fn request(
             TryAgain::Soon => true,
             TryAgain::WhenItRuns => may_be_starting || began.elapsed() < HEARD_WITHIN,
             TryAgain::NotStated => {
-                // The status is read after the refusal, so it must be calm both before and after a request.
+                // The status is read after the refusal, so it must show no change both before and after a request.
                 let is_calm =
                     !why.contains(BUSY) && !shows_change(client, &change, may_be_starting);
                 !(std::mem::replace(&mut was_calm, is_calm) && is_calm)

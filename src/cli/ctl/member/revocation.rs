@@ -1,4 +1,4 @@
-//! The certificate of a removed member would still let its holder in as a node, so it is revoked.
+//! Revokes the certificate of a removed member, which would otherwise still admit its holder as a node.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -11,8 +11,8 @@ use packmaster_server::security::revoke_removed;
 use crate::client::Client;
 use crate::ctl::POLL;
 
-/// What happens to the certificate of `member`, for the end of the answer. `before` is the status before its removal, and `own` the
-/// directory of the administrator's certificate. None if the cluster has no certificates.
+/// Revokes the certificate of `member` if possible, and describes the outcome. `before` is the status before the
+/// removal, and `own` the directory of the administrator's certificate. `None` if the cluster has no certificates.
 pub(super) fn revoke(
     client: &Client,
     member: &str,
@@ -31,7 +31,7 @@ pub(super) fn revoke(
     let serials = Vec::from_iter(
         before.nodes.iter().filter_map(|node| node.certificate.as_ref()?.serial.clone()),
     );
-    // Where `packmaster cert` makes an authority, and where it makes an administrator's certificate.
+    // The CA may be above the administrator's certificate, or in `certs`, where `packmaster cert` creates it.
     let mut places = Vec::from_iter(own.and_then(Path::parent).map(Path::to_owned));
     places.push(PathBuf::from("certs"));
     places.retain(|place| place.join("ca.key").exists());
@@ -57,7 +57,7 @@ pub(super) fn revoke(
     ))
 }
 
-/// In a cluster of `serve` and `join`, the members with the CA key revoke it by themselves.
+/// The outcome in a cluster of `serve` and `join`, where the members with the CA key revoke the certificate themselves.
 fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) -> String {
     let member = before.node(member).map_or(member, |node| &node.name);
     let mut text = if running_holders(before).any(|node| node.name != member) {

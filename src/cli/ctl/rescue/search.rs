@@ -15,9 +15,9 @@ use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
 use crate::client::{Client, Failure, NoStatus};
 
-/// Something accepts connections at a node's address, but gives no status.
+/// A node at whose address something accepts connections, but returns no status.
 pub(super) struct SilentNode {
-    /// The address if the name is not known.
+    /// The node's name, or its address if the name is not known.
     pub name: String,
     pub address: String,
     pub why: String,
@@ -28,9 +28,9 @@ pub(super) struct SearchResult {
     pub remains: Survivors,
     /// Members at whose addresses nothing accepts a connection.
     pub missing: Vec<String>,
-    /// Only if a survivor has a master. Otherwise nothing can be decided without them.
+    /// Running nodes that cannot be asked. Empty unless a survivor has a master, since the search fails otherwise.
     pub unread: Vec<SilentNode>,
-    /// They keep the stopped nodes from starting in the meantime.
+    /// Directory locks that keep the stopped nodes from starting in the meantime.
     locks: Vec<DirLock>,
 }
 
@@ -41,8 +41,8 @@ impl From<Refusal> for Failure {
 }
 
 impl SearchResult {
-    /// `places` are data directories and peer addresses. Refuses if a node runs that cannot be asked, unless another one shows that
-    /// the cluster works.
+    /// Searches for survivors, starting from `places`: data directories and peer addresses. Refuses if a running node
+    /// cannot be asked, unless another node shows that the cluster works.
     pub fn read(client: &Client, places: &[String]) -> Result<SearchResult, Failure> {
         let remains = Survivors::of(Vec::new());
         let mut found =
@@ -101,8 +101,8 @@ impl SearchResult {
         self.remains.survivors.iter().any(|node| node.name == name)
     }
 
-    /// The name and address of a member that was not asked there yet. The lists of all survivors count: a stopped one may not know
-    /// the members that have come or moved since.
+    /// The name and address of a member that was not yet asked at that address. The member lists of all survivors
+    /// count, since a stopped node may not know the members that have joined or moved since.
     fn next_member(&self, asked: &BTreeSet<String>) -> Option<(String, String)> {
         let lists = self.remains.survivors.iter().filter_map(|node| node.cluster.as_ref());
         let mut members = lists.flat_map(|known| &known.members);
@@ -133,7 +133,7 @@ impl SearchResult {
         self.unread.push(SilentNode { name: name.to_owned(), address: address.to_owned(), why });
     }
 
-    /// `absent` are the given addresses at which nothing runs.
+    /// Records which members are missing. `absent` are the given addresses at which nothing runs.
     fn note_missing(&mut self, absent: impl Iterator<Item = String>) {
         let members = self.remains.known().members;
         let runs = |peer: &str| self.unread.iter().any(|node| node.address == peer);

@@ -1,7 +1,7 @@
 //! What Ctrl-C does to `ctl restore`.
 //!
-//! Until the restore is requested, the command may be blocked anywhere: in a download, or at the question. So a thread
-//! removes what the command has left, and ends the process. Afterwards the command itself cancels the restore.
+//! Until the restore is requested, the command may be blocked anywhere: in a download, or at the prompt. So a thread
+//! cleans up and exits the process. After the request, the command itself cancels the restore.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,10 +16,10 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use crate::client::{Client, Failure, refused};
 use crate::ctl::POLL;
 
-/// What must not stay after the command.
+/// What must be cleaned up when the command ends.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// A directory on this host.
+    /// A temporary directory on this host.
     pub scratch: Option<PathBuf>,
     /// A node, and the id of the file that it was sent.
     pub upload: Option<(Client, u64)>,
@@ -29,7 +29,7 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     fn remove(&mut self) {
-        // Neither can be helped. The node also removes the file at its next start or upload.
+        // Errors are ignored, since nothing can be done. The node also removes the file at its next start or upload.
         if let Some(scratch) = self.scratch.take() {
             let _ = std::fs::remove_dir_all(scratch);
         }
@@ -39,14 +39,14 @@ impl Leftovers {
     }
 }
 
-/// Removes the leftovers when it is dropped.
+/// Watches for signals during a restore, and removes the leftovers when it is dropped.
 pub(super) struct Interrupt {
     is_signalled: Arc<AtomicBool>,
     leftovers: Arc<Mutex<Leftovers>>,
 }
 
 impl Interrupt {
-    /// A second signal ends the process at once. SIGHUP counts only if `has_terminal`, so that `nohup` works.
+    /// Installs the handlers. A second signal exits at once. SIGHUP counts only if `has_terminal`, so `nohup` works.
     pub fn watch(has_terminal: bool) -> Result<Interrupt, Failure> {
         let (is_signalled, leftovers) =
             (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Leftovers>>::default());
@@ -78,7 +78,7 @@ impl Interrupt {
         self.is_signalled.load(Ordering::Relaxed)
     }
 
-    /// While this is held, a signal does not end the process. After a signal it waits for that end, if one is to come.
+    /// Locks the leftovers, which delays the exit after a signal. If such an exit is already due, waits for it instead.
     pub fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
         loop {
             let leftovers = lock(&self.leftovers);

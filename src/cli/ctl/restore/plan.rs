@@ -1,4 +1,4 @@
-//! Asks the nodes what a restore would change, and says it.
+//! Asks the nodes what a restore would change, and describes that to the user.
 
 use std::fs::File;
 use std::io::Read;
@@ -42,8 +42,8 @@ pub(super) struct PreparedRestore {
     warnings: Vec<String>,
 }
 
-/// The voters that are in step and accept this client, with their names. The master comes first if `master_first`, and otherwise last,
-/// to spare it.
+/// The voters that are in sync and accept this client, with their names. The master comes first if `master_first`, and
+/// otherwise last, to spare it the load.
 fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, Failure> {
     let status = client.status()?;
     let mut nodes =
@@ -131,7 +131,7 @@ impl PreparedRestore {
         }
     }
 
-    /// `name` is what the user calls the file, and `archive` describes the archive that it was taken from.
+    /// Prepares a restore from a file. `name` is the user's name for it, and `archive` the archive it came from.
     pub fn of_file(
         client: &Client,
         path: &Path,
@@ -210,7 +210,7 @@ impl PreparedRestore {
         &self.what
     }
 
-    /// A restore of the present state still replaces a damaged file.
+    /// Whether the restore would have no effect. A restore of the present state still replaces a damaged file.
     pub fn changes_nothing(&self) -> bool {
         self.plan.is_present_state && !self.is_damaged
     }

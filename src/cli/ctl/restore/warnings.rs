@@ -11,7 +11,7 @@ use packmaster_core::storage::DiskFile;
 use packmaster_server::archive::Summary;
 use packmaster_server::node::admin::restore::plan::Plan;
 
-/// Names the other cluster, if the archive is of one.
+/// Describes the archive's cluster, if that is not this cluster.
 pub(super) fn other_cluster(archive: &Summary, own: &Provenance) -> Option<String> {
     archive
         .origin
@@ -50,7 +50,7 @@ pub(super) fn dangling(plan: &Plan) -> Option<String> {
     ))
 }
 
-/// The nodes whose disks cannot hold the present state beside the restored one.
+/// Warnings about the nodes whose disks cannot hold the present state beside the restored one.
 pub(super) fn space(plan: &Plan, status: &Status) -> Vec<String> {
     let nodes = status.nodes.iter().filter(|node| node.answering && node.disk.file_bytes > 0);
     let warning = |name: &str, free: u64| {

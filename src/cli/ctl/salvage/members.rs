@@ -17,16 +17,16 @@ use packmaster_server::salvage::Report;
 use crate::client::{Client, Failure, NoStatus, refused, unknown};
 use crate::ctl::POLL;
 
-/// Nodes get this long to start again and to fetch the new file, beyond `--timeout`...
+/// Time beyond `--timeout` that nodes get to restart and to fetch the new file.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// ...and this many times as long as they took to read their files.
+/// Nodes also get this many times as long as they took to read their files.
 const PATIENCE_READS: u32 = 10;
 
 pub struct Members {
     pub answering: Vec<Member>,
-    /// The others, and why.
+    /// The names of the members that do not answer, each with the reason.
     pub missing: Vec<(String, String)>,
-    /// Of the node that knows the newest epoch.
+    /// The status of the node that knows the newest epoch.
     status: Status,
     patience: Duration,
 }
@@ -35,10 +35,10 @@ pub struct Members {
 pub struct Member {
     pub id: u64,
     pub name: String,
-    /// It is the open master, by its own word.
+    /// Whether the member reports itself as the open master.
     pub is_master: bool,
     is_witness: bool,
-    /// None before it was examined.
+    /// What the examination of its file has found. `None` before the examination.
     pub finding: Option<SalvageReport>,
     client: Client,
 }
@@ -107,7 +107,7 @@ impl Members {
         self.answering.iter().filter(|member| !member.is_witness)
     }
 
-    /// Some if the missing members alone may have acknowledged commits, or could continue the old cluster.
+    /// A reason to refuse, if the missing members alone may have acknowledged commits or could run the old cluster.
     pub fn why_too_few(&self) -> Option<String> {
         let missing = self.missing_names();
         let are_majority = |counts: fn(&NodeStatus) -> bool| {
@@ -145,7 +145,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns when all members that answer are in step in the new cluster.
+    /// Sends the decision, to `chosen` last, and waits until all members that answer are in sync in the new cluster.
     pub fn carry_out(
         &mut self,
         chosen: &Member,
@@ -182,7 +182,7 @@ impl Members {
         self.wait(&what, || chosen.client.status().is_ok_and(is_whole))
     }
 
-    /// The master may have changed before the others had stopped.
+    /// Checks that no member is ahead of `chosen`. The master may have changed before the others had stopped.
     fn check_has_most(&mut self, chosen: &Member) -> Result<(), Failure> {
         self.examine()?;
         let end = |member: &Member| (member.report().epoch, member.report().seq);

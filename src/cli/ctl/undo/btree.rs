@@ -1,4 +1,4 @@
-//! Decides whether taking back a transaction leaves Durus's `BTree`s valid. Its other containers are one object each.
+//! Decides whether reverting a transaction leaves Durus's `BTree`s valid. Durus's other containers are one object each.
 //!
 //! The nodes of a tree depend on each other: the keys of a parent bound the keys below it. Keys cannot be compared here,
 //! so this uses the shape alone. A change elsewhere in a tree can widen the range of a subtree, but never narrows it
@@ -42,7 +42,7 @@ pub(super) fn node_classes(undo: &Undo) -> BTreeSet<String> {
     nodes.map(|object| object.class()).collect()
 }
 
-/// Who refers to the nodes in the present state, garbage included.
+/// The BTree nodes of the present state and the objects that refer to them, garbage included.
 #[derive(Default)]
 struct Shape {
     nodes: BTreeSet<Oid>,
@@ -51,7 +51,7 @@ struct Shape {
 
 impl Shape {
     fn of(present: &mut Objects, classes: &BTreeSet<String>) -> Result<Shape> {
-        // In the order of the file, which is read from a node.
+        // Sorted in the order of the file, which is read over the network.
         let mut oids = Vec::from_iter(present.oids());
         oids.sort_by_cached_key(|oid| present.place(*oid));
         let mut shape = Shape::default();
@@ -73,7 +73,7 @@ impl Shape {
         Ok(shape)
     }
 
-    /// The nodes above this one, up to the root; None if no tree has it.
+    /// The BTree nodes above `node`, up to the root. `None` if it is in no tree.
     fn ancestors(&self, node: Oid, seen: &mut BTreeSet<Oid>) -> Option<Vec<Oid>> {
         self.parents.get(&node)?.iter().find_map(|parent| {
             if !self.nodes.contains(parent) {

@@ -1,4 +1,4 @@
-//! Reads a node's files for a transaction, the versions before it, and what has happened to its objects since.
+//! Searches a node's files for a transaction, the earlier versions of its objects, and what has happened to them since.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::tools::source_file;
 
 /// An object that the transaction has stored. Records begin with the oid.
 pub(super) struct Object {
-    /// None if it was new.
+    /// The record before the transaction. `None` if the transaction has created the object.
     pub before: Option<Vec<u8>>,
     pub after: Vec<u8>,
 }
@@ -26,11 +26,11 @@ pub(super) struct Object {
 #[derive(Default)]
 pub(super) struct Undo {
     pub time_us: u64,
-    /// Without new ones that a pack has removed since.
+    /// The objects that the transaction has stored, except new ones that a pack has removed since.
     pub objects: BTreeMap<Oid, Object>,
-    /// What the earlier versions refer to, each with one of those.
+    /// Maps each oid to which the earlier versions refer to one object that refers to it.
     pub referred: BTreeMap<Oid, Oid>,
-    /// Why it cannot be taken back.
+    /// Why the transaction cannot be reverted, by object.
     pub obstacles: BTreeMap<Oid, String>,
     /// The first later transaction that has stored each object.
     changed_by: BTreeMap<Oid, Seq>,
@@ -38,7 +38,7 @@ pub(super) struct Undo {
     pub later: BTreeSet<Seq>,
     /// Other objects that must stay as they are until the commit, with their records.
     pub relied_on: BTreeMap<Oid, Vec<u8>>,
-    /// Of the newest file.
+    /// The generation of the newest file.
     pub generation: u64,
 }
 
@@ -134,7 +134,7 @@ fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)
     )
 }
 
-/// The record whose length stands at this offset of a transaction, before its oid.
+/// The record at `offset` of a transaction, without the length field that precedes its oid.
 fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
     let (len, rest) =
         transaction[offset..].split_first_chunk().expect("the scan has checked the transaction");
@@ -152,7 +152,7 @@ impl Undo {
         }
     }
 
-    /// An oid that the base of a later file lacks names nothing from there on, or another object.
+    /// Follows the objects into a later file. An oid missing from its base then names nothing, or another object.
     fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
         if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
             ensure!(seq <= restored, "seq {seq} was given up by a restore");

@@ -13,7 +13,7 @@ pub(super) struct Session(BufReader<Stream>);
 pub(super) enum LoadOutcome {
     Record(Vec<u8>),
     Missing,
-    /// Since the session has begun.
+    /// The object was changed since the session began.
     Changed,
 }
 
@@ -38,7 +38,7 @@ impl Session {
         })
     }
 
-    /// Stores nothing if another client has changed an object that `matters`.
+    /// Commits `records`. Stores nothing if another client has changed an object that `matters`.
     pub fn commit(
         &mut self,
         records: &[(Oid, &[u8])],

@@ -17,7 +17,7 @@ use ratatui::widgets::{Block, Borders, Paragraph, RenderDirection, Row, Sparklin
 use super::{Page, ScreenState};
 use crate::ctl::history::{summary, time_of};
 
-/// An older status is no longer shown as the verdict.
+/// A status older than this is no longer shown as the verdict.
 const STALE_MS: u64 = 3000;
 const NAME_WIDTH_MAX: usize = 16;
 
@@ -44,7 +44,7 @@ pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
     frame.render_widget(Line::from(KEYS).reversed(), keys);
     if let Some(status) = &watched.status {
         let Status { cluster, epoch, answered_by, .. } = status;
-        let generation = status.generation.as_ref().map_or(0, |it| it.number);
+        let generation = status.generation.as_ref().map_or(0, |generation| generation.number);
         let age = watched.age_ms as f64 / 1000.0;
         let line = format!(
             "{cluster} · epoch {epoch} · generation {generation} · from {answered_by}, {age:.1} s ago"
@@ -58,7 +58,12 @@ pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
         Page::Overview => ("details", details(watched, width)),
         Page::Decisions => (
             "decisions",
-            watched.decisions.iter().rev().map(|it| wrap::labelled(&decision(it), width)).collect(),
+            watched
+                .decisions
+                .iter()
+                .rev()
+                .map(|entry| wrap::labelled(&decision(entry), width))
+                .collect(),
         ),
         Page::Help => ("help", wrap::labelled(HELP, width)),
     };
@@ -115,8 +120,9 @@ fn overview(watched: &ScreenState, status: &Status, frame: &mut Frame<'_>, area:
     frame.render_widget(nodes(status, watched.age_ms, area.width.into()), table);
     frame.render_widget(latency(watched, area.width.into()), graph);
     let newest = watched.decisions.iter().rev().take(decisions.height.into());
-    let lines: Vec<Line<'_>> =
-        newest.map(|it| shorten(&decision(it), usize::from(area.width).max(1)).into()).collect();
+    let lines: Vec<Line<'_>> = newest
+        .map(|entry| shorten(&decision(entry), usize::from(area.width).max(1)).into())
+        .collect();
     frame.render_widget(Paragraph::new(lines).block(section("last decisions, by age")), decisions);
     details
 }
@@ -164,7 +170,7 @@ fn details(watched: &ScreenState, width: usize) -> String {
     let failure = watched.failure.iter().flat_map(|why| why.lines());
     let mut text: String = failure.map(|line| wrap::paragraph(line, width)).collect();
     if let Some(status) = &watched.status {
-        // On a small screen, the command to type matters most.
+        // On a small screen, the suggested command matters most.
         let (summary, details) =
             (wrap::paragraph(&status.summary, width), render::details(status, width));
         text += &if status.next.is_empty() { summary + &details } else { details + &summary };

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::tools::bench::client::commit_data;
 
-/// A commit that has taken longer at the end is reported as waiting.
+/// A commit that has been pending for longer than this at the end of the simulation is reported as waiting.
 const WAITING_US: u64 = 3_000_000;
 
 /// What the client of a node has noticed.
@@ -18,7 +18,7 @@ pub struct ClientObservations {
 
 #[derive(Default)]
 pub struct Client {
-    /// Its object. Until it has one, it only collects answers.
+    /// The oid of the client's object. Until the client has one, it only collects answers.
     pub oid: Option<u64>,
     pub received: Vec<u8>,
     pub acknowledged: u64,
@@ -29,13 +29,13 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns the command.
+    /// Begins a commit, and returns the command to send.
     pub fn begin_commit(&mut self, now_us: u64) -> Vec<u8> {
         self.began_us = now_us;
         b"C".to_vec()
     }
 
-    /// Takes a part of an answer. Returns what it sends next.
+    /// Handles a part of an answer. Returns the bytes that the client sends next.
     pub fn on_bytes(&mut self, bytes: &[u8], now_us: u64) -> Option<Vec<u8>> {
         self.received.extend(bytes);
         let oid = self.oid?;
@@ -65,7 +65,7 @@ impl Client {
     }
 }
 
-/// An object whose data is this number. `refs` are oids of 8 bytes each.
+/// The record of an object whose data is `count`. `refs` are oids of 8 bytes each.
 pub fn record(oid: u64, count: u64, refs: &[u8]) -> (u64, Vec<u8>) {
     (oid, [&oid.to_be_bytes()[..], &8u32.to_be_bytes(), &count.to_be_bytes(), refs].concat())
 }

@@ -1,4 +1,4 @@
-//! Cores with disks in memory, a network and a clock. Every message and every sync takes a fixed time, so each run is the same.
+//! Simulates cores with in-memory disks, a network and a clock. Messages and syncs take fixed times, so runs are equal.
 //!
 //! The simulator of `cluster-tests` is not used here, since it is made of random faults and checkers, and is not a part of the binary.
 
@@ -26,7 +26,7 @@ use super::client::{Client, ClientObservations, record};
 use crate::tools::bench::client::commit_data;
 
 const CONN: ConnId = ConnId(1);
-/// From a node's answer to the next bytes of its client.
+/// Time from a node's answer to the next bytes of its client.
 const CLIENT_US: u64 = 1000;
 /// A killed node is dialled this often.
 const DIAL_EVERY_US: u64 = 250_000;
@@ -39,7 +39,7 @@ pub struct Delays {
 
 struct Node {
     name: String,
-    /// None if its process has ended.
+    /// The node's core. `None` if its process has exited.
     core: Option<Core>,
     disk: MemDisk,
     is_witness: bool,
@@ -55,7 +55,7 @@ pub struct World {
     queue: BTreeMap<(u64, u64), (usize, Input)>,
     queued: u64,
     cuts: BTreeSet<(usize, usize)>,
-    /// Only this node's requests for votes arrive.
+    /// If set, only this node's requests for votes are delivered, so that it becomes the Raft leader.
     favourite: Option<usize>,
     reply: Option<AdminReply>,
 }
@@ -71,17 +71,17 @@ fn uuid(index: usize) -> [u8; 16] {
 impl World {
     /// New nodes with the names, roles and priorities of the live ones, in the same order.
     pub fn new(live: &Status, timing: &Timing, delays: Delays) -> World {
-        let member = |(index, it): (usize, &NodeStatus)| Member {
+        let member = |(index, row): (usize, &NodeStatus)| Member {
             id: id(index).0,
-            name: it.name.clone(),
-            peer: it.addresses.peer.clone(),
+            name: row.name.clone(),
+            peer: row.addresses.peer.clone(),
             role: ["learner", "witness"]
                 .into_iter()
-                .find(|role| *role == it.role)
+                .find(|role| *role == row.role)
                 .unwrap_or("voter")
                 .into(),
-            priority: it.priority,
-            may_be_master: it.may_be_master,
+            priority: row.priority,
+            may_be_master: row.may_be_master,
             ..Member::default()
         };
         let members: Vec<Member> = live.nodes.iter().enumerate().map(member).collect();
@@ -134,13 +134,17 @@ impl World {
     /// Stores a root with an object for each node, and lets a client of each node commit from now on.
     pub fn start_clients(&mut self, master: usize) -> Result<()> {
         let with_data: Vec<usize> =
-            (0..self.nodes.len()).filter(|it| !self.nodes[*it].is_witness).collect();
+            (0..self.nodes.len()).filter(|node| !self.nodes[*node].is_witness).collect();
         with_data.iter().for_each(|node| {
             self.put(*node, 0, Input::ClientOpened { conn: CONN, access: Default::default() })
         });
         let given = self.exchange(master, vec![b'M', with_data.len() as u8 + 1]);
-        let oids =
-            given.as_chunks().0.iter().map(|it| u64::from_be_bytes(*it)).filter(|oid| *oid != 0);
+        let oids = given
+            .as_chunks()
+            .0
+            .iter()
+            .map(|bytes| u64::from_be_bytes(*bytes))
+            .filter(|oid| *oid != 0);
         let records: Vec<_> =
             oids.clone().map(|oid| record(oid, 0, &[])).chain([record(0, 0, &given)]).collect();
         self.exchange(master, b"C".to_vec());
@@ -177,7 +181,7 @@ impl World {
         self.cuts.extend([(one, other), (other, one)]);
     }
 
-    /// Forgets how long clients have waited so far. Returns the time.
+    /// Resets the clients' longest waits. Returns the simulated time.
     pub fn begin_to_watch(&mut self) -> u64 {
         self.nodes.iter_mut().for_each(|node| node.client.longest_us = 0);
         self.now_us
@@ -186,16 +190,18 @@ impl World {
     pub fn seen_by_clients(&self) -> Vec<ClientObservations> {
         self.nodes
             .iter()
-            .filter(|it| !it.is_witness)
-            .map(|it| it.client.seen(&it.name, self.now_us))
+            .filter(|node| !node.is_witness)
+            .map(|node| node.client.seen(&node.name, self.now_us))
             .collect()
     }
 
-    /// How many acknowledged commits this node's file lacks.
+    /// How many acknowledged commits are missing from this node's file.
     pub fn lost_commits(&self, master: usize) -> Result<u64> {
         let shelf = Shelf::open(&self.nodes[master].disk, CURRENT)?.shelf;
         let mut lost = 0;
-        for (client, oid) in self.nodes.iter().filter_map(|it| Some((&it.client, it.client.oid?))) {
+        for (client, oid) in
+            self.nodes.iter().filter_map(|node| Some((&node.client, node.client.oid?)))
+        {
             let stored = shelf.load(Oid(oid))?.and_then(|record| record.last_chunk().copied());
             lost += client.acknowledged.saturating_sub(stored.map_or(0, u64::from_be_bytes));
         }
@@ -216,12 +222,14 @@ impl World {
         Ok(parse_status(&self.ask(node, Verb::Status(admin::Status {}))?.json)?)
     }
 
-    /// Of the running nodes that know the most decisions, the master is preferred.
+    /// The running node that knows the most decisions, with its status. Among equals, the master is preferred.
     pub fn newest_status(&mut self) -> Result<(usize, Status)> {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|it| self.is_running(*it)).collect();
+        let running: Vec<usize> =
+            (0..self.nodes.len()).filter(|node| self.is_running(*node)).collect();
         let all = running.into_iter().filter_map(|node| Some((node, self.status(node).ok()?)));
-        let best =
-            all.max_by_key(|(_, it)| (it.decisions, it.master.as_ref() == Some(&it.answered_by)));
+        let best = all.max_by_key(|(_, status)| {
+            (status.decisions, status.master.as_ref() == Some(&status.answered_by))
+        });
         best.context("no node would be left, so all clients would be disconnected")
     }
 
@@ -232,7 +240,7 @@ impl World {
                 .nodes
                 .iter()
                 .zip(0..)
-                .filter_map(|(it, node)| Some((it.core.as_ref()?.deadline(), node)));
+                .filter_map(|(member, node)| Some((member.core.as_ref()?.deadline(), node)));
             // A tick takes time, so that a core that is always due does not stop the clock.
             let (tick_us, due) =
                 timers.min().map_or((u64::MAX, 0), |(at, node)| (at.max(self.now_us + 10), node));
@@ -242,7 +250,7 @@ impl World {
                 return;
             }
             let queued = (input_us <= tick_us).then(|| self.queue.pop_first()).flatten();
-            let (node, input) = queued.map_or((due, Input::Tick), |(_, it)| it);
+            let (node, input) = queued.map_or((due, Input::Tick), |(_, entry)| entry);
             self.step(node, input);
         }
     }
@@ -296,9 +304,9 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
-        let campaigns = matches!(&message.kind, Some(Kind::Raft(it)) if asks_for_vote(it));
+        let campaigns = matches!(&message.kind, Some(Kind::Raft(raft)) if asks_for_vote(raft));
         let is_lost = self.cuts.contains(&(from, to))
-            || (campaigns && self.favourite.is_some_and(|it| it != from));
+            || (campaigns && self.favourite.is_some_and(|favourite| favourite != from));
         if !is_lost {
             self.put(
                 to,

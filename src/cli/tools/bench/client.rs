@@ -11,9 +11,9 @@ use std::time::Duration;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 const PROTOCOL: [u8; 4] = [0, 0, 0, 1];
-/// Longer than any pause of a cluster.
+/// Time limit for an answer. It is longer than any pause of a cluster.
 pub const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// A greater length of a record counts as an error.
+/// A record that is longer than this counts as an error.
 pub const RECORD_BYTES_MAX: u32 = 1 << 30;
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -161,7 +161,7 @@ impl Client {
         self.commit_unless_changed(records, &[])
     }
 
-    /// The same, but gives up as a stock client does if another one has changed one of the objects `read`.
+    /// Like `commit`, but aborts as a stock client does if another client has changed one of the objects in `read`.
     pub fn commit_unless_changed(
         &mut self,
         records: &[(u64, Vec<u8>)],
@@ -181,7 +181,7 @@ impl Client {
     }
 }
 
-/// The second part of a commit, after its invalidations.
+/// Encodes the second part of a commit, which is sent after the invalidations have arrived.
 pub fn commit_data(records: &[(u64, Vec<u8>)]) -> io::Result<Vec<u8>> {
     let mut data = vec![0; 4];
     for (oid, record) in records {
@@ -214,7 +214,7 @@ pub fn root() -> Vec<u8> {
     whole(0, DATA, &[])
 }
 
-/// A record with any data.
+/// Builds a record from arbitrary data.
 pub fn whole(oid: u64, data: &[u8], refs: &[u64]) -> Vec<u8> {
     let mut record = oid.to_be_bytes().to_vec();
     record.extend_from_slice(&(data.len() as u32).to_be_bytes());

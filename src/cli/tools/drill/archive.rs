@@ -1,4 +1,4 @@
-//! Where the clusters of a drill keep their archives, and how far those have come.
+//! Where the clusters of a drill keep their archives, and how up to date those archives are.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::tools::stamp;
 pub const EVERY_S: u32 = 1;
 /// An archive that is further behind than its interval plus 2 s is not up to date.
 const BEHIND_MAX_S: f64 = EVERY_S as f64 + 2.0;
-/// The status cuts times to milliseconds.
+/// The status truncates times to milliseconds.
 const ROUNDING_S: f64 = 0.001;
 const POLL: Duration = Duration::from_millis(100);
 
 pub struct Archive {
-    /// A place that only this drill uses.
+    /// A directory or S3 prefix that only this drill uses.
     root: String,
-    /// An archive belongs to one cluster, so each gets a number.
+    /// The number of clusters so far. An archive belongs to one cluster, so each cluster gets a numbered location.
     clusters: u32,
 }
 
@@ -51,12 +51,12 @@ impl Archive {
         (self.clusters > 0 && self.root.starts_with("s3://")).then(|| self.root.clone())
     }
 
-    /// That of the present cluster, as a word of a command.
+    /// The location of the current cluster's archive, quoted for the shell.
     pub fn place(&self) -> String {
         quoted(&format!("{}/{}", self.root, self.clusters))
     }
 
-    /// Gives the present cluster an archive, and waits until that has the database.
+    /// Configures an archive for the current cluster, and waits until the archive contains the database.
     pub fn begin(&mut self, site: &mut Site) -> Result<()> {
         self.clusters += 1;
         if self.left_behind().is_none() {
@@ -68,8 +68,8 @@ impl Archive {
     }
 }
 
-/// Waits until the archive is up to date, and has all commits from before `wanted`. Returns the time before which it has all,
-/// according to the status.
+/// Waits until the archive is up to date and has all commits from before `wanted`. Returns the time up to which the
+/// archive is complete, according to the status.
 pub fn wait_until_current(site: &mut Site, wanted: Time) -> Result<Time> {
     let mut wait = site.shell.wait("the archive to be up to date", POLL);
     loop {

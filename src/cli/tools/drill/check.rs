@@ -3,7 +3,7 @@
 //! Each commit of `client.py` appends its unique tag to two *books*, after it has read their lengths and last entries. So the
 //! books show which commits are stored, and in which order, and every answer to a client must agree with that order.
 //!
-//! The checker of `cluster-tests` takes the order from the files of all generations. A drill destroys those.
+//! The checker of `cluster-tests` takes the order from the files of all generations, but a drill destroys those files.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -101,12 +101,12 @@ impl Period {
 pub struct Restore {
     /// The time of the restored state. No commit was in progress then.
     pub state: Time,
-    /// When the command was started, and when it had ended.
+    /// When the command was started; `done` is when it had exited.
     pub asked: Time,
     pub done: Time,
 }
 
-/// A promise that was broken.
+/// A guarantee that was violated.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum Violation {
     #[error("commit {0} was acknowledged, but the database does not have it")]
@@ -142,7 +142,7 @@ pub struct Tally {
     pub conflicts: u64,
     /// Commits whose connection broke before the answer.
     pub unanswered: u64,
-    /// Those of them that the database has.
+    /// Unanswered commits that the database has.
     pub unanswered_found: u64,
     pub reads: u64,
     /// The longest time between two acknowledged commits of one client.
@@ -178,7 +178,7 @@ impl Record {
         }
     }
 
-    /// Whether a commit was acknowledged that the client has sent after this time.
+    /// Whether any commit that the client sent after `time` was acknowledged.
     pub fn has_committed_since(&self, time: Time) -> bool {
         let mut newer = self.commits.iter().rev().take_while(|commit| commit.sent > time);
         newer.any(|commit| commit.acknowledged().is_some())
@@ -207,7 +207,7 @@ fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
     Some(entries.last().copied().unwrap_or(0))
 }
 
-/// Counts a period, whether or not the records pass the `check`.
+/// Counts the clients' events in a period, whether or not the records pass the `check`.
 pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
     let mut tally = Tally::default();
     for record in records {
@@ -239,9 +239,11 @@ pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
     tally
 }
 
-/// Checks that no commit is stored that was sent between the restored state and the command. Returns the period for `check`.
+/// Checks that no commit sent between the restored state and the restore command is still stored. Returns the discarded
+/// period, for `check`.
 ///
-/// A restore takes effect at one moment while its command runs. So the period ends as soon as a commit is acknowledged that stays.
+/// A restore takes effect at one instant while its command runs. So the period ends as soon as a surviving commit is
+/// acknowledged.
 pub fn given_up_by(
     restore: Restore,
     records: &[Record],
@@ -260,8 +262,8 @@ pub fn given_up_by(
     Ok(Period { from: restore.state, until })
 }
 
-/// Checks all that the clients were told before `asked`. The `books` were read after that time, and the `records` after the
-/// books. What happened in a period that was `given_up` by a rescue or a restore may be gone.
+/// Checks every answer that the clients got before `asked`. The `books` were read after that time, and the `records`
+/// after the books. Commits from the periods in `given_up`, which a rescue or a restore discarded, may be missing.
 pub fn check(
     records: &[Record],
     books: &Books,
@@ -293,7 +295,8 @@ pub fn check(
     let order = Order::of(books, &commits().map(|commit| (commit.tag, commit)).collect())?;
     for record in records {
         let reads = record.reads.iter();
-        let reads = reads.filter(|it| it.answered < asked && !is_given_up(it.asked, it.answered));
+        let reads =
+            reads.filter(|read| read.answered < asked && !is_given_up(read.asked, read.answered));
         let (mut connection, mut lengths) = (0, Vec::new());
         for read in reads {
             if read.connection != connection || lengths.is_empty() {
@@ -313,7 +316,7 @@ struct Order<'a> {
 
 #[derive(Clone)]
 struct State {
-    /// When its last entry was sent.
+    /// When the last entry of this state was sent.
     sent: Time,
     /// The first time at which a later entry was acknowledged, and that entry.
     outdated: (Time, Tag),
@@ -348,7 +351,7 @@ impl<'a> Order<'a> {
         Ok(Order { books, states: all })
     }
 
-    /// `lengths` has what the same connection has seen before.
+    /// Checks one read. `lengths` holds the book lengths that the same connection has seen before.
     fn check_read(&self, read: &Read, lengths: &mut [usize]) -> Result<(), Violation> {
         for &(book, length, last) in &read.seen {
             if last_of(self.books, book, length) != Some(last) {

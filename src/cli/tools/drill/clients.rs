@@ -15,11 +15,11 @@ use super::check::{self, Books, Period, Record, Restore, Tally, Time};
 use super::shell::Shell;
 
 const SCRIPT: &str = include_str!("client.py");
-/// One for each node of the largest cluster.
+/// The number of clients: one for each node of the largest cluster.
 pub const CLIENTS: usize = 5;
 /// Mean pause between two transactions of a client, in seconds. A drill is no benchmark.
 const PACE: &str = "0.02";
-/// The database is filled in such portions, since the time limit of a command is not meant to judge speed.
+/// The database is filled in portions of this size, since the time limit of a command is not meant to test speed.
 const FILL_MEGABYTES: u32 = 10;
 const POLL: Duration = Duration::from_millis(50);
 
@@ -29,7 +29,7 @@ pub fn now() -> Time {
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// The last line of a traceback, which is what the verdict shows, and then all of it.
+/// Formats a traceback with its last line first, since the verdict shows only the first line.
 fn exception_first(traceback: &str) -> String {
     format!("{}\n{}", traceback.lines().last().unwrap_or("no message"), traceback.trim())
 }
@@ -79,7 +79,7 @@ pub struct Clients {
     records: Vec<Record>,
     /// The newest content of the database.
     books: Books,
-    /// When those books were asked for. Everything before that is checked.
+    /// When `books` was requested. Everything before that time has been checked.
     pub checked_until: Time,
     given_up: Vec<Period>,
     restores: Vec<Restore>,
@@ -163,7 +163,7 @@ impl Clients {
         self.work_for(shell, Duration::ZERO)
     }
 
-    /// Waits until no client has a commit in progress. They go on after `spread`.
+    /// Pauses the clients, and waits until none has a commit in progress. They continue after `spread`.
     pub fn pause(&mut self, shell: &Shell) -> Result<()> {
         self.send_to(&[]);
         let mut wait = shell.wait("the clients to pause", POLL);
@@ -178,7 +178,7 @@ impl Clients {
         let mut addresses = addresses.to_vec();
         for worker in &mut self.workers {
             let stdin = worker.child.stdin.as_mut().expect("it is a pipe");
-            // If the client has ended, `read_records` says why.
+            // If the client has exited, `read_records` says why.
             let _ = writeln!(stdin, "{}", addresses.join(" "));
             if !addresses.is_empty() {
                 addresses.rotate_left(1);
@@ -186,12 +186,12 @@ impl Clients {
         }
     }
 
-    /// Lets a further client empty a list that the others do not use. Its commit is the only one of that class meanwhile.
+    /// Runs an extra client that empties a list which the others do not use. No other commit has that class meanwhile.
     pub fn delete_list(&self, shell: &Shell, address: &str) -> Result<()> {
         self.run(shell, "delete", &[address.to_owned()]).map(drop)
     }
 
-    /// The hash of the content of that list, which must be the same at all these addresses.
+    /// The hash of the content of the list that `delete_list` empties. It must be the same at all these addresses.
     pub fn digest_of_list(&self, shell: &Shell, addresses: &[String]) -> Result<String> {
         let lines = self.run(shell, "digest", addresses)?;
         let first = lines.lines().next().unwrap_or_default();
@@ -257,12 +257,12 @@ impl Clients {
         check::check(&self.records, &self.books, asked, &given_up)
     }
 
-    /// From now on, the commits that this restore has given up must be missing.
+    /// Records a restore. From now on, the commits that it has discarded must be missing.
     pub fn note_restore(&mut self, restore: Restore) {
         self.restores.push(restore);
     }
 
-    /// From now on, commits since `from` may be missing. No node may run at this moment.
+    /// Allows the commits between `from` and now to be missing. No node may be running during this call.
     pub fn give_up_since(&mut self, from: Time) {
         self.given_up.push(Period { from, until: now() });
     }

@@ -13,20 +13,20 @@ const WIDTH: usize = 100;
 pub struct Report {
     pub verdict: Verdict,
     pub summary: String,
-    /// Of this program.
+    /// The version of this program.
     pub version: &'static str,
     pub durus_version: String,
     pub short: bool,
-    /// RFC 3339.
+    /// The start time, in RFC 3339 format.
     pub began: String,
     pub seconds: f64,
     pub total: Tally,
-    /// Those that were begun. Only the last one can have an `error`.
+    /// The steps that were started. Only the last one can have an `error`.
     pub steps: Vec<StepReport>,
     pub not_run: Vec<&'static str>,
     /// The directory with logs, data and the records of the clients, if it was kept.
     pub directory: Option<String>,
-    /// The place in S3 with the drill's archives, which it does not remove.
+    /// The place in S3 with the drill's archives, which the drill does not remove.
     pub archive: Option<String>,
 }
 
@@ -44,7 +44,7 @@ pub struct StepReport {
     pub what_happened: Option<String>,
     pub error: Option<String>,
     pub seconds: f64,
-    /// It gives up the newest commits on purpose.
+    /// The step discards the newest commits on purpose.
     pub may_lose_commits: bool,
     #[serde(flatten)]
     pub tally: Tally,
@@ -56,7 +56,7 @@ impl StepReport {
         self.tally.acknowledged - self.tally.found
     }
 
-    /// The end of its line of progress.
+    /// The result of the step, as shown at the end of its progress line.
     pub fn outcome(&self) -> String {
         let Tally { acknowledged, found, .. } = self.tally;
         let commits = match (&self.error, self.missing()) {
@@ -81,7 +81,7 @@ pub fn summary(verdict: Verdict, steps: &[StepReport], total: &Tally) -> String 
         ),
         Verdict::Passed => {
             let (disasters, others): (Vec<_>, Vec<_>) =
-                steps.iter().partition(|it| it.may_lose_commits);
+                steps.iter().partition(|step| step.may_lose_commits);
             let kept: u64 = others.iter().map(|step| step.tally.found).sum();
             let pause =
                 others.iter().map(|step| step.tally.longest_pause_seconds).fold(0.0, f64::max);
@@ -103,7 +103,7 @@ pub fn summary(verdict: Verdict, steps: &[StepReport], total: &Tally) -> String 
 }
 
 impl Report {
-    /// Everything but the commands.
+    /// The report as text, without the commands.
     pub fn text(&self) -> String {
         let mut text: String = self.summary.lines().map(|line| paragraph(line, WIDTH)).collect();
         text += &format!("\n{}\n\n", self.table());
@@ -141,7 +141,9 @@ impl Report {
     pub fn commands(&self) -> String {
         let mut text =
             "The commands (db1, db2, ... are directories that stand for hosts)\n".to_owned();
-        for (index, step) in self.steps.iter().enumerate().filter(|it| !it.1.commands.is_empty()) {
+        for (index, step) in
+            self.steps.iter().enumerate().filter(|numbered| !numbered.1.commands.is_empty())
+        {
             text += &format!("\n{:2}. {}\n", index + 1, step.name);
             text.extend(step.commands.iter().map(|line| format!("    {line}\n")));
         }
@@ -175,7 +177,10 @@ impl Report {
             }
             table.add_row(row);
         }
-        table.column_iter_mut().skip(1).for_each(|it| it.set_cell_alignment(CellAlignment::Right));
+        table
+            .column_iter_mut()
+            .skip(1)
+            .for_each(|column| column.set_cell_alignment(CellAlignment::Right));
         table.trim_fmt()
     }
 
@@ -195,7 +200,7 @@ impl Report {
     }
 }
 
-/// The lines of an indented text.
+/// Wraps a text into lines that leave room for an indent.
 fn wrapped(text: String) -> Vec<String> {
     let filled: String = text.lines().map(|line| paragraph(line, WIDTH - 4)).collect();
     filled.lines().map(str::to_owned).collect()

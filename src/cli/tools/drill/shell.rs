@@ -15,7 +15,7 @@ use crate::tools::playground::Stop;
 
 /// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// So much is shown of the log of a server that has ended.
+/// How many log lines are shown for a server that has exited.
 const LOG_LINES: usize = 8;
 /// The error of every wait after a signal.
 pub const INTERRUPTED: &str = "a signal has ended the drill";
@@ -34,7 +34,7 @@ pub struct CommandOutput {
     pub stderr: String,
 }
 
-/// Ends a process and all that it has started, when dropped.
+/// Kills a process and its process group when dropped.
 struct Group(Child);
 
 impl Drop for Group {
@@ -54,7 +54,7 @@ pub struct Background {
 }
 
 impl Background {
-    /// Fails if it has ended.
+    /// Fails if the server has exited.
     pub fn check(&mut self) -> Result<()> {
         let Some(status) = self.group.0.try_wait()? else { return Ok(()) };
         let log = text(File::open(&self.log)?)?;
@@ -65,7 +65,7 @@ impl Background {
 }
 
 impl Shell {
-    /// Programs in `home`/bin come first.
+    /// Programs in `home`/bin come first in `PATH`.
     pub fn new(home: &Path, stop: Stop) -> Result<Shell> {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
@@ -74,9 +74,9 @@ impl Shell {
     }
 
     pub fn export(&mut self, name: &'static str, value: &str) {
-        if !self.exported.iter().any(|it| it.0 == name && it.1 == value) {
+        if !self.exported.iter().any(|variable| variable.0 == name && variable.1 == value) {
             self.note(format!("export {name}={value}"));
-            self.exported.retain(|it| it.0 != name);
+            self.exported.retain(|variable| variable.0 != name);
             self.exported.push((name, value.into()));
         }
     }
@@ -86,7 +86,7 @@ impl Shell {
         self.typed.push(line);
     }
 
-    /// The lines since the last call.
+    /// Takes the command lines that were listed for the report since the last call.
     pub fn take_typed(&mut self) -> Vec<String> {
         std::mem::take(&mut self.typed)
     }
@@ -114,12 +114,12 @@ impl Shell {
         Ok(Background { group: Group(child), line: line.to_owned(), log })
     }
 
-    /// Runs a line that only looks at something. The report does not list it.
+    /// Runs a read-only command line, which may fail. The report does not list it.
     pub fn try_line(&self, line: &str) -> Result<CommandOutput> {
         self.run(Command::new("sh").args(["-c", line]), &format!("the end of `{line}`"))
     }
 
-    /// The process has its own group, so that Ctrl-C on the terminal only reaches the drill.
+    /// Runs a command in its own process group, so that Ctrl-C on the terminal only reaches the drill.
     pub fn run(&self, command: &mut Command, what: &str) -> Result<CommandOutput> {
         let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
         command.current_dir(&self.home).envs(self.exported.iter().cloned()).process_group(0);
@@ -151,7 +151,7 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// Fails after a signal, or if the wait is too long. `present` describes the state for that message.
+    /// Sleeps for one interval. Fails after a signal or a timeout, whose message includes the state `present`.
     pub fn pause(&mut self, present: &str) -> Result<()> {
         ensure!(!self.stop.asked(), INTERRUPTED);
         if self.since.elapsed() > PATIENCE {

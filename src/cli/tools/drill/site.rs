@@ -41,12 +41,12 @@ pub struct Host {
     pub dir: String,
     pub plan: NodePlan,
     process: Option<Node>,
-    /// In place of `process`, if `packmaster serve` has begun the node.
+    /// Used instead of `process` if `packmaster serve` has started the node.
     served: Option<Background>,
 }
 
 impl Host {
-    /// The option with which `ctl` asks its node.
+    /// The option that points `ctl` at this host's node.
     fn ctl_option(&self) -> String {
         match self.served {
             Some(_) => format!("--config {}/data/packmaster.toml", self.dir),
@@ -79,7 +79,7 @@ impl Site {
         Ok(Site { shell, hosts: Vec::new(), proxy: None, home, port_base, hosts_made: 0, stop })
     }
 
-    /// A new host for the node with this id. It takes the place of the one that the node had before.
+    /// Adds a host for the node with this id, replacing the node's previous host. Returns the index of the host.
     pub fn add_host(&mut self, id: usize) -> Result<usize> {
         let first_port = self.port_base + self.hosts_made % HOSTS * PORTS_PER_HOST;
         let address = |offset: u16| format!("127.0.0.1:{}", first_port + offset);
@@ -165,7 +165,7 @@ impl Site {
         0..self.hosts.len()
     }
 
-    /// The addresses for clients of the nodes that run, and of the proxy.
+    /// The client addresses of the running nodes and of the proxy.
     pub fn addresses(&self) -> Vec<String> {
         let runs = |host: &&Host| host.process.is_some() || host.served.is_some();
         let nodes = self.hosts.iter().filter(runs).map(|host| host.plan.durus.clone());
@@ -199,8 +199,8 @@ impl Site {
         self.proxy = None;
     }
 
-    /// Begins a cluster on a new host, with `packmaster serve` and these options. The other hosts must be gone. Returns the
-    /// option with which `ctl` finds it.
+    /// Creates a cluster on a new host, with `packmaster serve` and these options. The other hosts must be gone.
+    /// Returns the option with which `ctl` finds the cluster.
     pub fn serve(&mut self, options: &str) -> Result<String> {
         self.hosts.clear();
         self.add_host(1)?;
@@ -233,7 +233,7 @@ impl Site {
         Ok(())
     }
 
-    /// Sends a signal that ends these nodes, and waits for that.
+    /// Sends a signal that terminates these nodes, and waits until they have exited.
     pub fn end(&mut self, signal: &str, hosts: &[usize]) -> Result<()> {
         self.signal(signal, hosts)?;
         hosts.iter().try_for_each(|host| self.wait_for_end(*host))

@@ -68,14 +68,14 @@ pub const SHORT: Size =
 pub const LONG: Size =
     Size { megabytes: 200, load: Duration::from_secs(60), dwell: Duration::from_secs(10) };
 
-/// The clients are declared first, so that they end before the nodes.
+/// The state of a drill. The clients are declared first, so that they are dropped before the nodes.
 pub struct Drill {
     pub clients: Clients,
     pub site: Site,
     pub archive: Archive,
     pub size: Size,
     pub this_program: PathBuf,
-    /// The program to begin with, if it is another one.
+    /// The binary to start with, if it differs from this program.
     pub old_program: Option<PathBuf>,
 }
 
@@ -112,7 +112,7 @@ impl Drill {
         self.site.start(host)
     }
 
-    /// Waits until the status of the node on `asked` suggests this verb of `ctl member` for the node on `host`, and types it.
+    /// Waits until the node on `asked` suggests this `ctl member` verb for the node on `host`, and runs that command.
     fn let_in(&mut self, verb: &str, host: usize, asked: usize) -> Result<()> {
         let command = format!("member {verb} {}", self.site.name(host));
         let suggests = |status: &Status| {
@@ -122,7 +122,7 @@ impl Drill {
         self.type_line(format!("packmaster ctl {command} --wait")).map(drop)
     }
 
-    /// Restarts all nodes, each when the cluster is healthy again, and the master last. The `check` is typed after each.
+    /// Restarts the nodes one by one, the master last. After each, waits for a healthy cluster and runs `check`.
     fn restart_each(&mut self, check: Option<&str>) -> Result<()> {
         let master = self.site.master()?;
         for host in self.site.all().filter(|host| *host != master).chain([master]) {
@@ -144,7 +144,7 @@ impl Drill {
         self.site.signal("HUP", &Vec::from_iter(self.site.all()))
     }
 
-    /// Waits until each node uses a certificate that was made for this many days.
+    /// Waits until each node uses a certificate that was issued for this many days.
     fn wait_for_certificates(&mut self, days: i64, options: &str) -> Result<()> {
         let is_new = |status: &Status| {
             let left = status.own()?.certificate.as_ref()?.days_left;
@@ -170,7 +170,7 @@ fn deploy(drill: &mut Drill) -> Result<String> {
     let version = versions(&drill.site.wait_until_healthy()?);
     let megabytes = drill.size.megabytes;
     drill.clients.start(&drill.site.shell, &drill.site.addresses(), megabytes)?;
-    // An older program may know no archive. Then the cluster gets it after the upgrade.
+    // An older program may not support archives. Then the cluster gets its archive after the upgrade.
     if drill.old_program.is_none() {
         drill.archive.begin(&mut drill.site)?;
     }
@@ -225,7 +225,7 @@ fn rotate_certificates(drill: &mut Drill) -> Result<String> {
     drill.type_line("cat certs/ca.pem new/ca.pem >ca.pem")?;
     drill.type_line("cp ca.pem certs/admin-ann/ && cp ca.pem new/admin-ann/")?;
     drill.hand_out("ca.pem")?;
-    // A node that accepts the new administrator trusts the new authority.
+    // A node that accepts the new administrator trusts the new CA.
     drill.wait_for_certificates(400, "--tls new/admin-ann")?;
 
     for host in drill.site.all() {
@@ -404,7 +404,7 @@ fn restore(drill: &mut Drill) -> Result<String> {
     ))
 }
 
-/// The versions of the nodes; one, if all have the same.
+/// The distinct versions of the nodes, as text.
 fn versions(status: &Status) -> String {
     let mut versions: Vec<&str> = status.nodes.iter().map(|node| node.version.as_str()).collect();
     versions.sort_unstable();

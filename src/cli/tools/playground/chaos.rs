@@ -22,7 +22,7 @@ use super::writers::{Tally, Writers};
 use super::{ASK_MAX, Output, Stop, TICK};
 use crate::client::Client;
 
-/// How long a node stays stopped, or a line cut, in milliseconds.
+/// How long a node stays stopped, or a link cut, in milliseconds.
 const FAULT_MS: std::ops::Range<u64> = 1000..3000;
 /// Time between two rounds.
 const REST: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const REST: Duration = Duration::from_secs(1);
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 pub enum Event {
-    /// For the node with this index.
+    /// Send this signal to the node with this index.
     Signal(usize, Signal),
     /// A line for standard output.
     Line(String),
@@ -44,18 +44,18 @@ enum Fault {
     Stop,
     /// Cuts a node off from all others.
     Isolate,
-    /// Cuts the line between two nodes.
+    /// Cuts the link between two nodes.
     Cut,
     Pack,
 }
 
-/// The random part of a round. It does not depend on the cluster, so a seed always gives the same ones.
+/// The random choices of a round. They do not depend on the cluster, so a seed always gives the same choices.
 #[derive(Debug, PartialEq)]
 struct Draw {
     fault: Fault,
-    /// Counted from the master, which is 0.
+    /// The affected node, counted from the master, which is 0.
     victim: usize,
-    /// The other end of a cut line, counted from the victim.
+    /// The node at the other end of a cut link, counted from the victim.
     partner: usize,
     lasts: Duration,
 }
@@ -80,7 +80,7 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = Draw> {
 
 pub struct Options {
     pub seed: u64,
-    /// `None`: until a signal.
+    /// The number of rounds. `None` runs until a signal arrives.
     pub rounds: Option<usize>,
     pub restart_after: Duration,
     pub output: Output,
@@ -95,7 +95,7 @@ struct Chaos {
     events: Sender<Event>,
 }
 
-/// The cluster must be open, and empty.
+/// Starts the writers and the chaos thread. The cluster must be serving, and empty.
 pub fn start(
     options: Options,
     nodes: &[NodePlan],
@@ -161,7 +161,7 @@ impl Chaos {
         check_tally(tally)
     }
 
-    /// Returns when the fault is over, with its description.
+    /// Injects the fault, waits until it is over, and returns its description.
     fn inflict(&self, draw: &Draw, status: &Status) -> Result<String> {
         let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
         let victim = (master.unwrap_or(0) + draw.victim) % self.nodes.len();
@@ -206,8 +206,8 @@ impl Chaos {
         })
     }
 
-    /// Lets a fault last for `time`, and says how long that was. If the master is to be `replaced`, it lasts until this
-    /// node has a master of a later epoch than that one.
+    /// Lets a fault last for `time`, and returns the actual duration as text. If `replaced` gives a node and an epoch,
+    /// the fault also lasts until that node reports a master of a later epoch.
     fn hold(&self, time: Duration, replaced: Option<(usize, u64)>) -> Result<String> {
         let began = Instant::now();
         self.sleep(time);
@@ -223,10 +223,11 @@ impl Chaos {
     }
 
     fn pack(&self, before: &Status) -> Result<String> {
-        let generation = |status: &Status| status.generation.as_ref().map_or(0, |it| it.number);
+        let generation =
+            |status: &Status| status.generation.as_ref().map_or(0, |generation| generation.number);
         let client =
             Client::new(self.nodes.iter().map(|node| node.peer.clone()).collect(), ASK_MAX);
-        // Somebody may play with the cluster as well, and have begun a pack.
+        // A user may be playing with the cluster as well, and may have started a pack.
         if let Err(refusal) = client.change(Verb::Pack(Pack { verb: PackVerb::Start.into() })) {
             return Ok(format!("pack, which has not begun: {refusal}"));
         }

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
-/// A temporary one is removed when this is dropped.
+/// The working directory. A temporary directory is removed when this is dropped.
 pub enum Home {
     Kept { path: PathBuf, _lock: DirLock },
     Temporary(tempfile::TempDir),
 }
 
 impl Home {
-    /// `data`, or else a temporary directory with the name of the `command`.
+    /// Uses `data`, or else creates a temporary directory that is named after `command`.
     pub fn of(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
         let Some(path) = data else {
             let made = tempfile::Builder::new()
@@ -31,7 +31,7 @@ impl Home {
         Ok(Home::Kept { path, _lock: lock })
     }
 
-    /// The same for commands that overwrite data.
+    /// Like `of`, but `data` must be empty. For commands that overwrite data.
     pub fn empty(command: &str, data: Option<&Path>) -> anyhow::Result<Home> {
         if let Some(path) = data {
             let is_of_volume = |name: &str| name == "lost+found" || name.starts_with('.');

@@ -21,7 +21,7 @@ use super::relay;
 
 pub const CLUSTER: &str = "playground";
 const HOST: &str = "127.0.0.1";
-/// Whom the history names.
+/// The name in the administrator's certificate, which the history shows.
 const ADMINISTRATOR: &str = "playground";
 const CERTIFIED: Duration = DAY.saturating_mul(365);
 /// How much of a log is shown: at most this many lines and bytes.
@@ -33,7 +33,7 @@ const LAST_WORDS_BYTES: u64 = 8192;
 pub struct Plan {
     pub nodes: Vec<NodePlan>,
     import: Option<PathBuf>,
-    /// The directory of the authority; None: without TLS.
+    /// The directory of the CA. `None` means that TLS is off.
     authority: Option<PathBuf>,
     /// The nodes reach each other through relays.
     pub is_relayed: bool,
@@ -49,9 +49,9 @@ pub struct NodePlan {
     pub data: PathBuf,
     pub config: PathBuf,
     pub log: PathBuf,
-    /// None: this program.
+    /// The binary to run. `None` means this program.
     pub program: Option<PathBuf>,
-    /// The playground starts it again when it ends, and the status says so.
+    /// The playground restarts the node when it exits, and the status says so.
     pub is_restarted: bool,
 }
 
@@ -69,7 +69,7 @@ impl Plan {
         let nodes: Vec<NodePlan> =
             (0..count).map(|index| NodePlan::new(index, port_base, home)).collect();
         let had = (1..=NODES_MAX).rfind(|node| home.join(format!("n{node}")).exists());
-        // More nodes than before ask to join.
+        // More nodes than before are fine: the new ones ask to join.
         if let Some(had) = had.filter(|had| *had > count) {
             bail!(
                 "{} has a cluster of {had} nodes: continue with --nodes {had}, or use another --data directory",
@@ -93,7 +93,7 @@ impl Plan {
         Ok(Plan { nodes, import, authority: None, is_relayed: false })
     }
 
-    /// Makes certificates for all nodes and for an administrator. Returns the directory of the latter.
+    /// Issues certificates for all nodes, a proxy and an administrator. Returns the administrator's directory.
     pub fn certify(&mut self, home: &Path) -> Result<PathBuf, SecurityError> {
         let directory = home.join("certs");
         if !directory.exists() {
@@ -173,7 +173,7 @@ impl NodePlan {
         }
     }
 
-    /// Its entry in a list of members.
+    /// This node's entry in a list of members.
     pub fn member(&self) -> RawMember {
         RawMember {
             id: self.id,
@@ -190,9 +190,9 @@ impl NodePlan {
 pub struct Node {
     pub plan: NodePlan,
     child: Child,
-    /// When the playground noticed that it had died.
+    /// When the playground noticed that the process had died.
     died: Option<Instant>,
-    /// It has ended because it was removed from the cluster.
+    /// The process has exited because the node was removed from the cluster.
     pub removed: bool,
     /// The playground itself has killed the present process.
     pub was_killed: bool,
@@ -215,7 +215,7 @@ impl Node {
         Ok(())
     }
 
-    /// Whether another process holds its directory, such as a node that somebody has started by hand.
+    /// Whether another process holds the lock of the data directory, such as a node that was started by hand.
     pub fn runs_elsewhere(&self) -> bool {
         let lock = File::open(self.plan.data.join("lock"));
         lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
@@ -233,16 +233,17 @@ impl Node {
         let status =
             self.child.try_wait().with_context(|| format!("waiting for {}", self.plan.name))?;
         self.died = status.map(|_| Instant::now());
-        self.removed = status.is_some_and(|it| it.success()) && self.last_words().contains(REMOVED);
+        self.removed =
+            status.is_some_and(|status| status.success()) && self.last_words().contains(REMOVED);
         Ok(status.map(how))
     }
 
-    /// `None` while it runs.
+    /// How long the process has been dead. `None` while it runs.
     pub fn dead_for(&self) -> Option<Duration> {
         self.died.map(|died| died.elapsed())
     }
 
-    /// The end of its log.
+    /// The last lines of the node's log.
     pub fn last_words(&self) -> String {
         tail(&self.plan.log).unwrap_or_else(|error| format!("(cannot read its log: {error})"))
     }
@@ -307,7 +308,7 @@ fn tail(path: &Path) -> std::io::Result<String> {
 pub fn stop_all(nodes: &mut [Node], within: Duration, hurry: impl Fn() -> bool) {
     for node in nodes.iter_mut().filter(|node| node.died.is_none()) {
         node.signal(Signal::TERM);
-        // A suspended process reacts only to this.
+        // A suspended process handles SIGTERM only after SIGCONT.
         node.signal(Signal::CONT);
     }
     let deadline = Instant::now() + within;

@@ -1,8 +1,8 @@
-//! Lines between the nodes that can be cut without root.
+//! Network links between the nodes that can be cut without root privileges.
 //!
 //! Each node's configuration names relays in place of the other nodes' peer ports: n1 reaches 127.0.0.1:3973 at
-//! 127.0.72.1:3973. So the relays need no further ports, and `ctl` and proxies reach every node directly. A cut line is silent,
-//! like a pulled cable: nothing arrives, not even the end of a connection, until it is mended.
+//! 127.0.72.1:3973. So the relays need no further ports, and `ctl` and proxies reach every node directly. A cut link is
+//! silent, like a pulled cable: nothing arrives, not even the end of a connection, until it is reconnected.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Relays {
         Ok(Relays { cuts, _runtime: runtime })
     }
 
-    /// Cuts exactly these lines, and mends all others.
+    /// Cuts exactly these links, and reconnects all others.
     pub fn cut(&self, cuts: Cuts) {
         self.cuts.send_replace(cuts);
     }
@@ -73,7 +73,7 @@ impl Link {
     }
 }
 
-/// Nodes replace a master at once if its port refuses. So the relay's port refuses while that of its `target` does.
+/// Relays connections, and refuses them while `target` does, since nodes replace a master at once if its port refuses.
 async fn relay(mut listener: TcpListener, address: String, target: String, line: Link) {
     let mut connections = JoinSet::new();
     loop {

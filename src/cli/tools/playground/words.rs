@@ -33,7 +33,7 @@ pub fn welcome(nodes: &[Node], status: &Status, kept: bool, tls: bool) -> String
     text
 }
 
-/// With `--chaos`, process ids and the master change too soon for advice.
+/// The welcome text for `--chaos`. It gives little advice, since process ids and the master change too soon.
 pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
     let told: Vec<(&NodePlan, u32)> = nodes.iter().map(|node| (&node.plan, node.pid())).collect();
     let node = node_option(&told);
@@ -82,7 +82,7 @@ Try next:
     out
 }
 
-/// What `ctl` needs to find these nodes.
+/// The `--node` option that `ctl` needs to find these nodes, if any.
 fn node_option(nodes: &[(&NodePlan, u32)]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|(plan, _)| plan.peer.as_str()).collect();
     // ctl tries the first three default ports by itself.

@@ -33,7 +33,7 @@ struct Shared {
 }
 
 struct Acknowledgements {
-    /// For each writer.
+    /// The acknowledged numbers of each writer.
     numbers: Vec<Vec<u64>>,
     last: Instant,
     longest_pause: Duration,
@@ -48,7 +48,7 @@ pub struct Tally {
 }
 
 impl Writers {
-    /// The database must be empty.
+    /// Starts one writer for each address. The database must be empty.
     pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
         let heads = create_lists(&mut Client::connect(&addresses[0])?, addresses.len())?;
         let numbers = vec![Vec::new(); heads.len()];
@@ -66,7 +66,7 @@ impl Writers {
         Ok(writers)
     }
 
-    /// Looks at this node for all commits that have been acknowledged so far.
+    /// Checks which of the commits acknowledged so far the node at `address` has.
     pub fn count_at(&self, address: &str) -> io::Result<Tally> {
         let acknowledged = lock(&self.0.told).numbers.clone();
         let mut client = Client::connect(address)?;
@@ -76,7 +76,8 @@ impl Writers {
             let mut next = Some(*head);
             while let Some(oid) = next {
                 let Page { numbers, older } = load(&mut client, oid)?;
-                tally.stored_twice += numbers.iter().filter(|it| !stored.insert(**it)).count();
+                tally.stored_twice +=
+                    numbers.iter().filter(|number| !stored.insert(**number)).count();
                 next = older;
             }
             tally.acknowledged += acknowledged.len();
@@ -157,7 +158,7 @@ fn append(client: &mut Client, head: u64, number: u64) -> io::Result<Committed> 
     client.commit_unless_changed(&records, &[head])
 }
 
-/// A page that is gone, or is no page any more, has no numbers.
+/// Loads a page. An object that is missing, or is no longer a page, counts as an empty page.
 fn load(client: &mut Client, oid: u64) -> io::Result<Page> {
     loop {
         let mut page = None;
@@ -210,7 +211,8 @@ impl Page {
         let (data, references) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
         let (len, rest) = data.strip_prefix(PAGE_BEFORE)?.split_first_chunk()?;
         let text = str::from_utf8(rest.get(..u32::from_le_bytes(*len) as usize)?).ok()?;
-        let numbers = text.split_whitespace().map(|it| it.parse().ok()).collect::<Option<_>>()?;
+        let numbers =
+            text.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
         Some(Page { numbers, older: references.try_into().ok().map(u64::from_be_bytes) })
     }
 }

@@ -17,17 +17,17 @@ use super::waiting::{ArchiveQueue, Call, NextUpload};
 use crate::tools::archive::{self, CurrentState, Keys, Update, WriteError, WriteOutcome, Writer};
 use crate::tools::command_with;
 
-/// While nobody commits, the archive is told this often that it is still current.
+/// While nobody commits, the archive records at this interval that it is still current.
 const IDLE_EVERY: Duration = Duration::from_secs(60);
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 /// A failed update is repeated after this time at most.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
-/// Within this time, a follower has asked its source again.
+/// Delay before an undecided update is repeated. Within this time, a follower has asked its source again.
 const DECIDE_AFTER: Duration = Duration::from_millis(1500);
 
-/// The writer's side.
+/// Writes a replica's files to the archive. `Handover` is the replica's side.
 pub struct Archiver {
-    /// As the user has named it.
+    /// The archive's directory or URL, as the user has given it.
     place: String,
     writer: Writer,
     /// The user has asked for a rollback. That counts once for each copy of the replica, or two writers would take the
@@ -36,23 +36,23 @@ pub struct Archiver {
     /// The copy that the archive has accepted last.
     accepted: Option<u64>,
     handover: Handover,
-    /// Bytes added since `take_added`.
+    /// Bytes added to the archive since the last report.
     added: u64,
     /// How far back restores must reach; None: nothing is removed.
     pub keep: Option<Duration>,
     pruned: Option<Instant>,
 }
 
-/// The replica's side.
+/// The replica's handle for passing files to the `Archiver`.
 #[derive(Clone)]
 pub struct Handover {
     pub waiting: ArchiveQueue,
-    /// The writer's last `Writer::archived`.
+    /// The latest result of `Writer::archived`.
     archived: Arc<Mutex<Option<(u64, String)>>>,
 }
 
 impl Handover {
-    /// Offers the replica's file to the writer. `said` and `current` are of the last round that has succeeded.
+    /// Offers the replica's file to the writer. `said` and `current` come from the last successful round.
     pub fn offer(
         &self,
         replica: &Replica,
@@ -72,7 +72,7 @@ impl Handover {
         });
     }
 
-    /// Tells the replica how far it is archived, for its note.
+    /// Records in the replica's metadata how far the replica is archived.
     pub fn inform(&self, replica: &mut Replica) {
         if let Some((copy, object)) = lock(&self.archived).take() {
             replica.note_archived(copy, object);
@@ -110,7 +110,7 @@ impl Archiver {
         self.handover.clone()
     }
 
-    /// Gives the archive all files that wait. Returns whether it has the present one; None if none was offered.
+    /// Uploads all waiting files. Returns whether the archive has the current file, or `None` if none was offered.
     pub fn update(&mut self, idle: Duration) -> Result<Option<bool>, WriteError> {
         loop {
             match self.handover.waiting.next() {
@@ -153,7 +153,7 @@ impl Archiver {
         Ok(true)
     }
 
-    /// A failure costs only space, and is reported.
+    /// Removes old folders from the archive when that is due. A failure costs only space, so it is only reported.
     fn prune_if_due(&mut self, held: &ReplicaFile) {
         let is_due =
             |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
@@ -237,7 +237,7 @@ impl Archiver {
     /// Reports an error unless it is of the same kind as the last one.
     fn tell_once(&self, error: &WriteError, last: &mut Option<String>) {
         let text = error.to_string();
-        // What follows differs from one request to the next.
+        // The rest of the text differs from one request to the next.
         let kind = text.split(['(', ',', '/']).next().unwrap_or_default().to_owned();
         if last.replace(kind.clone()) != Some(kind)
             && let Failure::Advised { advice, .. } = self.failure(error)

@@ -1,4 +1,4 @@
-//! `replicate --follow`: rounds until a signal arrives.
+//! `replicate --follow`: updates the replica in rounds until a signal arrives.
 //!
 //! The rounds and the archive's writer each have a thread. The main thread only waits for a signal, so that the archive
 //! gets its last update even while a round hangs on a dead source.
@@ -32,9 +32,9 @@ const POLL_AT_LEAST: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::from_millis(200, 3000);
 /// How often the durable position of the replica is recorded.
 const NOTE_EVERY: Duration = Duration::from_secs(5);
-/// Bytes per second at which the replica is read again.
+/// Bytes per second at which the scrub rereads the replica.
 const REREAD_RATE: f64 = (8 << 20) as f64;
-/// After a pass over the replica, the next one waits this many times as long as it took, and at least this long.
+/// The pause after a scrub pass: a multiple of the duration of the pass, and a minimum.
 const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
 /// How long the round under way may take after a signal.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
@@ -46,12 +46,12 @@ struct Follower {
     lag: Lag,
     stops: Arc<AtomicBool>,
     source: Option<SharedSource>,
-    /// Of the last round that has succeeded.
+    /// The provenance that the source reported in the last successful round.
     said: Option<Provenance>,
     current: Option<CurrentState>,
-    /// Some while the source is lost: the next pause.
+    /// The next pause between attempts. It is set only while the source is lost.
     pause: Option<Backoff>,
-    /// The source has had less than the replica in the last round.
+    /// In the last round, the replica was ahead of the source.
     is_ahead: bool,
     noted: Instant,
     rereading: ScrubState,
@@ -114,7 +114,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     Ok(low_level::emulate_default_handler(signal).map_err(|why| refused(&why))?)
 }
 
-/// Whether a signal has arrived, and which. A second one ends the process at once.
+/// Catches SIGINT and SIGTERM. Returns cells for whether one has arrived, and which. A second signal kills the process.
 fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
     let (stops, which) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
     for signal in [SIGINT, SIGTERM] {
@@ -177,7 +177,7 @@ impl Follower {
     }
 
     fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: CurrentState) {
-        // A source that was put back has not what the replica has, so the replica is not known to be current.
+        // A source that was rolled back is behind the replica, so the replica is not known to be current.
         let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
         if self.is_ahead {
             self.lag.lost();
@@ -217,7 +217,7 @@ impl Follower {
         if self.pause.is_none() {
             errln!("packmaster replicate: {why}; retrying until the source answers");
         }
-        // The round may have come some way. The next one reports an error.
+        // The round may have made some progress. If loading fails, the next round reports the error.
         if self.archive.is_some() && self.replica.load().is_ok() {
             self.offer();
         }
@@ -234,12 +234,12 @@ impl Follower {
         }
     }
 
-    /// A cluster connects again by itself, and remembers its members.
+    /// Drops the source, unless it is a cluster: that source reconnects by itself, and remembers the members.
     fn drop_source(&mut self) {
         self.source = self.source.take().filter(|_| node(&self.args).is_some());
     }
 
-    /// Reads as much of the replica as is due.
+    /// Continues the scrub: rereads as much of the replica as is due.
     fn reread(&mut self, source: &SharedSource) -> Result<(), ReplicaError> {
         let now = Instant::now();
         self.rereading = match self.rereading {

@@ -14,13 +14,13 @@ use packmaster_server::telemetry::metrics::Exposition;
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Shared by the replica and the HTTP server.
+/// The metrics, shared by the replica and the HTTP server.
 #[derive(Clone, Default)]
 pub struct Lag(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// When the replica last had everything.
+    /// When the replica was last in sync with its source.
     in_step: Option<Instant>,
     is_reached: bool,
     bytes: u64,
@@ -32,7 +32,7 @@ struct State {
 
 struct Archive {
     every: Duration,
-    /// When it last had everything that the replica had, or when this process began.
+    /// When the archive last had everything that the replica had, or else when this process started.
     in_step: Instant,
     is_up: bool,
     failures: u64,
@@ -40,7 +40,7 @@ struct Archive {
 }
 
 impl Lag {
-    /// `asked` is when the round has asked the source what it has.
+    /// Records a round that left the replica in sync. `asked` is when the round asked the source for its files.
     pub fn in_step(&self, report: &Report, asked: Instant) {
         let mut state = lock(&self.0);
         state.in_step = Some(asked);
@@ -62,7 +62,7 @@ impl Lag {
             Some(Archive { every, in_step, is_up: false, failures: 0, bytes: 0 });
     }
 
-    /// The archive has what the replica had at `at`.
+    /// Records that the archive has everything that the replica had at `at`.
     pub fn archived(&self, at: Instant, bytes: u64) {
         if let Some(archive) = &mut lock(&self.0).archive {
             (archive.in_step, archive.is_up) = (at, true);

@@ -18,12 +18,12 @@ use super::changes::Changes;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
-/// At the end of a pack, stock Durus first removes the file's name and then gives it to the new file.
+/// How long the path may be missing: a pack of stock Durus removes the name before it gives it to the new file.
 const NAMELESS_MAX: Duration = Duration::from_secs(1);
 /// Bytes hashed at a time.
 const READ_BYTES: u64 = 1 << 20;
 
-/// See the module. Files are only read and not locked, since a server may use them.
+/// A local Durus file as a source. Files are only read and not locked, since a server may use them.
 pub struct LocalFiles {
     path: PathBuf,
     open: Vec<(PathBuf, File)>,

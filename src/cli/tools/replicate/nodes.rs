@@ -26,7 +26,7 @@ mod old_version;
 #[cfg(test)]
 mod tests;
 
-/// See the module. Each list of files may come from another node; reads go to the node of the last list.
+/// A cluster as a source. Each list of files may come from another node; reads go to the node of the last list.
 #[derive(Default)]
 pub struct Nodes {
     /// Peer addresses that the user has named.
@@ -40,7 +40,7 @@ pub struct Nodes {
     allow_stale: bool,
     /// See `waiting_for_given`.
     patience: Duration,
-    /// When a node that the user has named has last listed its files.
+    /// When one of the `given` nodes last listed its files.
     given_listed: Option<Instant>,
     current: Option<Node>,
     provenance: Option<Provenance>,
@@ -77,8 +77,8 @@ impl Nodes {
         Nodes { given: addresses, credentials, allow_stale, ..Nodes::default() }
     }
 
-    /// Tries learned addresses only when the given nodes have offered nothing for this long. A follower is pointed at a
-    /// node for a reason, such as a near one, and stays with the next for good: a mere restart should not move it.
+    /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
+    /// reason, such as proximity, and a follower never switches back, so a mere restart should not make it switch.
     pub fn waiting_for_given(self, patience: Duration) -> Nodes {
         Nodes { patience, ..self }
     }
@@ -88,7 +88,7 @@ impl Nodes {
         if let Some(node) = &mut self.current {
             match node.list(&self.credentials, false) {
                 Ok(listing) => return Ok(self.accept(listing)),
-                // It may still be the one that holds most.
+                // This node may still be the one with the most data.
                 Err(_) if self.allow_stale => self.current = None,
                 Err(_) => self.pass_over(),
             }
@@ -99,7 +99,7 @@ impl Nodes {
         Ok(self.accept(listing))
     }
 
-    /// Leaves the node of the last list. The next list comes from it only if no other node has one.
+    /// Disconnects from the node of the last list. It is used again only if no other node can list its files.
     pub fn pass_over(&mut self) {
         if let Some(node) = self.current.take() {
             self.failed.push(node.address);
@@ -127,7 +127,7 @@ impl Nodes {
         files
     }
 
-    /// Asks one node after the other.
+    /// Asks one node after the other, until one lists usable files.
     fn search(&mut self) -> Result<(Node, FileList), NoNode> {
         let (mut no_node, mut tried, mut met) = (NoNode::default(), Vec::new(), BTreeSet::new());
         let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
@@ -179,7 +179,7 @@ impl Nodes {
         untried.min_by_key(|at| self.failed.iter().position(|failed| failed == *at)).cloned()
     }
 
-    /// Takes the members from the first hello that has some: a node that cannot list its files still knows who can.
+    /// Learns the members from the first hello that has some. A node that cannot list its files still knows its peers.
     fn learn(&mut self, address: &str, hello: &Hello) {
         let origin = origin_of(hello);
         if self.origin.is_none() && origin.is_some() {
@@ -194,7 +194,7 @@ impl Nodes {
         self.origin.is_none() || listing.provenance.origin == self.origin
     }
 
-    /// The node that holds most, with all its files. One whose file could not be read comes last.
+    /// The node with the most data, and all its files. A node whose file could not be read ranks last.
     fn fullest(&self, addresses: &[String]) -> Result<(Node, FileList), NoNode> {
         let mut no_node = NoNode { was_reached: true, ..NoNode::default() };
         let mut found = Vec::new();
@@ -219,7 +219,7 @@ impl Nodes {
                 Err(error) => no_node.causes.push(error.to_string()),
             }
         }
-        // Of equal ones the first, which `max_by_key` takes if it comes last.
+        // On a tie the first node should win. `max_by_key` takes the last one, so the order is reversed.
         let fullest = found.into_iter().rev().max_by_key(|(holds, ..)| *holds);
         fullest.map(|(_, node, listing)| (node, listing)).ok_or(no_node)
     }
@@ -238,7 +238,7 @@ impl Node {
         Ok(Node { address: address.to_owned(), remote, others: Default::default() })
     }
 
-    /// The list has at least one file. It is confirmed, unless `allow_stale` is given.
+    /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
     fn list(&mut self, credentials: &Credentials, allow_stale: bool) -> Result<FileList> {
         self.remote.allow_stale(allow_stale);
         let files = self.remote.files()?;
@@ -261,7 +261,7 @@ fn origin_of(hello: &Hello) -> Option<Origin> {
     hello.origin[..].try_into().ok().map(Origin)
 }
 
-/// Those `peers` that the node at `teacher` has named and that mean the same from here.
+/// Those `peers`, as named by the node at `teacher`, whose addresses mean the same host when used from this machine.
 fn usable<'a>(teacher: &str, peers: impl Iterator<Item = &'a String>) -> Vec<String> {
     let is_teacher_here = teacher.starts_with('/') || is_loopback(teacher);
     let peers = peers.filter(|peer| host_and_port(peer).is_some());

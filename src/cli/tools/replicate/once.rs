@@ -44,7 +44,8 @@ pub(super) fn run(
     };
     replica.keep_note().map_err(ReplicaError::from)?;
     let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
-    // A file may merely lag behind another source of the replica. A majority cannot, and no archive must go on from it.
+    // A file may merely lag behind another source of the replica. A majority cannot lag, and no archive may continue
+    // from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
         let why =
             format!("{} is older than the replica: it lacks its last transactions", args.source);
@@ -116,7 +117,7 @@ fn restore(
     }
 }
 
-/// The way on from a restore that was refused.
+/// Advice on how to proceed after a restore was refused.
 fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     let Some(whole) = whole else {
         let place = quoted(place);
@@ -167,7 +168,7 @@ fn update_archive(
     Ok(())
 }
 
-/// The source is lost, so the replica may have the only copy of its last commits.
+/// Archives what the replica has. The source is lost, so the replica may have the only copy of its last commits.
 fn save_the_rest(replica: &mut Replica, mut archiver: Archiver) {
     if replica.load().is_err() {
         return;

@@ -37,9 +37,9 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const GREETING_MAX: Duration = Duration::from_secs(10);
 /// A node that sends nothing for this long after a read counts as lost. Its disk may be busy.
 const READ_SILENCE_MAX: Duration = Duration::from_secs(15);
-/// The same for other requests. A node that cannot reach a majority says so within about 2 s.
+/// The silence limit for requests other than reads. A node that cannot reach a majority says so within about 2 s.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long a process may take to end after its input was closed.
+/// How long a process may take to exit after its input was closed.
 const GOING_MAX: Duration = Duration::from_secs(2);
 
 /// The connection that carries the messages.
@@ -89,7 +89,7 @@ impl Drop for Transport {
     }
 }
 
-/// The exit status, if the process ends within that time.
+/// The exit status, if the process exits within that time.
 fn ended(child: &mut Child, within: Duration) -> Option<i32> {
     let until = Instant::now() + within;
     loop {
@@ -101,12 +101,12 @@ fn ended(child: &mut Child, within: Duration) -> Option<i32> {
     }
 }
 
-/// See the module.
+/// A connection to a remote source: a node, or `packmaster source` over ssh.
 pub struct Remote {
     line: Transport,
     /// Name of the source in messages.
     name: String,
-    /// How a node has introduced itself.
+    /// The hello that a node has sent.
     hello: Hello,
     count: u64,
     /// Open reads: number of the request, offset and length.
@@ -167,12 +167,12 @@ impl Remote {
         }
     }
 
-    /// Whether a node offers all that it holds from now on, without asking a majority.
+    /// Sets whether the node should offer all the data that it has, without asking a majority.
     pub fn allow_stale(&mut self, allow: bool) {
         self.allow_stale = allow;
     }
 
-    /// How the node has introduced itself.
+    /// The hello that the node has sent.
     pub(super) fn hello(&self) -> &Hello {
         &self.hello
     }

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{Args, Output};
 use crate::tools::{command_with, print};
 
-/// `said` is what a node has said with its files.
+/// Prints the result of a round. `said` is the provenance that a node has sent with its files.
 pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took: Duration) {
     let stale = said.filter(|said| args.allow_stale && !said.confirmed);
     let newest = report.newest;
@@ -83,7 +83,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     }
 }
 
-/// How old a copy may be whose last transaction has this time.
+/// The warning about a stale copy whose last transaction has this time.
 fn warning(said: &Provenance, time_us: u64) -> String {
     let age = HumanDuration(Duration::from_micros(wall_us().saturating_sub(time_us)));
     let lacks = match rfc3339(time_us) {

@@ -1,7 +1,7 @@
 //! The files that wait for the archive's writer. The replica adds them, and never waits for that writer.
 //!
-//! A pack gives the replica a new file, and the old one has transactions that the new one lacks. So the old one keeps a
-//! name, REPLICA.unarchived-N, until the archive has it. Where links are impossible, it only stays open.
+//! A pack gives the replica a new file, and the old one has transactions that are not in the new one. So the old one
+//! keeps a hard link, REPLICA.unarchived-N, until the archive has it. Where links are impossible, it only stays open.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -18,10 +18,10 @@ use packmaster_server::system::{lock, with_suffix};
 use crate::tools::archive::Update;
 use crate::tools::place;
 
-/// Number of old files that wait. They also yield if the disk has no room for two more files of the replica.
+/// Limit of waiting old files. The oldest is also dropped if the disk has no room for two more files of the replica.
 const RETIRED_MAX: usize = 16;
 
-/// See the module.
+/// The queue of files between the replica and the archive's writer.
 #[derive(Clone)]
 pub struct ArchiveQueue(Arc<Shared>);
 
@@ -33,19 +33,19 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Oldest first.
+    /// The old files that wait, oldest first.
     retired: VecDeque<RetiredFile>,
-    /// The number of the last of them.
+    /// The number of the most recently retired file.
     count: u64,
     present: Option<Update>,
     call: Option<Call>,
 }
 
-/// Why the writer is not to wait for its interval. A later variant includes the earlier ones.
+/// A reason to wake the writer before its interval is over. A later variant includes the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
     Soon,
-    /// The archive must also learn until when it was current, since no later time may follow.
+    /// The source is lost. The archive must also record until when it was current, since no later time may follow.
     SourceLost,
     /// After this update, the writer ends.
     Last,
@@ -59,7 +59,7 @@ struct RetiredFile {
 
 /// What the writer takes next.
 pub enum NextUpload {
-    /// With its number, for `done`.
+    /// An old file from before a pack, with the number to pass to `done`.
     Retired(u64, Update),
     Present(Update),
 }
@@ -67,7 +67,7 @@ pub enum NextUpload {
 impl RetiredFile {
     fn unlink(&mut self) {
         if let Some(link) = self.link.take() {
-            // If it stays, the next run finds that the archive does not need it.
+            // If the link stays, the next run finds that the archive does not need the file.
             let _ = fs::remove_file(link);
         }
     }
@@ -99,7 +99,7 @@ impl ArchiveQueue {
         })))
     }
 
-    /// Takes the replica's file just before it loses its name.
+    /// Queues the replica's file just before it loses its name.
     pub fn retire(&self, held: ReplicaFile) {
         let mut state = lock(&self.0.state);
         let free = place(&self.0.replica)
@@ -124,10 +124,10 @@ impl ArchiveQueue {
         state.present = None;
     }
 
-    /// Takes the replica's present file.
+    /// Offers the replica's current file to the writer.
     pub fn offer(&self, update: Update) {
         let mut state = lock(&self.0.state);
-        // A later run could not tell that these are of another history than the replica.
+        // Unlink the files of another copy: a later run could not tell that their history is not the replica's.
         let replaced =
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
         replaced.for_each(RetiredFile::unlink);
@@ -143,7 +143,7 @@ impl ArchiveQueue {
         self.0.changed.notify_all();
     }
 
-    /// Returns at `until`, or earlier with a call.
+    /// Waits until `until` or until a `Call` arrives, and returns that call.
     pub fn wait(&self, until: Instant) -> Option<Call> {
         let left = until.saturating_duration_since(Instant::now());
         let waited = self
@@ -153,7 +153,7 @@ impl ArchiveQueue {
         waited.unwrap_or_else(PoisonError::into_inner).0.call.take()
     }
 
-    /// None if there is no replica yet.
+    /// The next file to upload, old files first. `None` if there is no replica yet.
     pub fn next(&self) -> Option<NextUpload> {
         let state = lock(&self.0.state);
         let present = state.present.clone();
@@ -168,7 +168,7 @@ impl ArchiveQueue {
         Some(NextUpload::Retired(*number, update))
     }
 
-    /// The archive has this old file, or cannot use it.
+    /// Drops the old file with this number, because the archive has it or cannot use it.
     pub fn done(&self, number: u64) {
         let done = lock(&self.0.state).retired.pop_front_if(|oldest| oldest.number == number);
         // Freeing a large file takes a while, so this is outside of the lock.

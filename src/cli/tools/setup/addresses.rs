@@ -23,7 +23,7 @@ fn is_ip(host: &str, test: fn(&IpAddr) -> bool) -> bool {
 }
 
 impl Addresses<'_> {
-    /// For the time before anything is created.
+    /// Validates the options. Call this before anything is created.
     pub fn check(&self) -> Result<()> {
         self.http.map(|http| split("--http", http)).transpose()?;
         if let Some(((host, port), advertise)) =
@@ -39,7 +39,7 @@ impl Addresses<'_> {
         Ok(())
     }
 
-    /// `raw` has a peer address already. It lists this node as its only member, or has `join`.
+    /// Applies the options to `raw`, which has a peer address already, and lists only this node or has `join`.
     pub fn apply(&self, raw: &mut RawConfig) -> Result<()> {
         if let Some(http) = self.http {
             raw.listen.http = Some(http.to_owned());

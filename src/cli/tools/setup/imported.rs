@@ -18,15 +18,15 @@ use packmaster_server::system::with_suffix;
 use super::word;
 use crate::tools::{command_replacing, open_read_only};
 
-/// The command that frees the name of a directory, and keeps its files.
+/// The `mv` command that renames the directory out of the way, and keeps its files.
 pub(super) fn move_away(home: &Home) -> String {
     let mut names = (1..).map(|nth| with_suffix(home.path(), &format!(".old{nth}")));
     let free = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
     format!("mv {} {}", word(home.path()), word(&free))
 }
 
-/// To be called before `file` is imported into `home`, or served as it is without one. With `is_deliberate`, a file that another
-/// directory has imported only causes a warning.
+/// Checks for earlier imports of `file`, before it is imported into `home` or, without `home`, served as it is. With
+/// `is_deliberate`, an import into another directory only causes a warning.
 pub(super) fn check_earlier(file: &Path, home: Option<&Home>, is_deliberate: bool) -> Result<()> {
     for earlier in earlier_imports(file) {
         let other = Home::new(&earlier.data)?;
@@ -60,8 +60,8 @@ fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
     format!("To serve the present data: {}", command_replacing(&["--file", "--data"], &options))
 }
 
-/// Importing a node's own data file would fork its database. With another `--data`, that begins a new cluster on
-/// purpose.
+/// Refuses to import a node's own data file, which would fork its database. With another `--data` it is allowed, and
+/// creates a new cluster on purpose.
 pub(super) fn check_not_a_node(file: &Path, home: &Home, names_directory: bool) -> Result<()> {
     let real = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let directory = if real.is_dir() { &real } else { real.parent().unwrap_or(&real) };
@@ -90,7 +90,7 @@ pub(super) fn is_original(original: &Original, file: &Path, home: &Home) -> bool
         && (!is_other_file || file.with_extension("packmaster") == home.path())
 }
 
-/// A first start may have failed after its import. If stock Durus has gone on since, the copy is the stale one.
+/// Refuses a stale copy: a first start failed after its import, and stock Durus has changed the file since.
 pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     let note = home.note()?;
     let now = Original::of(file);

@@ -1,4 +1,4 @@
-//! `packmaster join`: makes this host what a token invites it to be.
+//! `packmaster join`: sets this host up as a node, a proxy or an administrator's host, according to a token.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -127,7 +127,7 @@ fn join(args: &Args) -> Result<()> {
     started
 }
 
-/// The directory that is given; or one that this member or proxy has on this host already; or a new one.
+/// Chooses the directory: the given one, or one that this member or proxy already has on this host, or a new one.
 fn home_for(token: &Token, args: &Args) -> Result<Home> {
     let role = certified_role(token.role());
     let suffix = match role {
@@ -141,7 +141,7 @@ fn home_for(token: &Token, args: &Args) -> Result<Home> {
     }
     let is_its = |home: &Home| belongs_to(home, token);
     let earlier = here::homes(|home| is_its(home) && home.removal_notice().is_none()).pop();
-    // Its disk may not be mounted.
+    // The disk of an installed service may not be mounted.
     let name = format!("packmaster-{}-{}.service", token.cluster, token.name);
     let unmounted = units::installed()
         .into_iter()
@@ -238,7 +238,7 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
     Err(home.exec("node", &[]).into())
 }
 
-/// Several nodes on loopback are a trial, and need no warning.
+/// Warns if this host has a member already. Several nodes on loopback are a trial, and need no warning.
 fn warn_of_shared_host(home: &Home) -> Result<()> {
     let (own, members) = (home.read_node()?.advertise.unwrap_or_default(), home.note()?.nodes);
     if own != LOOPBACK

@@ -1,7 +1,7 @@
 //! `packmaster leave`: ends the cluster, and writes its data into a file for stock Durus.
 //!
-//! The other members are removed first. Then this node is the only voter, so it has every acknowledged commit, and no other
-//! can go on without it.
+//! The other members are removed first. Then this node is the only voter, so it has every acknowledged commit, and no
+//! other node can continue without it.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ use crate::tools::shelf::{export, verify};
 use crate::tools::{command_with, open_read_only, place};
 
 const POLL: Duration = Duration::from_millis(100);
-/// For the removal of one member.
+/// Time limit for the removal of one member.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
@@ -226,7 +226,7 @@ fn remove_others(node: &RunningNode) -> Result<()> {
     Ok(())
 }
 
-/// Reading the source verifies its chain. Returns what the new file has, for people.
+/// Exports `source` to `file`, verifying the chain of the source. Returns a description of the new file, for people.
 fn write(source: &Path, file: &Path) -> Result<String> {
     let (objects, (directory, name)) = (past::open(source, &PointInTime::default())?, place(file)?);
     let disk = PosixDisk::new(directory).for_copies().writing_behind();

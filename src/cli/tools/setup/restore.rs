@@ -39,7 +39,7 @@ impl Restore {
         self.restore.as_deref().map(|place| place.strip_prefix("archive:").unwrap_or(place))
     }
 
-    /// None without `--restore`.
+    /// The default for `--file`, named after the archive. `None` without `--restore`.
     pub fn default_file(&self) -> Option<PathBuf> {
         let name = self
             .place()?
@@ -50,7 +50,7 @@ impl Restore {
         Some(format!("{}.durus", name.unwrap_or("restored")).into())
     }
 
-    /// A node that has begun may have newer commits, and may have begun with another moment.
+    /// Refuses `--restore` for an existing node, which may have newer commits, or come from another point in time.
     pub fn refuse_again(&self, data: &Path, file: &Path) -> Result<()> {
         let again = command_replacing(
             &["--restore", "--at-seq", "--at-time", "--up-to", "--identity", "--file"],
@@ -65,7 +65,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Returns the settings of the new cluster. Does nothing without `--restore`.
+    /// Restores into `file`, and returns the settings of the new cluster. Does nothing without `--restore`.
     pub fn write(&self, file: &Path) -> Result<Vec<(String, String)>> {
         let Some(archive) = self.place() else { return Ok(Vec::new()) };
         check_file(file)?;
@@ -81,7 +81,7 @@ impl Restore {
             take_state("serve", archive, restore_point, &self.identity, file)?.settings;
         settings.retain(|name, _| !name.starts_with(ARCHIVE));
         if self.take_over_archive {
-            // Those of an earlier state could remove what is kept now, or encrypt to a key that was replaced.
+            // The archive settings of an earlier state could remove what is kept now, or encrypt to a replaced key.
             let newest =
                 archive::newest_settings(&archive::open(archive, false, self.identity.keys()?)?)?;
             settings.extend(newest.into_iter().filter(|(name, _)| name.starts_with(ARCHIVE)));
@@ -90,7 +90,7 @@ impl Restore {
         settings.retain(|name, value| check_setting(name, value).is_ok());
         let in_use = Settings::from_texts(&settings);
         let mut settings = Vec::from_iter(settings);
-        // Last, so that nothing is written before it is known how to encrypt it.
+        // The URL is set last, so that nothing is archived before it is known how to encrypt it.
         settings.extend(url.map(|url| (ARCHIVE_URL.to_owned(), url)));
         let restored = open_read_only(file)?;
         let last = Last::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
@@ -123,7 +123,7 @@ impl Restore {
     }
 }
 
-/// The archive as the value of the setting.
+/// The archive's location as a value of the setting `archive.url`.
 fn own_url(archive: &str) -> Result<String> {
     let absolute =
         if archive.contains("://") { archive.into() } else { std::path::absolute(archive)? };

@@ -91,7 +91,7 @@ pub fn run(mut args: Args) -> ExitCode {
     )
 }
 
-/// The directory of the Debian package, unless this file has one already or another node has that.
+/// The data directory of the Debian package, unless this file has its own directory already or another node uses it.
 fn packaged_directory(file: &Path) -> Option<PathBuf> {
     let is_of_file = |home: &Home| {
         let original = home.note().ok().and_then(|note| note.original);
@@ -141,7 +141,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         file.display()
     );
     refuse_if_removed(&home)?;
-    // An import makes the file, and the first start of the node the link.
+    // An import creates the file `FIRST`, and the first start of the node creates the link `CURRENT`.
     let is_new =
         [CURRENT, FIRST].iter().all(|name| home.path().join(name).symlink_metadata().is_err());
     let is_first = !home.configuration().exists();
@@ -191,8 +191,8 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     service::start(&home)
 }
 
-/// Another server on this host may have the default ports for `ctl` and the pages. A node keeps those that it has chosen
-/// instead, so that a script does not reach the other database after a restart.
+/// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
+/// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
 fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home, is_running: bool) {
     let Some(member) = given.member.first_mut() else { return };
     let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
@@ -215,7 +215,7 @@ fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home, is_running:
     }
 }
 
-/// Refuses a file of another kind by its beginning, so that no directory is left for it.
+/// Refuses a file of another format by its first bytes, before a directory is created for it.
 fn check_kind(file: &Path) -> Result<()> {
     let (directory, name) = place(file)?;
     let mut head = Vec::new();
@@ -240,7 +240,7 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
     Ok(raw)
 }
 
-/// The options replace what they describe. Once others know the peer address, only `Addresses` changes it.
+/// Applies the options to the existing configuration. Once others know the peer address, only `Addresses` changes it.
 fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {

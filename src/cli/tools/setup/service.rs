@@ -25,7 +25,7 @@ use super::{exit, word};
 use crate::client::units::{self, Unit, own_user_units};
 use crate::client::{here, process};
 
-/// In the directory `tls`: the hash of everything with which the service was last started.
+/// The file in the directory `tls` that has the hash of everything with which the service was last started.
 const STARTED_WITH: &str = "service.sha1";
 
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,7 @@ pub fn run(args: &Args) -> ExitCode {
     exit("service", if args.remove { remove(args.data.as_deref()) } else { install(args) })
 }
 
-/// For the time before anything is created.
+/// Checks that this user can install a systemd service. Call this before anything is created.
 pub(super) fn check_systemd() -> Result<()> {
     ensure!(
         Path::new("/run/systemd/system").exists(),
@@ -134,7 +134,7 @@ fn after_failure(unit: &Unit, is_first: bool, error: &anyhow::Error) -> anyhow::
     )
 }
 
-/// For `--service`.
+/// Installs and starts the service for `--service`, and waits until it is ready.
 pub(super) fn start(home: &Home) -> Result<()> {
     let is_first = Unit::of(home).is_none();
     let plan = write(home, is_first)?;
@@ -158,7 +158,7 @@ pub(super) fn start(home: &Home) -> Result<()> {
     Ok(())
 }
 
-/// The whole directory is given to the service's user, so it must not have other files.
+/// Refuses a directory that has other files, since the service's user gets all of it, or that is a copy of a service.
 pub(super) fn check_directory(home: &Home) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
@@ -246,7 +246,7 @@ fn inputs(plan: &Plan) -> Result<String> {
 
 fn start_unit(plan: &Plan) -> Result<()> {
     let unit = &plan.unit;
-    // It fails if systemd has not loaded the unit. This also resets the count of restarts.
+    // This fails if systemd has not loaded the unit. It also resets the count of restarts.
     let _ = unit.systemctl(&["reset-failed", &unit.name]);
     unit.systemctl(&["start", "--no-block", &unit.name])?;
     let file = unit.home.tls().join(STARTED_WITH);
@@ -254,7 +254,7 @@ fn start_unit(plan: &Plan) -> Result<()> {
     Ok(place::hand_over(&file, plan.user)?)
 }
 
-/// Returns whether it has started the unit.
+/// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
 fn restart_if_changed(plan: &Plan) -> Result<bool> {
     let unit = &plan.unit;
     let started_with =

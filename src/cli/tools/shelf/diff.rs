@@ -1,4 +1,4 @@
-//! `packmaster shelf diff`: what has changed between two files, or two moments of one file.
+//! `packmaster shelf diff`: what has changed between two files, or between two points in time of one file.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

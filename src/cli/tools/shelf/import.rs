@@ -1,9 +1,9 @@
 //! `packmaster shelf import`: creates a Durus file of the present format from other storages of a Durus database.
 //!
 //! A running server is asked for its objects through the Durus protocol, so its kind of storage does not matter.
-//! Commits may continue: objects that change are loaded again, until all are from one moment. SQLite storages, and
-//! files of Durus 3.7 and older (DFS20), are read directly. In all cases the objects are written as stock Durus would
-//! pack them, byte for byte.
+//! Commits may continue: objects that change are loaded again, until all are from one point in time. SQLite storages,
+//! and files of Durus 3.7 and older (DFS20), are read directly. In all cases the objects are written as stock Durus
+//! would pack them, byte for byte.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -100,7 +100,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     }
 }
 
-/// Loads every object that the root reaches, all from one moment: that of the last sync after which no load was
+/// Loads every object that the root reaches, all as of one point in time: the last sync after which no load was
 /// refused.
 fn from_server(client: &mut Client, to: &mut ImportFile) -> Result<()> {
     let (mut seen, mut todo) = (RoaringTreemap::new(), BTreeSet::from([Oid::ROOT.0]));

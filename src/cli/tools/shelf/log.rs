@@ -51,7 +51,7 @@ impl Args {
             && self.until.is_none_or(|until| meta.time_us <= until)
     }
 
-    /// `offset` is that of the transaction.
+    /// Whether one of `records` passes the filters for oid and class. `offset` is the offset of their transaction.
     fn wants_one_of(&self, file: &Arc<dyn DiskFile>, offset: u64, records: &[RecordAt]) -> bool {
         let is_of_class = |at: &RecordAt| {
             let Some(wanted) = &self.class else { return true };
@@ -83,7 +83,7 @@ struct Row {
     /// Offset of its first byte, and its whole length.
     offset: u64,
     bytes: u64,
-    /// 40 hex digits.
+    /// The transaction's chain hash, as 40 hex digits.
     #[serde(skip_serializing_if = "Option::is_none")]
     chain: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! A file as it is, or as it was at an earlier moment.
+//! Reads a file as it is now, or as it was at an earlier point in time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl PointInTime {
         )))
     }
 
-    /// Refuses unless a scan of `file` up to this moment has `reached` exactly the state of that moment.
+    /// Fails unless a scan of `file` has `reached` exactly the state of this point in time.
     pub fn check(&self, file: &Path, reached: &ScanState) -> Result<()> {
         let Some(moment) = self.moment() else { return Ok(()) };
         if reached.sealed.is_none() {
@@ -70,7 +70,7 @@ impl PointInTime {
     }
 }
 
-/// Why the state at which a scan up to `moment` has ended is not that of the moment. The text follows a file's name.
+/// Fails unless a scan up to `moment` has reached exactly that state. The error text is meant to follow a file name.
 pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
     let Some((_, tip)) = reached.sealed else { bail!("begins after that moment") };
     let seq = tip.seq;
@@ -92,14 +92,14 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
     }
 }
 
-/// Reads a file with its objects as of that moment.
+/// Reads the objects of a file as of the point in time `at`.
 pub fn open(file: &Path, at: &PointInTime) -> Result<Objects> {
     let objects = objects(open_read_only(file)?, at.moment())?;
     at.check(file, objects.reached())?;
     Ok(objects)
 }
 
-/// Reads the objects of an open file, up to a moment or to its end.
+/// Reads the objects of an open file, up to a point in time or to its end.
 pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<Objects> {
     let bar = progress_bar();
     let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
@@ -111,7 +111,7 @@ pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result
     Ok(objects)
 }
 
-/// Why the file cannot be shown as of the requested moment.
+/// Why the file cannot be shown as of the requested point in time.
 fn no_such_moment(file: &Path) -> Result<String> {
     let now = open(file, &PointInTime::default())?;
     let name = file.display();
@@ -126,7 +126,7 @@ fn no_such_moment(file: &Path) -> Result<String> {
     ))
 }
 
-/// "seq 12 of 2026-12-19T14:00:00Z", or the part of it that is known.
+/// Describes the state that was read: "seq 12 of 2026-12-19T14:00:00Z", or the part of that which is known.
 pub fn describe(objects: &Objects) -> String {
     let reached = objects.reached();
     match (reached.sealed, rfc3339(reached.time_us)) {

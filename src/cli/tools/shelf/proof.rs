@@ -67,7 +67,7 @@ struct TransactionRun {
     before: Chain,
 }
 
-/// Returns an error if the file cannot be read, or its structure is invalid.
+/// Verifies all hashes of a file. Returns an error if the file cannot be read, or its structure is invalid.
 pub fn prove(
     file: &Arc<dyn DiskFile>,
     bar: &ProgressBar,

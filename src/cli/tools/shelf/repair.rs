@@ -77,7 +77,7 @@ pub fn repair(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// For a node that has started with the damage, and has put its file aside from there on.
+/// Reconstructs from `copy` the file of a node that started with the damage, and set its file aside from there on.
 fn restore_kept(
     disk: &dyn Disk,
     kept: &SetAsideFile,

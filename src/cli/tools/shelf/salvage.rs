@@ -1,4 +1,4 @@
-//! `packmaster shelf salvage`: writes what is sound in a damaged file to a new one, after the loss was typed.
+//! `packmaster shelf salvage`: writes the intact data of a damaged file to a new one, once the user accepts the loss.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -88,7 +88,7 @@ pub fn salvage(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// The file gets its name when it is complete and durable.
+/// Writes the salvaged file, which gets its name when it is complete and durable.
 fn write(plan: &Plan, dest: &Path) -> Result<()> {
     let (dir, name) = place(dest)?;
     let disk = PosixDisk::new(dir).for_copies();

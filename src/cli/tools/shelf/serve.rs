@@ -1,8 +1,8 @@
-//! `packmaster shelf serve`: a read-only Durus server for a file, as it is or as it was at an earlier moment.
+//! `packmaster shelf serve`: a read-only Durus server for a file, as it is or as it was at an earlier point in time.
 //!
-//! Ordinary clients can read an earlier state beside the live server. Everything they read is from one moment and never
-//! changes, so nothing is ever invalidated. The answer to a commit is a conflict, which tells the client that nothing
-//! was stored.
+//! Ordinary clients can read an earlier state beside the live server. Everything they read is from one point in time
+//! and never changes, so nothing is ever invalidated. The answer to a commit is a conflict, which tells the client that
+//! nothing was stored.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -26,7 +26,7 @@ use super::past::{self, PointInTime};
 
 /// Bytes read from a client at a time.
 const READ_BYTES: usize = 64 << 10;
-/// An answer that has reached this length is sent before it continues.
+/// A long answer is sent in pieces of about this length.
 const SEND_BYTES: usize = 1 << 20;
 
 #[derive(Debug, clap::Args)]
@@ -53,7 +53,7 @@ pub fn serve(args: &Args) -> Result<()> {
     run(&listener, past::open(&args.file, &args.at)?, &args.file.display().to_string())
 }
 
-/// Reports what is served and where, and serves it until the process ends.
+/// Reports what is served and where, and serves it until the process exits.
 pub fn run(listener: &TcpListener, objects: Objects, whose: &str) -> Result<()> {
     let (what, address) = (past::describe(&objects), listener.local_addr()?);
     outln!("{whose} as of {what}, read-only, at {address}");

@@ -46,7 +46,7 @@ pub struct Args {
 /// The result of `verify`.
 #[derive(Debug)]
 pub struct Examined {
-    /// In a few words.
+    /// The condition of the file, in a few words.
     pub verdict: String,
     /// What the file contains.
     pub state: String,
@@ -56,9 +56,9 @@ pub struct Examined {
 /// What to do with a file that is damaged or has no chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The command of `shelf` that repairs it.
+    /// The `shelf` command that repairs the file.
     Mend(&'static str),
-    /// Nothing is wrong with it, and a node can import it.
+    /// Nothing is wrong with the file, and a node can import it.
     Import,
 }
 
@@ -88,7 +88,7 @@ impl Counts {
     }
 }
 
-/// Reads and judges a whole file. Returns an error if it cannot be read or is corrupt.
+/// Reads and verifies a whole file. Returns an error if it cannot be read or is corrupt.
 pub fn examine(disk: &dyn Disk, name: &str) -> Result<Examined> {
     examined(&disk.open(name)?, &ProgressBar::hidden())
 }

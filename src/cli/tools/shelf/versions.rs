@@ -30,11 +30,11 @@ pub struct Args {
 
 /// One state of an object.
 struct Version {
-    /// None if it is in the base, or was stored by stock Durus.
+    /// The transaction that stored this state. `None` if the state is in the base, or was stored by stock Durus.
     seq: Option<u64>,
     epoch: Option<u64>,
     time: Option<String>,
-    /// Begins with the oid.
+    /// The object's record, which begins with the oid.
     record: Vec<u8>,
 }
 

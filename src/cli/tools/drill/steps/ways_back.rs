@@ -1,5 +1,5 @@
-//! The steps that go back to earlier data: one transaction, a running cluster, and a new cluster from the archive. The clients use
-//! a proxy in all of them.
+//! The steps that return to earlier data: undoing one transaction, restoring a running cluster, and creating a new
+//! cluster from the archive. The clients use a proxy in all of them.
 
 use anyhow::{Context, Result, ensure};
 use packmaster_core::admin::model::Status;
@@ -18,7 +18,7 @@ pub fn undo(drill: &mut Drill) -> Result<String> {
         |drill: &Drill| drill.clients.digest_of_list(&drill.site.shell, &drill.site.addresses());
     let before = digest(drill)?;
     drill.clients.delete_list(&drill.site.shell, &drill.site.proxy_address())?;
-    // At once, since only the newest commits are listed.
+    // List the commits at once, since only the newest ones are shown.
     let listed = drill.type_line("packmaster ctl history --commits --since 1min --output json")?;
     let seq = last_change_of_a_list(&listed).context("`history --commits` lacks the deletion")?;
     ensure!(digest(drill)? != before, "the deleted data can still be read");

@@ -1,8 +1,8 @@
 //! Confirms the files of a node of version 0.2.0, which lists what it knows to be committed and asks nobody.
 //!
-//! The tool asks in its place, and uses only what each node says about itself. The master says how far it has
-//! acknowledged commits. A majority of the voters says that they know of no later epoch, so no other master has
-//! acknowledged any. When the node has committed as much, its next list has them all.
+//! The tool asks on the node's behalf, and uses only what each node reports about itself. The master reports how far it
+//! has acknowledged commits. A majority of the voters report that they know of no later epoch, so no other master has
+//! acknowledged any. Once the node has committed that far, its next list includes all acknowledged commits.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -79,7 +79,7 @@ fn acknowledged_seq(
     let own = of_master.own().filter(|_| is_open);
     let own = own.ok_or_else(|| format!("{master} is no master with a majority"))?;
     let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
-    // A dead host costs a timeout, so those come first that the master hears.
+    // A dead host costs a timeout, so the voters that answer the master are asked first.
     voters.sort_by_key(|voter| (voter.name != *master, !voter.answering));
     let (mut agreeing, mut causes) = (0, Vec::new());
     for voter in &voters {

@@ -11,7 +11,7 @@ use crate::client::units::Unit;
 const HEAD: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
                     # After a change, run `packmaster service`.\n";
 
-/// It is outside the data directory, so that the user of a system's service cannot make systemd read other files.
+/// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
 pub(super) fn file(unit: &Unit) -> PathBuf {
     // A unit of a user is in CONFIG/systemd/user.
     let config = unit.user.as_ref().and_then(|_| unit.file.ancestors().nth(3));
@@ -57,7 +57,7 @@ pub(super) fn named_files(file: &Path) -> Vec<PathBuf> {
     values.map(PathBuf::from).filter(|path| path.is_absolute() && path.exists()).collect()
 }
 
-/// Replaces the file as a whole, so that a power cut leaves no half of a unit.
+/// Replaces the file atomically, so that a power cut leaves no partial unit.
 pub(super) fn store(file: &Path, text: &str, mode: u32) -> Result<()> {
     let write = || {
         let directory = file.parent().unwrap_or(Path::new("/"));

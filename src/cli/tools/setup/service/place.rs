@@ -49,7 +49,7 @@ fn packaged_drop_in(role: Role) -> Option<(String, PathBuf)> {
     is_usable.then(|| (name.clone(), Path::new(SYSTEM_UNITS).join(name + ".d").join(DROP_IN)))
 }
 
-/// The package's directory, if it is unused, or if it `is_own` to the node or proxy that is being started.
+/// The package's directory, if it is unused, or if `is_own` says that it belongs to the node or proxy being started.
 pub(in crate::tools::setup) fn packaged_directory(
     role: Role,
     is_own: impl Fn(&Home) -> bool,
@@ -99,8 +99,8 @@ pub(super) fn present_user(home: &Home) -> Result<ServiceUser> {
     Ok(owner_of(home.path())?)
 }
 
-/// For a directory of root: the package's user, or else the owner of the imported file, who has run the stock server,
-/// or else the user who has called sudo. Root stays if none of them can use the program, the sockets and the log.
+/// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
+/// the stock server, or else the caller of sudo. Keeps root if none of them can use the program, sockets and log.
 pub(super) fn new_user(plan: &Plan) -> Result<ServiceUser> {
     let (unit, home, present) = (&plan.unit, &plan.unit.home, plan.user);
     if present.uid != 0 || !geteuid().is_root() {
@@ -151,7 +151,7 @@ pub(super) fn hand_over(path: &Path, user: ServiceUser) -> std::io::Result<()> {
     let mut waiting =
         Vec::from_iter(Some(path.to_owned()).filter(|_| user.uid != 0 && geteuid().is_root()));
     while let Some(path) = waiting.pop() {
-        // A node that runs may have removed it.
+        // A running node may have removed the file.
         let Ok(file) = path.symlink_metadata() else { continue };
         if file.uid() == 0 && (file.is_dir() || file.nlink() == 1) {
             lchown(&path, Some(user.uid), Some(user.gid))?;

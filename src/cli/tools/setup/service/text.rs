@@ -1,4 +1,4 @@
-//! The text of a unit: the sandbox of the packaged one, opened for what this node or proxy uses.
+//! Generates the text of a unit: the sandbox of the packaged unit, relaxed for what this node or proxy uses.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -46,7 +46,7 @@ SystemCallFilter=~@privileged @resources
 SystemCallFilter=setpriority
 SystemCallErrorNumber=EPERM
 ";
-/// Those that need privileges, without the ones that depend on the paths.
+/// The settings of the packaged unit that need privileges, except those that depend on the paths.
 const FOR_SYSTEM: &str = "\
 LimitNOFILE=65536
 OOMScoreAdjust=-500
@@ -72,16 +72,16 @@ pub(super) struct Plan {
     pub program: PathBuf,
     /// The configuration, without what the process changes by itself.
     pub settings: String,
-    /// The directories of its sockets and its log.
+    /// The directories of the service's sockets and log.
     pub outputs: BTreeSet<PathBuf>,
     role: Role,
     clients: Vec<DurusAddress>,
-    /// The TCP addresses that it listens on.
+    /// The TCP addresses that the service listens on.
     ports: Vec<String>,
     readable: BTreeSet<PathBuf>,
     writable: BTreeSet<PathBuf>,
     changes_owner: bool,
-    /// It looks in /proc/locks for a stock server that has the imported file open.
+    /// The node looks in /proc/locks for a stock server that has the imported file open.
     watches_file: bool,
 }
 
@@ -242,7 +242,7 @@ impl Plan {
             .iter()
             .filter(|path| path.starts_with("/run") || path.starts_with("/var/run"))
         {
-            // It is gone after a reboot. RuntimeDirectory= would take over one that belongs to another service.
+            // A reboot removes the directory. RuntimeDirectory= would take over one that belongs to another service.
             let path = plain(path)?;
             writeln!(
                 text,
@@ -291,7 +291,7 @@ pub(super) fn socket_drop_in(unit: &Unit) -> Option<PathBuf> {
     Some(Path::new(SYSTEM_UNITS).join(socket_unit(unit)? + ".d").join(DROP_IN))
 }
 
-/// The setting `archive.url` if it is a directory. One that does not exist yet needs its parent.
+/// The directory that must be writable for `archive.url`, if any: the archive's own, or its nearest existing ancestor.
 fn archive_directory(home: &Home) -> Option<PathBuf> {
     let url = match here::running_in(home)
         .map(|node| node.client.read::<ConfigListing>(Verb::ConfigShow(ConfigShow {})))

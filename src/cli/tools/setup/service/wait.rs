@@ -12,14 +12,14 @@ use crate::client::here;
 use crate::client::units::{Unit, UnitState};
 
 const POLL: Duration = Duration::from_millis(200);
-/// A start may take any time, as long as it makes progress.
+/// Time limit without progress. A start that makes progress may take any time.
 const STALLED_MAX: Duration = Duration::from_secs(60);
-/// A node says after about 5 s that it cannot join. The reason may still end by itself.
+/// How long a refused join is tolerated. A node reports it after about 5 s, but the cause may still go away.
 const REFUSED_MAX: Duration = Duration::from_secs(6);
-/// systemd shows the unit as stopped until it has begun the start.
+/// Time limit for a queued start. systemd shows the unit as stopped until it has begun the start.
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
-/// None when it is ready; otherwise how far it is.
+/// Describes the progress of the start. `None` when the service is ready.
 fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
     if !unit.home.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
@@ -37,7 +37,7 @@ fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
     }
 }
 
-/// Without `needs_cluster`, it is enough that the process has started.
+/// Waits until the service is ready. Without `needs_cluster`, it is enough that the process has started.
 pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
     let (spinner, began) = (ProgressBar::new_spinner(), Instant::now());
     let (mut last, mut since, mut first) = (String::new(), began, None);
@@ -72,7 +72,7 @@ pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
     bail!("{} {}", unit.home.title(), printable(&problem))
 }
 
-/// What the process has told systemd, or else the last line that it has printed.
+/// Why the service has stopped: what the process has reported to systemd, or else its last lines in the journal.
 fn reason(unit: &Unit, state: &UnitState) -> String {
     if state.text.starts_with("cannot start") {
         return state.text.clone();

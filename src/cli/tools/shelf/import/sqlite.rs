@@ -1,8 +1,8 @@
 //! Reads the `SqliteStorage` of Durus 4, a table of oid, data and references, without hindering its server.
 //!
-//! Durus uses SQLite's rollback journal. There a reader's lock keeps every commit out, and a stock server ends when a
-//! commit has waited for 5 s. So the file is read without any lock, and the result counts only if nothing has written to
-//! the file meanwhile. In WAL mode readers hinder nobody, and one query sees one moment.
+//! Durus uses SQLite's rollback journal. In that mode a reader's lock blocks every commit, and a stock server exits
+//! when a commit has waited for 5 s. So the file is read without any lock, and the result counts only if nothing has
+//! written to the file meanwhile. In WAL mode readers block nobody, and one query sees a consistent snapshot.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
@@ -21,7 +21,7 @@ use super::ImportFile;
 /// How often the file is read before it counts as too busy, and the pause in between.
 const ATTEMPTS_MAX: u32 = 50;
 const PAUSE: Duration = Duration::from_millis(20);
-/// A reading checks after this many objects whether it is still of use.
+/// After this many objects, a read checks that the file has not changed.
 const CHECK_EVERY: u64 = 4096;
 /// The beginning of SQLite's header, up to the end of the counter that every commit raises.
 const HEADER_LEN: usize = 28;
@@ -29,7 +29,7 @@ const HEADER_LEN: usize = 28;
 const WRITE_VERSION_AT: usize = 18;
 const WAL: u8 = 2;
 
-/// What differs after any write to the file. A transaction that is rolled back changes only the time.
+/// A fingerprint that changes with any write to the file. A transaction that is rolled back changes only the time.
 #[derive(PartialEq, Eq)]
 struct Version {
     header: [u8; HEADER_LEN],
@@ -37,7 +37,7 @@ struct Version {
     modified: (i64, i64),
 }
 
-/// Puts all objects of one moment into a file that `create` makes anew for each attempt.
+/// Copies a consistent snapshot of all objects into a file, which `create` creates anew for each attempt.
 pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Result<ImportFile> {
     // The journal lies beside the file itself, and not beside a link to it.
     let path = &path.canonicalize()?;
@@ -57,7 +57,7 @@ pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Resu
             let is_same = || Ok(!is_being_written(path)? && version(path)? == before);
             let read = open(path, "immutable=1")
                 .and_then(|database| read_objects(&database, &mut loose, is_same));
-            // Pages of two moments may cause any error.
+            // A mix of pages from before and after a commit may cause any error.
             if is_same()? && read? {
                 return Ok(loose);
             }
@@ -107,7 +107,7 @@ fn open(path: &Path, parameter: &str) -> Result<Connection> {
     Ok(Connection::open_with_flags(uri, flags)?)
 }
 
-/// Returns false if it has given up because `goes_on` said so.
+/// Copies all objects into `to`. Returns false if it stopped early because `goes_on` returned false.
 fn read_objects(
     database: &Connection,
     to: &mut ImportFile,
