@@ -2,6 +2,8 @@
 //!
 //! This crate cannot use tokio, mio or rustix. The tests of `purity.rs` look for clocks, files and threads of the
 //! standard library. `ARCHITECTURE.md` in the directory above describes the modules.
+//!
+//! This crate is a part of the program `packmaster`, and promises no stable interface.
 
 #![warn(missing_docs)]
 

@@ -1,6 +1,8 @@
 //! The shell of packmaster: the threads, sockets, files and signals around the core, for nodes and proxies.
 //!
 //! `ARCHITECTURE.md` in the directory above describes the modules.
+//!
+//! This crate is a part of the program `packmaster`, and promises no stable interface.
 
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 

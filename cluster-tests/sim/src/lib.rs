@@ -17,8 +17,8 @@ pub mod forge;
 pub mod format;
 pub mod history;
 pub mod judge;
-// Release builds cannot break rules.
 pub mod ledger;
+// Release builds cannot break rules.
 #[cfg(debug_assertions)]
 pub mod mutants;
 pub mod oids;

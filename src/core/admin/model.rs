@@ -230,7 +230,7 @@ pub const STARTING: &str = "it is starting";
 pub struct NodeStatus {
     /// The member's name, as `ctl` commands take it.
     pub name: String,
-    /// `master`, `slave`, `learner`, `joining`, `becoming-learner` (its vote still counts) or `leaving` (it is being
+    /// `master`, `slave`, `learner`, `witness`, `dropped`, `joining`, `becoming-learner` (its vote still counts) or `leaving` (it is being
     /// removed).
     pub role: String,
     /// For people: what the node is doing, or in short what is wrong with it.

@@ -26,7 +26,7 @@ pub enum Role {
     Voter,
     /// Has all data and serves clients, but never votes.
     Learner,
-    /// Reserved for a member without data. `ctl member set` refuses it.
+    /// A member that has a vote but no data. `ctl member set` refuses this role.
     Witness,
 }
 

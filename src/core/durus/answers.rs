@@ -16,7 +16,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 impl Sessions {
-    /// Handles the master's answer to an [`Ask`](super::Ask).
+    /// Handles the master's answer to an [`Ask`](super::RequestKind).
     pub fn on_answer(
         &mut self,
         id: u64,

@@ -69,7 +69,7 @@ impl Hints {
 }
 
 impl Sessions {
-    /// The commit with this request id, if it is neither refused nor known to be stored.
+    /// The commit with this request id, if it is neither refused nor visible here yet.
     fn undecided(&self, id: u64) -> Option<&Commit> {
         match &self.sessions.get(self.requests.get(&id)?)?.waiting {
             Some(WaitState::Commit(commit)) if commit.id == id => Some(commit),

@@ -10,7 +10,7 @@ use crate::types::{ConnId, Epoch, Oid, Seq};
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadError {
-    /// The bytes on the disk are damaged and are being repaired: [`Sessions::mended`](super::Sessions::mended).
+    /// The bytes on the disk are damaged and are being repaired: [`Sessions::resume_after_repair`](super::Sessions::resume_after_repair).
     Damaged,
     /// The record is not in memory.
     NotCached,

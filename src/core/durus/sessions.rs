@@ -276,7 +276,7 @@ impl Sessions {
         self.in_bulk.first().map(|(as_of, _)| *as_of)
     }
 
-    /// Whether [`Sessions::read_on`] has something to do.
+    /// Whether [`Sessions::run_queued_work`] has something to do.
     pub fn has_queued_work(&self) -> bool {
         !self.sharing.is_empty()
     }

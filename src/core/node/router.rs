@@ -377,8 +377,8 @@ impl Core {
             Purpose::Rejoined => voter::on_rejoining_ended(cx),
             Purpose::Founded => voter::on_founded(cx),
             Purpose::Outdated => voter::on_outdated_marked(cx),
-            Purpose::Mend => self.repair.on_blocks_written(task, done, cx),
-            Purpose::Restore => self.reconstruction.on_written(task, done, cx),
+            Purpose::Repair => self.repair.on_blocks_written(task, done, cx),
+            Purpose::Reconstruct => self.reconstruction.on_written(task, done, cx),
             Purpose::Names => {
                 if let TaskDone::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);
@@ -395,8 +395,8 @@ impl Core {
             Some(JobPurpose::Generations(purpose)) => self.generations.on_job(purpose, done, cx),
             Some(JobPurpose::Repair) => self.repair.on_repair_job(job, done.result, cx),
             Some(JobPurpose::Examine) => self.repair.on_examined(done, cx),
-            Some(JobPurpose::Lend) => self.repair.on_blocks_read(job, done.result, cx),
-            Some(JobPurpose::Restore) => self.reconstruction.on_job(job, done.result, cx),
+            Some(JobPurpose::ServeBlocks) => self.repair.on_blocks_read(job, done.result, cx),
+            Some(JobPurpose::Reconstruct) => self.reconstruction.on_job(job, done.result, cx),
             Some(JobPurpose::Scrub) => self.scrub.on_job(done, cx),
             Some(JobPurpose::Index) => self.indexer.on_job(done, cx),
             Some(JobPurpose::Copy) => self.copies.on_copy_job(job, done.result, cx),

@@ -126,7 +126,7 @@ pub enum TaskDone {
     Nothing,
     /// The result of [`DiskTask::Create`]: the empty file, open.
     Created(Arc<dyn DiskFile>),
-    /// Of [`DiskTask::BlockPatch`].
+    /// Of [`DiskTask::Mend`].
     Mended(RepairOutcome),
     /// The result of [`DiskTask::LookAtNames`].
     Looked(file_check::FileCheck),

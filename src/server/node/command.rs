@@ -405,7 +405,7 @@ fn run_core(
     let inlet = Inlet::new()?;
     let salvage =
         SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
-    let (desk, disk) = (salvage.clone(), prepared.disk.clone());
+    let (handler, disk) = (salvage.clone(), prepared.disk.clone());
     let enrolment = Enrolment::of(&config, &guard, log)?;
     let ((_background, background_end), to_core) =
         (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
@@ -421,7 +421,7 @@ fn run_core(
         raft_log: Box::new(raft_log),
         pages: Box::new(move |gateway| {
             gateway.set_monitor(monitor.clone());
-            gateway.set_salvage(desk);
+            gateway.set_salvage(handler);
             gateway.set_restore(RestoreHandler::new(&directory, disk.clone()));
             archiver::start(gateway.clone(), &directory, disk, archive_log);
             if let Some(enrolment) = enrolment {

@@ -163,12 +163,12 @@ impl DataVoters {
             out.push(Step::LosePromise(node));
         }
         if self.scope.loses_memory && (member.promise > 0 || !member.log.is_empty()) {
-            out.push(Step::Retire { node, transfer_target: None });
+            out.push(Step::Retire { node, successor: None });
             let blank = Node::default();
             let spare = (0..self.scope.nodes as u8)
-                .find(|transfer_target| w.nodes[usize::from(*transfer_target)] == blank);
-            if let Some(transfer_target) = spare {
-                out.push(Step::Retire { node, transfer_target: Some(transfer_target) });
+                .find(|successor| w.nodes[usize::from(*successor)] == blank);
+            if let Some(successor) = spare {
+                out.push(Step::Retire { node, successor: Some(successor) });
             }
         }
     }

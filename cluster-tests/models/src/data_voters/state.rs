@@ -107,8 +107,8 @@ pub enum Step {
     LosePromise(u8),
     /// A dropped voter becomes the only settled one, and the next epoch is fenced.
     AcceptLoss(u8),
-    /// The Raft log is lost and the incarnation retired. `transfer_target` is the next one, and starts with its file.
-    Retire { node: u8, transfer_target: Option<u8> },
+    /// The Raft log is lost and the incarnation retired. `successor` is the next one, and starts with its file.
+    Retire { node: u8, successor: Option<u8> },
 }
 
 impl World {
@@ -138,8 +138,8 @@ impl World {
             }
             Step::AcceptLoss(node) => format!("what {} lacks is given up", name(node)),
             Step::LosePromise(node) => format!("{} loses its promise", name(node)),
-            Step::Retire { node, transfer_target } => {
-                format!("{} is retired, next: {:?}", name(node), transfer_target.map(name))
+            Step::Retire { node, successor } => {
+                format!("{} is retired, next: {:?}", name(node), successor.map(name))
             }
         }
     }

@@ -44,7 +44,7 @@ impl DataVoters {
                 w.nodes[usize::from(node)].promise = agreed;
             }
             Step::AcceptLoss(node) => self.accept_loss(w, node),
-            Step::Retire { node, transfer_target } => self.retire(w, node, transfer_target),
+            Step::Retire { node, successor } => self.retire(w, node, successor),
         }
         self.commit(w);
     }
@@ -243,7 +243,7 @@ impl DataVoters {
         w.committed = w.committed.prefix(w.committed.common(survivor.log));
     }
 
-    fn retire(&self, w: &mut World, node: u8, transfer_target: Option<u8>) {
+    fn retire(&self, w: &mut World, node: u8, successor: Option<u8>) {
         w.losses += 1;
         self.crash(w, node);
         let member = &mut w.nodes[usize::from(node)];
@@ -253,8 +253,8 @@ impl DataVoters {
         if self.on(Rule::RetiredSilent) {
             member.log = Log::default();
         }
-        if let Some(transfer_target) = transfer_target {
-            w.nodes[usize::from(transfer_target)].log = file;
+        if let Some(successor) = successor {
+            w.nodes[usize::from(successor)].log = file;
         }
     }
 

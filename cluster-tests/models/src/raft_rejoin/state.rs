@@ -13,7 +13,7 @@ pub struct Entry {
     pub loss: u8,
 }
 
-/// Up to eight entries of 8 bits, the first in the lowest.
+/// Up to seven entries of 8 bits, the first in the lowest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, PartialOrd, Ord)]
 pub struct Log(u64);
 

@@ -120,7 +120,7 @@ impl Attempt {
 }
 
 fn start(work: ReconstructJob, cx: &mut Context) -> u64 {
-    jobs::start_job(JobPurpose::Restore, Job::Restore(Box::new(work)), cx)
+    jobs::start_job(JobPurpose::Reconstruct, Job::Restore(Box::new(work)), cx)
 }
 
 /// The running processes of the other nodes that keep the data.
@@ -410,5 +410,8 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
     let offsets = blocks.keys().copied().collect();
     let mend =
         BlockPatch { file: shelf.file(), blocks: blocks.into_iter().collect(), keep_as, header };
-    Some(Stage::Writing { task: cx.disk(Purpose::Restore, DiskTask::Mend(mend)), blocks: offsets })
+    Some(Stage::Writing {
+        task: cx.disk(Purpose::Reconstruct, DiskTask::Mend(mend)),
+        blocks: offsets,
+    })
 }

@@ -17,9 +17,9 @@ pub enum JobPurpose {
     /// Finds out whether damage holds only garbage.
     Examine,
     /// Reads bytes for a repair of another node's file.
-    Lend,
+    ServeBlocks,
     /// Compares or merges damaged files.
-    Restore,
+    Reconstruct,
     Scrub,
     /// Saves the index of the current file.
     Index,
@@ -116,7 +116,7 @@ pub fn check_job(
         local_file::note_finding(DamagedContent::Needed(error.to_string()), cx);
     }
     // A read for another node starts no repair of an older file. Nodes with the same damage would ask each other without end.
-    let is_lent = matches!(cx.jobs.running.get(&job), Some(JobPurpose::Lend));
+    let is_lent = matches!(cx.jobs.running.get(&job), Some(JobPurpose::ServeBlocks));
     let damaged = result.as_ref().err().is_some_and(|error| {
         (!is_lent || local_file::is_of_current_file(error, cx)) && local_file::doubted(error, cx)
     });

@@ -76,13 +76,13 @@ impl AdminGateway {
     }
 
     /// Sets the handler that answers the requests of `ctl salvage`.
-    pub(in crate::node) fn set_salvage(&self, desk: Arc<SalvageHandler>) {
-        self.0.salvage.get_or_init(|| desk);
+    pub(in crate::node) fn set_salvage(&self, handler: Arc<SalvageHandler>) {
+        self.0.salvage.get_or_init(|| handler);
     }
 
     /// Sets the handler that answers the requests with which `ctl restore` prepares a restore.
-    pub(in crate::node) fn set_restore(&self, desk: Arc<RestoreHandler>) {
-        self.0.restore.get_or_init(|| desk);
+    pub(in crate::node) fn set_restore(&self, handler: Arc<RestoreHandler>) {
+        self.0.restore.get_or_init(|| handler);
     }
 
     /// From now on, `enrolment` answers requests about invitations.
@@ -106,12 +106,15 @@ impl AdminGateway {
 
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
-        if let (Some(Verb::Salvage(salvage)), Some(desk)) = (&message.verb, self.0.salvage.get()) {
-            return desk.answer(&message, salvage).await;
+        if let (Some(Verb::Salvage(salvage)), Some(handler)) = (&message.verb, self.0.salvage.get())
+        {
+            return handler.answer(&message, salvage).await;
         }
         let prepared = match (&message.verb, self.0.restore.get()) {
-            (Some(Verb::PlanRestore(plan)), Some(desk)) => Some(desk.plan(*plan, self)),
-            (Some(Verb::Upload(upload)), Some(desk)) => Some(desk.upload(upload.clone()).await),
+            (Some(Verb::PlanRestore(plan)), Some(handler)) => Some(handler.plan(*plan, self)),
+            (Some(Verb::Upload(upload)), Some(handler)) => {
+                Some(handler.upload(upload.clone()).await)
+            }
             (Some(Verb::ArchiveTurn(_)), _) => {
                 Some(refusal(0, "only the node itself reports on the archive"))
             }

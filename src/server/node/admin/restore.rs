@@ -33,10 +33,10 @@ pub(in crate::node) struct RestoreHandler {
 impl RestoreHandler {
     /// Creates the handler, and removes files that were uploaded to an earlier process.
     pub fn new(directory: &Path, disk: Arc<dyn Disk>) -> Arc<RestoreHandler> {
-        let desk =
+        let handler =
             RestoreHandler { directory: directory.to_owned(), disk, plans: Mutex::default() };
-        desk.remove_uploads();
-        Arc::new(desk)
+        handler.remove_uploads();
+        Arc::new(handler)
     }
 
     /// Starts computing the plan, unless another one is in progress. The reply has no JSON until the plan is done.
@@ -50,7 +50,7 @@ impl RestoreHandler {
                 plans.remove(0);
             }
             plans.push((asked.plan, None));
-            let (desk, asker) = (
+            let (handler, asker) = (
                 self.clone(),
                 CoreClient {
                     gateway: gateway.clone(),
@@ -63,15 +63,15 @@ impl RestoreHandler {
                     Ok(plan) => data_reply(0, &plan),
                     Err(why) => refusal(0, why.to_string()),
                 };
-                lock(&desk.plans).last_mut().expect("it was pushed").1 = Some(reply);
+                lock(&handler.plans).last_mut().expect("it was pushed").1 = Some(reply);
             });
         }
         done_reply(0, String::new(), Vec::new())
     }
 
     pub async fn upload(self: &Arc<Self>, upload: Upload) -> AdminReply {
-        let desk = self.clone();
-        let written = tokio::task::spawn_blocking(move || desk.write(&upload)).await;
+        let handler = self.clone();
+        let written = tokio::task::spawn_blocking(move || handler.write(&upload)).await;
         match written.unwrap_or_else(|error| Err(io::Error::other(error))) {
             Ok(()) => done_reply(0, String::new(), Vec::new()),
             Err(error) => {

@@ -81,8 +81,11 @@ impl BlockRepair {
         }
         match may_serve_blocks(&request, cx) {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
-                let job =
-                    jobs::start_job(JobPurpose::Lend, Job::Read(Read { name, offset, len }), cx);
+                let job = jobs::start_job(
+                    JobPurpose::ServeBlocks,
+                    Job::Read(Read { name, offset, len }),
+                    cx,
+                );
                 self.lending.reads.insert(job, (from, reply));
                 return Ok(());
             }

@@ -230,7 +230,7 @@ impl BlockRepair {
             places.collect::<String>(),
         );
         let work = DiskTask::Mend(BlockPatch { file: case.file.clone(), blocks, keep_as, header });
-        let task = cx.disk(Purpose::Mend, work);
+        let task = cx.disk(Purpose::Repair, work);
         self.set_case_stage(RepairStage::Writing { task, from });
     }
 

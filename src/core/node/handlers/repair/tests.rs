@@ -627,7 +627,7 @@ fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
     }
     fixture.core.cx.file.keep_old(Generation(7), old);
     fixture.disk.flip("old", 8200);
-    for (purpose, found) in [(JobPurpose::Lend, 0), (JobPurpose::Copy, 1)] {
+    for (purpose, found) in [(JobPurpose::ServeBlocks, 0), (JobPurpose::Copy, 1)] {
         let read = crate::pack::blocks::Read { name: "old".into(), offset: 8192, len: 4096 };
         jobs::start_job(purpose, crate::pack::Job::Read(read), &mut fixture.core.cx);
         let out = asked_for(&mut fixture.core);

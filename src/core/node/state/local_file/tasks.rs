@@ -56,9 +56,9 @@ pub enum Purpose {
     /// This disk is marked so that the next process begins with an empty Raft log.
     Outdated,
     /// Damaged blocks are repaired.
-    Mend,
+    Repair,
     /// Damaged blocks are reconstructed from other damaged files.
-    Restore,
+    Reconstruct,
     /// The names of all files are checked.
     Names,
     /// Nothing follows, for example after a file was removed.

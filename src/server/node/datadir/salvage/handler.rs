@@ -71,10 +71,10 @@ impl SalvageHandler {
                 all.pop_front();
             }
             all.push_back((number, None));
-            let desk = self.clone();
+            let handler = self.clone();
             tokio::task::spawn_blocking(move || {
-                let reply = desk.read_file();
-                if let Some((_, result)) = lock(&desk.examinations).back_mut() {
+                let reply = handler.read_file();
+                if let Some((_, result)) = lock(&handler.examinations).back_mut() {
                     *result = Some(reply);
                 }
             });
@@ -104,19 +104,19 @@ impl SalvageHandler {
         if let Some(rescue) = &mut decision.rescue {
             (rescue.asked_by, rescue.why) = (asked_by.to_owned(), printable(&rescue.why));
         }
-        let desk = self.clone();
+        let handler = self.clone();
         let store = move || {
             // The lock keeps two administrators from writing at once.
-            let _one = lock(&desk.examinations);
-            if desk.is_decided() {
+            let _one = lock(&handler.examinations);
+            if handler.is_decided() {
                 return Err(
                     "another salvage is being carried out: see `packmaster ctl status`".to_owned()
                 );
             }
-            decide(&*desk.disk, &decision)
+            decide(&*handler.disk, &decision)
                 .map_err(|error| format!("cannot store the decision: {error}"))?;
-            desk.is_decided.store(true, Ordering::SeqCst);
-            let to_core = desk.to_core.clone();
+            handler.is_decided.store(true, Ordering::SeqCst);
+            let to_core = handler.to_core.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(STOP_AFTER).await;
                 to_core.put(Input::Stop);
