@@ -107,8 +107,10 @@ messages!(
 );
 enums!(control::OddityKind, control::Reason, control::RebaseMethod);
 fields!(Tip: epoch, seq, offset, chain);
-fields!(Append: epoch, boot, generation, base_hash, prev, transactions, want_reply, commit, acknowledged_seq, number, piece);
-fields!(AppendReply: epoch, boot, generation, base_hash, durable, matched, hello, recovering, written, points, number, incoming, bad_after);
+fields!(Append: epoch, boot, generation, base_hash, prev, transactions, want_reply, commit, acknowledged_seq, number,
+    piece);
+fields!(AppendReply: epoch, boot, generation, base_hash, durable, matched, hello, recovering, written, points, number,
+    incoming, bad_after);
 
 /// A `PeerMessage`: borrowed when it is recorded, and owned when it is replayed.
 #[derive(Serialize, Deserialize)]

@@ -8,8 +8,9 @@ use crate::control::{FormerDisk, Replacements};
 const FORMER_DISKS_MAX: usize = 64;
 
 impl Replacements {
-    /// Whether `disk` of `node` was replaced after the Raft index `applied`. Also true if the record does not reach back that far. So
-    /// the caller must know that the member has another disk in the state that this record belongs to.
+    /// Whether `disk` of `node` was replaced after the Raft index `applied`. Also true if the record does not reach
+    /// back that far. So the caller must know that the member has another disk in the state that this record belongs
+    /// to.
     pub fn outdates(&self, node: impl Into<u64>, disk: &[u8], applied: u64) -> bool {
         let is_meant =
             |former: &FormerDisk| former.disk_uuid.is_empty() || former.disk_uuid == disk;

@@ -74,7 +74,8 @@ enum Command {
     Man(tools::manual::ManArgs),
 }
 
-/// `--json` is `--output json` in every command that has that option. Only clap knows whether a word is an option or a value.
+/// `--json` is `--output json` in every command that has that option. Only clap knows whether a word is an option or a
+/// value.
 fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
     let attempt = |words: &[OsString]| {
         let matches = tools::manual::fitted(Cli::command()).try_get_matches_from(words)?;

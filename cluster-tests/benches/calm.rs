@@ -1,9 +1,9 @@
 //! Whether a cluster with default settings holds elections that nobody asked for.
 //! Options: `--seconds` (of each part), `--objects`.
 //!
-//! * `busy`: three nodes have a generated file. Eight clients load and change objects without a pause, one pack follows the
-//!   other, and cargo compiles this workspace from nothing, again and again. The nodes' logs show the elections, and how
-//!   often a single node found another one overdue. It fails after more than one needless election an hour.
+//! * `busy`: three nodes have a generated file. Eight clients load and change objects without a pause, one pack follows
+//!   the other, and cargo compiles this workspace from nothing, again and again. The nodes' logs show the elections,
+//!   and how often a single node found another one overdue. It fails after more than one needless election an hour.
 //! * `idle`: no clients. Also prints the nodes' processor time.
 //! * `line`: four clients commit, on a network with a round trip of 100 ms that loses 1 % of its frames. Needs root.
 //!
@@ -57,7 +57,8 @@ fn idle(options: &Options) {
     let (percent, elections) = (Vec::from_iter(percent), unasked(&read_logs(&cluster).0));
     println!(
         "{}",
-        json!({ "benchmark": "calm idle", "seconds": seconds, "processor_percent": percent, "unasked_elections": elections })
+        json!({ "benchmark": "calm idle", "seconds": seconds, "processor_percent": percent,
+            "unasked_elections": elections })
     );
     cluster.finish();
 }
@@ -92,7 +93,8 @@ fn line(options: &Options) {
     let (elections, overdue) = read_logs(&cluster);
     println!(
         "{}",
-        json!({ "benchmark": "calm line", "seconds": seconds, "overdue": overdue, "unasked_elections": unasked(&elections) })
+        json!({ "benchmark": "calm line", "seconds": seconds, "overdue": overdue,
+            "unasked_elections": unasked(&elections) })
     );
     cluster.net().heal();
     cluster.finish();
@@ -127,8 +129,8 @@ fn busy(options: &Options) {
     let packs = elections.values().filter(|reason| *reason == ASKED_FOR[1]).count();
     let unasked = unasked(&elections);
     println!(
-        "{seconds} s, {packs} packs, {errors} errors; {} elections that nobody asked for (target: at most 1 an hour); a node found another one \
-         overdue {overdue} times",
+        "{seconds} s, {packs} packs, {errors} errors; {} elections that nobody asked for (target: at most 1 an hour); \
+         a node found another one overdue {overdue} times",
         unasked.len()
     );
     println!(

@@ -6,8 +6,8 @@
 //! were already on their way do not count. For SIGSTOP and for a promote, the pause is the longest time in which no
 //! client got an acknowledgement. With the path of another build, that one gets a cluster too, and the two take turns.
 //!
-//! In the modes with a writer, `dd` writes a gigabyte and syncs it, again and again. A thread measures the disk's own syncs
-//! meanwhile, and each pause is compared with the longest of those during it.
+//! In the modes with a writer, `dd` writes a gigabyte and syncs it, again and again. A thread measures the disk's own
+//! syncs meanwhile, and each pause is compared with the longest of those during it.
 //!
 //! The part `etcd` kills and freezes the leader of etcd, if that is on the PATH.
 //! The last line of the output has all figures as JSON.
@@ -175,7 +175,8 @@ fn beside_etcd(rounds: usize) -> Vec<Value> {
                 (median(pauses.clone()), pauses.iter().copied().fold(0.0, f64::max));
             println!("{name:<32} {middle:>8.1} {max:>8.1}");
             rows.push(json!({
-                "what": name, "mode": "etcd", "version": version, "median_ms": middle, "max_ms": max, "pauses_ms": pauses,
+                "what": name, "mode": "etcd", "version": version, "median_ms": middle, "max_ms": max,
+                "pauses_ms": pauses,
             }));
         }
     }

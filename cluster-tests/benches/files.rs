@@ -110,7 +110,8 @@ fn after_a_pack(dir: &Path, file: &Path) -> Value {
         megabytes(moved),
         megabytes(literal)
     );
-    json!({ "what": "after a pack", "file": size, "moved": moved, "rsync": literal, "seconds": took, "rsync_seconds": rsync_took })
+    json!({ "what": "after a pack", "file": size, "moved": moved, "rsync": literal, "seconds": took,
+        "rsync_seconds": rsync_took })
 }
 
 pub fn run(options: &Options) {
@@ -182,7 +183,8 @@ pub fn run(options: &Options) {
     bigfile::write(&large, OBJECTS * large_mb / MB, TEXT).expect("write a file");
     let large = catching_up(dir.path(), &large);
     println!(
-        "a replica catches up with {TRANSACTIONS} transactions: file of {MB} MB {small:.3} s, of {large_mb} MB {large:.3} s"
+        "a replica catches up with {TRANSACTIONS} transactions: file of {MB} MB {small:.3} s, of {large_mb} MB \
+         {large:.3} s"
     );
     rows.push(
         json!({ "what": "catching up", "small": small, "large": large, "large_mb": large_mb }),

@@ -1,10 +1,10 @@
 //! How costs grow with the database.
 //! Options: `--objects`, `--rounds`, `--old`.
 //!
-//! For a file of so many objects and one of a tenth of them, both in the page cache: the time from the start of a single node
-//! until its file is open and until it answers a load, its memory then, and an offline pack. Beside them is what the machine needs to hash the
-//! file, and to write the packed one. Then an import until the first load, beside `cp`, `sync` and `sha1sum`. The last
-//! line of the output has all figures as JSON.
+//! For a file of so many objects and one of a tenth of them, both in the page cache: the time from the start of a
+//! single node until its file is open and until it answers a load, its memory then, and an offline pack. Beside them is
+//! what the machine needs to hash the file, and to write the packed one. Then an import until the first load, beside
+//! `cp`, `sync` and `sha1sum`. The last line of the output has all figures as JSON.
 
 use std::net::TcpStream;
 use std::path::Path;

@@ -1,9 +1,9 @@
 //! How long nodes take to come back or to join, and what clients notice.
 //! Options: `--objects`, `--rounds`, `--seconds` (of load before a change).
 //!
-//! Three nodes have a generated file. In each round the third one gets a new disk, first in an idle cluster and then under load, and
-//! returns on a copy of its directory that lacks 1,000 transactions. Then it becomes a learner and a voter again under load. The last
-//! line of the output has the medians as JSON.
+//! Three nodes have a generated file. In each round the third one gets a new disk, first in an idle cluster and then
+//! under load, and returns on a copy of its directory that lacks 1,000 transactions. Then it becomes a learner and a
+//! voter again under load. The last line of the output has the medians as JSON.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -115,7 +115,8 @@ fn start(cluster: &mut Cluster) -> f64 {
     })
 }
 
-/// Returns the 99.9th percentile of commits during the change as a multiple of that before, and the longest pause in seconds.
+/// Returns the 99.9th percentile of commits during the change as a multiple of that before, and the longest pause in
+/// seconds.
 fn under_load(
     cluster: &Cluster,
     live: &[u64],

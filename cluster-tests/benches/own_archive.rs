@@ -1,8 +1,8 @@
 //! What a cluster's own archive costs, how far it is behind, and what clients notice of a restore.
 //! Options: `--rounds`, `--seconds`, `--objects` (for `restore` and `memory`).
 //!
-//! The archive is a directory beside the nodes, and is updated at the shortest interval. Each row says what its A and B are.
-//! The last line of the output has all figures as JSON.
+//! The archive is a directory beside the nodes, and is updated at the shortest interval. Each row says what its A and B
+//! are. The last line of the output has all figures as JSON.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -198,8 +198,8 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Packs, or restores the state of `seconds` ago, while each node has a client. Returns the seconds of the command, and the
-/// longest time between two commits of a client in milliseconds.
+/// Packs, or restores the state of `seconds` ago, while each node has a client. Returns the seconds of the command, and
+/// the longest time between two commits of a client in milliseconds.
 fn under_commits(cluster: &Cluster, live: &[u64], seconds: f64, restores: bool) -> [f64; 2] {
     let (stop, addresses) = (&AtomicBool::new(false), cluster.addresses());
     thread::scope(|scope| {

@@ -230,8 +230,8 @@ fn late_slave(cluster: &mut Cluster, program: &Path, local_build_s: f64) -> [f64
     let took = monotonic() - began;
     let local = local_build_s.min(seen.local_build_s);
     println!(
-        "a slave that was down during a pack is in step {took:.1} s after its start, {:.1} times a local build of {local:.1} s \
-         (target 3); {} bytes of file data fetched",
+        "a slave that was down during a pack is in step {took:.1} s after its start, {:.1} times a local build of \
+         {local:.1} s (target 3); {} bytes of file data fetched",
         took / local,
         row.fetched_bytes
     );

@@ -1,8 +1,8 @@
 //! What a proxy costs and gains.
 //! Options: `--rounds`, `--seconds`.
 //!
-//! Clients use the proxy's Unix socket for the speed. A is the node that the proxy follows, over TCP, or a relay from a Unix socket to
-//! that node which only copies bytes.
+//! Clients use the proxy's Unix socket for the speed. A is the node that the proxy follows, over TCP, or a relay from a
+//! Unix socket to that node which only copies bytes.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -204,9 +204,9 @@ fn clients(cluster: &mut Cluster, _: &Options) -> Vec<Value> {
     let _idle = Vec::from_iter((0..MANY).map(|_| visit().expect("connect and load")));
     let full = proxy.resident_bytes() >> 20;
     println!(
-        "first load {start_ms:.1} ms after the start; {per_second:.0} connections/s; {empty} MiB, with {MANY} idle clients {full} MiB"
+        "first load {start_ms:.1} ms after the start; {per_second:.0} connections/s; {empty} MiB, with {MANY} idle \
+         clients {full} MiB"
     );
-    vec![
-        json!({ "start_ms": start_ms, "connections_per_second": per_second, "empty_mib": empty, "idle_clients_mib": full }),
-    ]
+    vec![json!({ "start_ms": start_ms, "connections_per_second": per_second, "empty_mib": empty,
+            "idle_clients_mib": full })]
 }

@@ -2,8 +2,8 @@
 //! Options: `--rounds`, `--seconds`, `--old`.
 //!
 //! Stock clients use a stock server, and the master, a slave and a proxy of each build, in turns. The proxy is on the
-//! clients' host. In the part `distant`, relays add a round trip of 1 ms between all other hosts. Printed are the median
-//! time of a request, and the median of its ratio to the stock server in the same round. The last line is JSON.
+//! clients' host. In the part `distant`, relays add a round trip of 1 ms between all other hosts. Printed are the
+//! median time of a request, and the median of its ratio to the stock server in the same round. The last line is JSON.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -6,8 +6,9 @@
 //! once, and prints a line: its time, the processor time and the greatest memory of the node that works most, the
 //! longest commit, and the elections. The last line of the output has all figures as JSON.
 //!
-//! The texts are zeros. To save space, the first file of the two packing nodes has holes wherever a whole block is zero,
-//! and from 64 KiB on that of the third has them too. Holes are read without the disk. The packed files have none.
+//! The texts are zeros. To save space, the first file of the two packing nodes has holes wherever a whole block is
+//! zero, and from 64 KiB on that of the third has them too. Holes are read without the disk. The packed files have
+//! none.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -164,8 +165,8 @@ impl Run {
         let commit_ms = self.longest_commit.load(Ordering::Relaxed) / 1000;
         let elections = epoch() - epoch_before;
         println!(
-            "{name:<26} {seconds:6.1} s, processor {processor:6.1} s, memory up to {peak:5.0} MiB and then {after:5.0}, \
-             longest commit {commit_ms:5} ms, {elections} elections"
+            "{name:<26} {seconds:6.1} s, processor {processor:6.1} s, memory up to {peak:5.0} MiB and then \
+             {after:5.0}, longest commit {commit_ms:5} ms, {elections} elections"
         );
         self.stages.push(json!({
             "stage": name, "seconds": seconds, "processor_s": processor, "peak_mib": peak, "after_mib": after,

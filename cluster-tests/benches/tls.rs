@@ -3,7 +3,8 @@
 //!
 //! * `clients`: commits and loads at the master of a cluster without TLS (A) and of one with it (B)
 //! * `failover`: the pause after kill -9 of the master, in the same two clusters
-//! * `storm`: clients of a cluster with TLS, without (A) and with (B) 1,000 handshakes a second on the master's peer port
+//! * `storm`: clients of a cluster with TLS, without (A) and with (B) 1,000 handshakes a second on the master's peer
+//!   port
 //!
 //! A and B take turns, in changing order. Printed are their medians, and the median, least and greatest ratio of the
 //! pairs. The last line of the output has all figures as JSON.
@@ -71,8 +72,8 @@ pub fn run(options: &Options) {
     println!("{}", json!({ "benchmark": "tls", "rows": rows }));
 }
 
-/// Strangers repeat one ClientHello. The node exchanges keys and signs for each, while the strangers compute nothing, and
-/// so take little from the processors that they share with it here.
+/// Strangers repeat one ClientHello. The node exchanges keys and signs for each, while the strangers compute nothing,
+/// and so take little from the processors that they share with it here.
 fn in_storm(cluster: &Cluster, measure: impl FnOnce() -> f64) -> f64 {
     let (to, hello) = (cluster.nodes[cluster.master()].peer, client_hello(cluster));
     let (began, count) = (Instant::now(), Arc::new(AtomicU32::new(0)));

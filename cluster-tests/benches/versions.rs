@@ -1,8 +1,9 @@
 //! Two builds of packmaster compared, to see whether a change costs anything.
 //! Options: `--old`, `--seconds`, `--rounds`.
 //!
-//! A is the old build and B this one. In each round every workload runs on a playground of one build, then on one of the other.
-//! The order changes every round, so that other work on the machine affects both. B drives the clients for both.
+//! A is the old build and B this one. In each round every workload runs on a playground of one build, then on one of
+//! the other. The order changes every round, so that other work on the machine affects both. B drives the clients for
+//! both.
 //!
 //! Printed are the medians, and the median, least and greatest ratio of all rounds. Further rows: the time until a node
 //! serves a file of a million objects, after a clean stop and after kill -9. The last line of the output has all

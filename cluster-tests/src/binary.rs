@@ -94,8 +94,8 @@ fn build(workspace: &Path, adjust: impl FnOnce(&mut Command) -> &mut Command) ->
     // twice.
     command.args(["build", "--workspace", "--bin", "packmaster", "--message-format=json"]);
     adjust(&mut command);
-    // Cargo describes this package to its tests in the environment. The build script of `ring` would run again for that, and
-    // after it everything that uses TLS would be compiled again, both now and in the next `cargo test`.
+    // Cargo describes this package to its tests in the environment. The build script of `ring` would run again for
+    // that, and after it everything that uses TLS would be compiled again, both now and in the next `cargo test`.
     let told = env::vars_os().map(|(name, _)| name);
     for name in told.filter(|name| {
         let name = name.to_string_lossy();

@@ -193,7 +193,8 @@ impl Cluster {
         self.dir.as_ref().expect("the directory lives as long as the cluster").path()
     }
 
-    /// Gives a stopped node other ports, which only the configurations of the nodes `told` say. A node can move twice before it is back at its first ports.
+    /// Gives a stopped node other ports, which only the configurations of the nodes `told` say. A node can move twice
+    /// before it is back at its first ports.
     pub fn move_ports(&mut self, i: usize, told: &[usize]) {
         let count = u16::try_from(self.nodes.len()).expect("few nodes");
         let node = &mut self.nodes[i];

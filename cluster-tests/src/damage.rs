@@ -86,8 +86,8 @@ pub fn tail(path: &Path) -> u64 {
 
 /// Removes an incomplete transaction from the end of a data file, as the next start of its node would.
 ///
-/// SIGKILL can end a write at the end of a page. Damage in such a piece is cut off with it, and is never repaired. And a
-/// damaged file that ends in one does not show how far it went. A test that depends on either calls this first.
+/// SIGKILL can end a write at the end of a page. Damage in such a piece is cut off with it, and is never repaired. And
+/// a damaged file that ends in one does not show how far it went. A test that depends on either calls this first.
 pub fn cut_torn_end(path: &Path) {
     let file = open(path);
     let len = file.metadata().expect("read a file's length").len();

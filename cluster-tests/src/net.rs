@@ -136,7 +136,8 @@ impl Net {
     }
 
     fn tell(&mut self) {
-        let faults = json!({ "cut": self.cut, "drop_large": self.drop_large, "loss": self.loss_permille, "delay_ms": self.delay_ms });
+        let faults = json!({ "cut": self.cut, "drop_large": self.drop_large, "loss": self.loss_permille,
+            "delay_ms": self.delay_ms });
         let (child, _) = self.switch.as_mut().expect("the switch was started");
         let stdin = child.stdin.as_mut().expect("it is piped");
         writeln!(stdin, "{faults}").expect("write to the switch");

@@ -1,4 +1,5 @@
-//! A process of `packmaster proxy` beside a cluster. It listens on a Unix socket and on a port, and is killed when dropped.
+//! A process of `packmaster proxy` beside a cluster. It listens on a Unix socket and on a port, and is killed when
+//! dropped.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -17,7 +18,8 @@ pub struct Proxy {
     pub http: SocketAddr,
     pub socket: String,
     pub child: Child,
-    /// An address at which it listens. Without one, `proxy status` would also wait for the frozen proxies of other tests.
+    /// An address at which it listens. Without one, `proxy status` would also wait for the frozen proxies of other
+    /// tests.
     pub listener: String,
     log: PathBuf,
     host: Vec<String>,

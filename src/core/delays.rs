@@ -1,8 +1,8 @@
-//! How long the core waits: its fixed delays, each with its reason, and `Retry`. Delays of sockets are where they are used, for
-//! example in `peers::links`.
+//! How long the core waits: its fixed delays, each with its reason, and `Retry`. Delays of sockets are where they are
+//! used, for example in `peers::links`.
 //!
-//! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to change is
-//! not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
+//! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to
+//! change is not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster
 //! (`control::settings`).
 
 use serde::{Deserialize, Serialize};
@@ -48,8 +48,8 @@ impl Retry {
 
 // ---- Raft and elections ----
 
-/// A new Raft leader is needed: each survivor waits this long for every living node with a lower id, so that they do not campaign
-/// at the same time.
+/// A new Raft leader is needed: each survivor waits this long for every living node with a lower id, so that they do
+/// not campaign at the same time.
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
@@ -76,8 +76,9 @@ pub const STOP_PATIENCE_MS: u64 = 5000;
 
 // ---- heartbeats, status and administrators' requests ----
 
-/// A node is not ready when its master and a majority have not heard each other for this long, or its core gives no status within
-/// this time. Load balancers and systemd must know it after two seconds, and a short stall must not send clients away.
+/// A node is not ready when its master and a majority have not heard each other for this long, or its core gives no
+/// status within this time. Load balancers and systemd must know it after two seconds, and a short stall must not send
+/// clients away.
 pub const CUT_OFF_MS: u64 = 1200;
 /// For this long after the election of a new generation, nodes may still be changing their files.
 pub const SWITCH_MS: u64 = 2000;
@@ -96,13 +97,13 @@ pub const DISK_STUCK_MS: u64 = 2000;
 pub const FREE_SPACE_EVERY_MS: u64 = 1000;
 /// A node's status report is sent this often, with every heartbeat that carries news, and on each new connection.
 pub const REPORT_EVERY_MS: u64 = 250;
-/// Paths and the command line of a process never change and are long: a report carries them this often, and at the beginning of
-/// each connection.
+/// Paths and the command line of a process never change and are long: a report carries them this often, and at the
+/// beginning of each connection.
 pub const PROCESS_EVERY_MS: u64 = 2000;
 /// A peer that comes with an unknown disk is logged this often.
 pub const COMPLAIN_EVERY_MS: u64 = 10_000;
-/// A node with a new disk forms no cluster before it has listened for this long. Members of an existing one connect within this time, if
-/// they can: `peers::links` checks that its pauses are shorter.
+/// A node with a new disk forms no cluster before it has listened for this long. Members of an existing one connect
+/// within this time, if they can: `peers::links` checks that its pauses are shorter.
 pub const FOUND_AFTER_MS: u64 = 400;
 /// A node that asks to join does so at least this often.
 pub const NEWCOMER_MS: u64 = 10_000;
@@ -110,8 +111,8 @@ pub const NEWCOMER_MS: u64 = 10_000;
 pub const LEADER_WAIT_MS: u64 = 2000;
 /// An administrator's request that the Raft leader has not answered is forwarded again after this long.
 pub const FORWARD_AGAIN_MS: u64 = 300;
-/// A tool's request for the list of files waits this long for a majority's confirmation, and for this node to catch up: longer
-/// than an election takes. Then the tool asks another node.
+/// A tool's request for the list of files waits this long for a majority's confirmation, and for this node to catch up:
+/// longer than an election takes. Then the tool asks another node.
 pub const CONFIRM_COPY_MS: u64 = 2000;
 /// An administrator's request that is still open after this long is dropped: ctl has given up.
 pub const REQUEST_FORGOTTEN_MS: u64 = 60_000;
@@ -126,8 +127,8 @@ pub const REGISTER_MS: u64 = 20;
 /// On a busy host, registration takes longer. While all nodes work and a registration is missing, the master waits
 /// this long before it takes new oids.
 pub const REGISTER_MS_MAX: u64 = 200;
-/// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that command
-/// would delay the commits that have waited for the master.
+/// A master asks Raft for oids only when it has been open for this long, unless a client needs some. The syncs of that
+/// command would delay the commits that have waited for the master.
 pub const OID_BLOCK_AFTER_MS: u64 = 10;
 /// The shortest commit reservation: a fast, nearby client has sent its data by then. The reservation of a starving
 /// client grows (`durus::attempts`).
@@ -136,8 +137,8 @@ pub const RESERVATION_MS: u64 = 30;
 pub const RESERVATION_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.
 pub const STARVING_MS: u64 = 500;
-/// A client that sends its commit's data later than this after the answer to `C` gets no short reservations: others would wait
-/// for nothing.
+/// A client that sends its commit's data later than this after the answer to `C` gets no short reservations: others
+/// would wait for nothing.
 pub const PROMPT_MS: u64 = 10;
 /// For this long after a conflict, sessions wait for each other's commits (`durus::commit_queue`, `durus::hints`).
 pub const CONTENTION_MS: u64 = 2000;
@@ -170,7 +171,8 @@ pub const OLDER_EPOCH_MS: u64 = 300;
 pub const STRAY_MS: u64 = 3000;
 /// A proxy that starts looks this long for the cluster that it remembers, before it takes another one from its list.
 pub const REMEMBERED_CLUSTER_MS: u64 = 1000;
-/// A silent proxy is forgotten after this time if it keeps others from creating the root. Well below `FIRST_ROOT_WAIT_MS`.
+/// A silent proxy is forgotten after this time if it keeps others from creating the root. Well below
+/// `FIRST_ROOT_WAIT_MS`.
 pub const ROOT_HOLDER_SILENT_MS: u64 = 500;
 /// Both sides close a link on which nothing has arrived for this long.
 pub const LINK_SILENT_MS: u64 = 10_000;
@@ -181,14 +183,15 @@ pub const LOAD_AGAIN_MS: u64 = 20;
 
 // ---- replication ----
 
-/// A committed position for which no client of a slave waits goes along with the next append, if one follows within this time.
-/// Waking a slave for it would delay the next commit.
+/// A committed position for which no client of a slave waits goes along with the next append, if one follows within
+/// this time. Waking a slave for it would delay the next commit.
 pub const ANNOUNCE_US: u64 = 5000;
 /// A probe for the common point of two files is repeated after this long, then after twice as long each time.
 pub const PROBE_RETRY_MS: u64 = 100;
 /// A new connection repeats the probe for the common point if the last probe is older than this.
 pub const PROBE_PAUSE_MS: u64 = 5;
-/// A slave that acknowledges nothing for this long, beyond the time that the bytes on their way need, is asked again what it has.
+/// A slave that acknowledges nothing for this long, beyond the time that the bytes on their way need, is asked again
+/// what it has.
 pub const STALL_MS: u64 = 400;
 /// The longest that `STALL_MS` grows to.
 pub const STALL_MS_MAX: u64 = 5000;
@@ -205,7 +208,8 @@ pub const BUILDER_PATIENCE_MS: u64 = 3_600_000;
 pub const HOLD_COMMITS_MS: u64 = 300;
 /// After `HOLD_COMMITS_MS` has run out, the master tries again after this long.
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
-/// The next generation's file is brought forward in steps that are this far apart: 64 KiB take about 0.6 ms of the core's thread.
+/// The next generation's file is brought forward in steps that are this far apart: 64 KiB take about 0.6 ms of the
+/// core's thread.
 pub const FOLLOW_EVERY_US: u64 = 2000;
 /// While a node waits for the others to build, it writes and syncs its next file this often, and not with every commit.
 pub const FOLLOW_BATCH_US: u64 = 20_000;

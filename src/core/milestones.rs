@@ -1,10 +1,10 @@
 //! Reports the progress of commands, commits and elections to the shell, for metrics, logs and traces.
 //!
-//! Time stands still during a step of the core, so the core cannot measure anything that begins and ends in one step. It only lists what
-//! was reached. The shell takes the list after each step and adds the time (`telemetry::observer`).
+//! Time stands still during a step of the core, so the core cannot measure anything that begins and ends in one step.
+//! It only lists what was reached. The shell takes the list after each step and adds the time (`telemetry::observer`).
 //!
-//! Like the counter of `work`, the list belongs to the thread, and the core never reads it. A thread that has not called [`listen`],
-//! such as the simulator's, keeps nothing.
+//! Like the counter of `work`, the list belongs to the thread, and the core never reads it. A thread that has not
+//! called [`listen`], such as the simulator's, keeps nothing.
 
 use std::cell::{Cell, RefCell};
 

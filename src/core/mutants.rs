@@ -46,7 +46,8 @@ mutants! {
     // Promises and positions.
     PositionBeforePromise: "a voter reports its position only after its promise is durable", "neon #294";
     PromiseForgotten: "a promise binds the next process as well", "tikv #8381";
-    PromiseWithoutBarrier: "a node that has lost its promise takes part only when Raft shows which epoch it can have been for",
+    PromiseWithoutBarrier: "a node that has lost its promise takes part only when Raft shows which epoch it can have \
+        been for",
         "design";
     PromiseNotRechecked: "after a sync, the promise is checked again before the acknowledgement", "neon PR 2109";
     AckBeforePromise: "nothing is acknowledged before the promise is durable", "ZOOKEEPER-4643";
@@ -97,7 +98,8 @@ mutants! {
         "raft-rs to_commit out of range, openraft PR 2002";
     StaleClaimBelieved: "a claim about a disk lapses when that disk is replaced", "packmaster 0.2.0";
     ClaimLapsesByIndex: "a claim about a disk does not lapse through a greater Raft index alone", "packmaster: design";
-    NewerDiskRefused: "a node with an old state listens to a disk that has replaced the one it knows", "packmaster 0.2.0";
+    NewerDiskRefused: "a node with an old state listens to a disk that has replaced the one it knows",
+        "packmaster 0.2.0";
     UnprovedConfirms: "a node that may have lost a newer promise confirms no reads", "lease read by a paused process";
     UnprovedVotes: "a node that may have lost its vote does not vote", "tikv #8381";
     ProvedWithoutLog: "after a start a node has as much of the Raft log as the others before it takes part",
@@ -112,7 +114,8 @@ mutants! {
         "packmaster: 51 MB on a slow line, no master for ever";
     // Damaged blocks.
     MendUnjudged: "bytes from a peer are written as a repair only after SHA-1 has verified them", "packmaster: design";
-    HiddenVersionSkipped: "a pack past damage takes from the index which versions the damaged transactions hold", "packmaster: design";
+    HiddenVersionSkipped: "a pack past damage takes from the index which versions the damaged transactions \
+        hold", "packmaster: design";
     // Failure detection.
     LevelNotAwaited: "a command is proposed only if the versions of all members know it", "packmaster: design";
     LateBeatBelieved: "a late heartbeat of an ended process is not taken for a restart", "packmaster 0.2.0";
@@ -126,7 +129,8 @@ mutants! {
     StalledStaysInStep: "a node whose link to the master is stalled is not in step", "packmaster 0.3.0";
     CutOffElectedAgain: "an election does without the reports of voters whose data does not flow", "packmaster: design";
     StallElectsInVain: "a stalled master stays if no other node would do better", "packmaster: design";
-    LocalMasterReplaced: "with durability local, a stalled master stays while it acknowledges commits", "packmaster: design";
+    LocalMasterReplaced: "with durability local, a stalled master stays while it acknowledges commits",
+        "packmaster: design";
     PackWithoutPatience: "a pack that was interrupted gives a silent master more time", "packmaster 0.3.0";
     // Raft.
     RaftUnsynced: "Raft records are durable before their messages are sent", "tikv #8381";
@@ -285,7 +289,8 @@ mutants! {
     GoneStillReported: "a new process is asked again for its report", "packmaster: no master after two stops";
     CarriedSentAgain: "a commit that an earlier master left in the history is found there, and not sent again",
         "packmaster: 48 MiB sent 13 times";
-    SentInEachEpoch: "a new master is asked about a large commit before it is sent again", "packmaster: soak, seed 707972";
+    SentInEachEpoch: "a new master is asked about a large commit before it is sent again",
+        "packmaster: soak, seed 707972";
     SentForEachAnswer: "a large commit is sent again only if its last copy is missing", "packmaster: soak, seed 707972";
     // Failed syncs.
     FailedSyncIgnored: "after a failed sync the node stops and reads its file again", "PostgreSQL 2018";
@@ -295,12 +300,14 @@ mutants! {
     DamagedWaitForSound: "damaged files are restored from each other, without an undamaged one", "CTRL paper";
     NoteOutlivesCut: "nothing above a cut is recorded as synced", "PostgreSQL 2018";
     RestoreRechainsCommits: "commits that a restore gives up lose their objects in the new file", "design";
-    RestoreBuiltOnce: "the base of a restore is built twice, since other nodes may fetch it without a build of their own", "design";
+    RestoreBuiltOnce: "the base of a restore is built twice, since other nodes may fetch it without a build of their \
+        own", "design";
     RestoreNotTold: "after a restore, clients are told that everything in their caches is invalid", "design";
     RestoreNotToldToProxy: "after a restore, a proxy's feed has a gap", "design";
     CommitOverRestore: "a commit that is based on a state before a restore is in conflict", "design";
     ReusedOidsStayConnected: "clients are disconnected if a restore gives an oid back to its former object", "design";
-    RevivedOidOverwritten: "an unused oid of a session gets no new object if a restore has brought back the old one", "design";
+    RevivedOidOverwritten: "an unused oid of a session gets no new object if a restore has brought back the old \
+        one", "design";
     ArchiverNotReplaced: "an archiver that has failed is replaced", "design";
     OwnClockBelieved: "a node whose clock disagrees with the majority's uses the majority's time",
         "packmaster: a fast clock dated all later commits in the future";

@@ -1,7 +1,8 @@
 //! Records what a step of the core reads, and returns the same again in a replay (see `recorder`).
 //!
-//! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes through [`read`], and the
-//! tables are marked `#[serde(skip)]`. Like `work`, the log is thread-local, so that no function has to pass it on.
+//! A step reads files, and tables that grow with the database. A recording has neither. So every such access goes
+//! through [`read`], and the tables are marked `#[serde(skip)]`. Like `work`, the log is thread-local, so that no
+//! function has to pass it on.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -104,7 +105,8 @@ pub fn end_replay() -> bool {
     UNREAD.take().is_empty()
 }
 
-/// Calls `access` and records its result. A replay returns that result instead, so `access` must change nothing that a recording has.
+/// Calls `access` and records its result. A replay returns that result instead, so `access` must change nothing that a
+/// recording has.
 #[inline]
 pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
     // Reads inside of `access` do not happen in a replay.

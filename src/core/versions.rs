@@ -1,10 +1,12 @@
 //! Which versions of packmaster can talk to each other, and use each other's data directories.
 //!
-//! A program speaks a range of protocol versions, and names both ends in its hello. Both sides use the newest version that they share.
-//! A release still speaks the newest protocol of the release before it, so nodes can be upgraded one at a time.
+//! A program speaks a range of protocol versions, and names both ends in its hello. Both sides use the newest version
+//! that they share. A release still speaks the newest protocol of the release before it, so nodes can be upgraded one
+//! at a time.
 //!
-//! The data directory has one format number, in `identity.toml`. A version that changes any file in a way that earlier ones cannot read
-//! raises that number first. So a node refuses such a directory, and does not take its other files for damaged ones and repair them.
+//! The data directory has one format number, in `identity.toml`. A version that changes any file in a way that earlier
+//! ones cannot read raises that number first. So a node refuses such a directory, and does not take its other files for
+//! damaged ones and repair them.
 //!
 //! The commands of the Raft log have levels of their own (`control::COMMAND_LEVEL`).
 
@@ -50,11 +52,13 @@ impl fmt::Display for Protocols {
     }
 }
 
-/// The other side of a connection shares no protocol version with this program. The text follows "it", or that side's address.
+/// The other side of a connection shares no protocol version with this program. The text follows "it", or that side's
+/// address.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error(
-    "runs packmaster {program} with {theirs}, and packmaster {PROGRAM_VERSION} uses {PROTOCOLS}. Versions may differ by one release: \
-     install the version of the cluster's nodes, which `packmaster ctl upgrade check` shows on their hosts"
+    "runs packmaster {program} with {theirs}, and packmaster {PROGRAM_VERSION} uses {PROTOCOLS}. Versions may differ \
+     by one release: install the version of the cluster's nodes, which `packmaster ctl upgrade check` shows on their \
+     hosts"
 )]
 pub struct NoSharedProtocol {
     program: String,

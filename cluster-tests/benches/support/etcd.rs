@@ -1,8 +1,8 @@
 //! The pause of etcd when its leader fails: three members on loopback, and a client that writes through a follower's
 //! HTTP/JSON gateway.
 //!
-//! A write that a follower has forwarded to the failed leader hangs for seconds. So the client does not wait for answers: it
-//! begins a write every 5 ms, and the pause is the longest time without an acknowledgement.
+//! A write that a follower has forwarded to the failed leader hangs for seconds. So the client does not wait for
+//! answers: it begins a write every 5 ms, and the pause is the longest time without an acknowledgement.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -18,7 +18,8 @@ use cluster_tests::stock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// The names of etcd's settings, and their flags. By default it has a heartbeat of 100 ms and an election timeout of 1 s.
+/// The names of etcd's settings, and their flags. By default it has a heartbeat of 100 ms and an election timeout of 1
+/// s.
 pub const TIMINGS: [(&str, &[&str]); 2] =
     [("default", &[]), ("100 ms", &["--heartbeat-interval=10", "--election-timeout=100"])];
 const MEMBERS: u16 = 3;

@@ -75,8 +75,8 @@ pub fn round(cluster: &mut Cluster, mode: Mode) -> Round {
     }
     let struck = monotonic();
     sleep(AFTER);
-    // Asking for the status would start a process, which takes a processor from the failover. Each client may still get the
-    // answer to one commit from before the fault.
+    // Asking for the status would start a process, which takes a processor from the failover. Each client may still get
+    // the answer to one commit from before the fault.
     let enough = load.told.load(Ordering::Relaxed) + CLIENTS as u64;
     while load.told.load(Ordering::Relaxed) <= enough {
         assert!(monotonic() - struck < GIVE_UP_S, "no commits after the fault");

@@ -1,4 +1,5 @@
-//! Eight clients that load and change the objects of a generated file without a pause, and note the time of every answer.
+//! Eight clients that load and change the objects of a generated file without a pause, and note the time of every
+//! answer.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,7 +3,8 @@
 use cluster_tests::journal::median;
 use serde_json::{Value, json};
 
-/// Measures each of `count` subjects once in every round, and begins each round with another one. Returns the results by subject.
+/// Measures each of `count` subjects once in every round, and begins each round with another one. Returns the results
+/// by subject.
 pub fn in_turns<T>(
     rounds: usize,
     count: usize,

@@ -2,8 +2,8 @@
 //!
 //! The simulator runs the production code through some of what can happen; a model is searched through all of it, in a
 //! small scope: three nodes, three epochs, three transactions, messages lost, doubled and out of order, crashes. The
-//! models are written by hand after `src/core/failover`, `src/core/node` and `src/core/control/apply`, and share no code with
-//! them. What they leave out, and why nothing is lost by it, is said at the head of each.
+//! models are written by hand after `src/core/failover`, `src/core/node` and `src/core/control/apply`, and share no
+//! code with them. What they leave out, and why nothing is lost by it, is said at the head of each.
 //!
 //! Every rule that a model keeps can be switched off, one at a time: then the search must find a counterexample. A
 //! rule whose absence nobody notices is not needed, or its model is too weak.

@@ -1,8 +1,8 @@
 //! Nodes that start from a saved index, and vote before they have read their whole file.
 //!
 //! * There is one history, and a file is a prefix of it: `election` shows that. A transaction is one block.
-//! * Files are damaged or replaced only while their node is down, since only that is new. Damage under a running node is
-//!   found by the same reads.
+//! * Files are damaged or replaced only while their node is down, since only that is new. Damage under a running node
+//!   is found by the same reads.
 //! * A start that reads everything truncates its file at the first damage, and does not vote until it has recovered.
 //! * Files are damaged in different bytes. So if all nodes have cut off a block, they can reconstruct it together.
 

@@ -1,7 +1,7 @@
 //! Pins a seed that kills each mutant: `cargo run -p packmaster-sim --example mutants -- [SECONDS [NAME...]]`.
 //!
-//! A pinned seed that still kills its mutant stays. For the others, the simulator tries one seed after the other, for at
-//! most this many seconds each. Rules can be broken in debug builds only.
+//! A pinned seed that still kills its mutant stays. For the others, the simulator tries one seed after the other, for
+//! at most this many seconds each. Rules can be broken in debug builds only.
 
 use std::process::ExitCode;
 

@@ -26,7 +26,8 @@ const TELL_EVERY: Duration = Duration::from_secs(30);
 const TAIL_LINES: usize = 80;
 /// Failures whose whole trace is written to a file. A trace may have megabytes, and one bug may fail many seeds.
 const TRACES_MAX: usize = 20;
-const USAGE: &str = "usage: soak [--hours H] [--seeds N] [--first SEED] [--threads N] [--keep-going] | soak --seed SEED";
+const USAGE: &str = "usage: soak [--hours H] [--seeds N] [--first SEED] [--threads N] [--keep-going] | soak --seed \
+    SEED";
 
 struct Args {
     first: u64,

@@ -1,7 +1,7 @@
 //! Checks a node's data file from its first byte to its last, without any code of packmaster.
 //!
-//! `format` verifies every length and every chain. Beyond that, every transaction after a seal must have a chain, each new
-//! epoch must begin with an epoch start, and no commit id may occur twice.
+//! `format` verifies every length and every chain. Beyond that, every transaction after a seal must have a chain, each
+//! new epoch must begin with an epoch start, and no commit id may occur twice.
 
 use std::collections::HashSet;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Durus clients at the level of bytes. Like a stock client, each sends one command at a time.
 //!
-//! They work on a small graph of objects (`plans`). A transaction reads some objects (from the client's cache, unless it
-//! was told that they have changed) and writes some. It writes its unique tag into each of them.
+//! They work on a small graph of objects (`plans`). A transaction reads some objects (from the client's cache, unless
+//! it was told that they have changed) and writes some. It writes its unique tag into each of them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

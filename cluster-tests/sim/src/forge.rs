@@ -29,8 +29,8 @@ fn is_message(path: &[u64]) -> bool {
     match path {
         // A Raft message: its snapshot. (Its entries are not changed, since the leader alone decides them.)
         [1, inner @ ..] => matches!(inner, [] | [9]),
-        // A heartbeat: its position with the tip, its views of other nodes, the progress of a pack, and its report with the
-        // rebases, old files and findings.
+        // A heartbeat: its position with the tip, its views of other nodes, the progress of a pack, and its report with
+        // the rebases, old files and findings.
         [2, inner @ ..] => {
             matches!(
                 inner,

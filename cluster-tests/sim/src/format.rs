@@ -1,8 +1,8 @@
-//! A reader of data files that was written from `src/core/shelf/FORMAT.md` alone. It decides whether a file is valid, and
-//! what it contains.
+//! A reader of data files that was written from `src/core/shelf/FORMAT.md` alone. It decides whether a file is valid,
+//! and what it contains.
 //!
-//! It checks every rule of the format, and must agree with the production code on every possible file. `chaincheck` adds the
-//! rules of the replication protocol.
+//! It checks every rule of the format, and must agree with the production code on every possible file. `chaincheck`
+//! adds the rules of the replication protocol.
 
 use std::collections::BTreeMap;
 

@@ -184,7 +184,8 @@ impl Ledger {
         Ledger { disks, started, voters, members_change, ..Ledger::default() }
     }
 
-    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions and damaged files' ends.
+    /// A new ledger for snapshots of the disks. It keeps only the voters, the disks' conditions and damaged files'
+    /// ends.
     pub fn of_snapshots(&self) -> Ledger {
         let mut ledger = Ledger::new(self.disks.len(), 0, self.members_change);
         ledger.voters = self.voters.clone();
@@ -325,7 +326,8 @@ impl Ledger {
                         node + 1,
                         tx.seq
                     );
-                    // The emptied transaction stands for the complete one in the previous file, unless a crash lost that.
+                    // The emptied transaction stands for the complete one in the previous file, unless a crash lost
+                    // that.
                     let Some(whole) = self.txs.values().find(|whole| {
                         (whole.epoch, whole.seq, whole.commit_id)
                             == (tx.epoch, tx.seq, tx.commit_id)
@@ -457,7 +459,8 @@ impl Ledger {
         let tip = view.current.and_then(|number| view.files.get(&number)).and_then(File::tip);
         view.left.extend(tip);
         let end = tip.and_then(|tip| self.txs.get(&tip)).map(|tx| (tx.epoch, tx.seq));
-        // Until it counts again, the node acknowledges nothing. So what it fetches meanwhile does not extend this bound.
+        // Until it counts again, the node acknowledges nothing. So what it fetches meanwhile does not extend this
+        // bound.
         view.ended = view.ended.or(end);
         if let Some(current) = view.current.and_then(|number| view.files.get(&number)) {
             view.had_below = view.had_below.max(current.cut);

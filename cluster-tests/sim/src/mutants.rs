@@ -315,7 +315,8 @@ impl Hunt {
             _ => usual,
         };
         let script = match mutant {
-            // Two rules protect against the seal of a cancelled pack. The first of these mutants breaks one, the second both.
+            // Two rules protect against the seal of a cancelled pack. The first of these mutants breaks one, the second
+            // both.
             M::PackIdentityNotChecked | M::LateSealBuilt => Some(&LATE_SEAL),
             M::PackSurvivesElection => Some(&script::ELECTION_IN_PACK),
             M::RemovedNotRefused => Some(&script::REMOVED_LINKED),

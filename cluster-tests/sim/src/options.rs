@@ -32,11 +32,13 @@ pub struct Options {
     pub spares: usize,
     /// The last of the nodes is a witness. One disk may be damaged, also while it is the only copy.
     pub witness: bool,
-    /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or replaced.
+    /// With `spares`: the first two nodes stay voters, so that the disk of the third one may be damaged, reset or
+    /// replaced.
     pub two_stay: bool,
     /// A member is away for long, while other members get new disks or rejoin. No other disk is damaged.
     pub away: bool,
-    /// With `witness`: the disk of a data node is replaced or reset while the other one has every commit. No other disk is damaged.
+    /// With `witness`: the disk of a data node is replaced or reset while the other one has every commit. No other disk
+    /// is damaged.
     pub loses_disk: bool,
     /// In the middle of the faults, most disks are lost and the cluster is rescued. No other disk is damaged.
     pub rescue: bool,
@@ -233,8 +235,8 @@ impl Options {
         Options { favour, ..Options::with_restores() }
     }
 
-    /// Two proxies, while all disks are rolled back twice. Packs are rare, since they remove what proves a position, and
-    /// elections are frequent, so that epochs are rolled back too.
+    /// Two proxies, while all disks are rolled back twice. Packs are rare, since they remove what proves a position,
+    /// and elections are frequent, so that epochs are rolled back too.
     pub fn with_rollbacks() -> Options {
         let favour = vec![(weight::PACK, 2), (weight::PACK_AGAIN, 0), (weight::PROMOTE, 40)];
         Options { rollbacks: 2, favour, durability: Some("majority"), ..Options::with_proxies() }
@@ -351,8 +353,8 @@ impl Options {
         self.nodes - usize::from(self.witness)
     }
 
-    /// One of the scenarios that the usual faults hardly ever reach, as the seed determines: with or without a witness, under any
-    /// durability that it allows, and often under proxies.
+    /// One of the scenarios that the usual faults hardly ever reach, as the seed determines: with or without a witness,
+    /// under any durability that it allows, and often under proxies.
     pub fn of_scenario(seed: u64) -> Options {
         let mut rng = Rng::new(seed ^ 0x7363_656e_6172_696f);
         let durability = ["all", "majority", "local"][rng.index(3)];

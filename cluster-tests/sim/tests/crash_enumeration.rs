@@ -1,6 +1,6 @@
 //! Crashes at every change of a disk, for single operations and for whole clusters. See `packmaster_sim::crash`. This
-//! prints the tables: `cargo test --workspace --test crash_enumeration -- --nocapture`, and with `--ignored long_run_` those of
-//! the clusters.
+//! prints the tables: `cargo test --workspace --test crash_enumeration -- --nocapture`, and with `--ignored long_run_`
+//! those of the clusters.
 
 use std::sync::Arc;
 
@@ -161,7 +161,8 @@ fn long_run_a_cluster_survives_a_crash_before_each_change_of_a_disk() {
     clusters(&USUAL_FATES, Tried::InTurn);
 }
 
-/// All outcomes for unsynced data at each change: `cargo test --workspace --test crash_enumeration -- --ignored --nocapture`
+/// All outcomes for unsynced data at each change: `cargo test --workspace --test crash_enumeration -- --ignored
+/// --nocapture`
 #[test]
 #[ignore = "takes some minutes"]
 fn a_cluster_survives_each_fate_of_unsynced_data() {

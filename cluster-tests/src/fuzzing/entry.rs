@@ -1,5 +1,5 @@
-//! The port of entry, before a caller has a certificate. The input is tried as a token, as the message in one, as a request,
-//! and as the public key of somebody who has the right secret.
+//! The port of entry, before a caller has a certificate. The input is tried as a token, as the message in one, as a
+//! request, and as the public key of somebody who has the right secret.
 
 use std::cell::RefCell;
 

@@ -1,5 +1,5 @@
-//! A greeting on the peer port together with the certificate that came with it: one line with the certificate's name, and
-//! then a hello. Nobody may be accepted as somebody whom the certificate does not name.
+//! A greeting on the peer port together with the certificate that came with it: one line with the certificate's name,
+//! and then a hello. Nobody may be accepted as somebody whom the certificate does not name.
 
 use std::sync::LazyLock;
 

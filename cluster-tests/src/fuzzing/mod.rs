@@ -6,15 +6,17 @@
 //!
 //! * `durus`: clients of a single node, compared with a model of the answers that each may get
 //! * `peer`: messages of peers to one node of three, at any moment of that cluster's recorded life
-//! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader (`packmaster_sim::format`)
+//! * `shelf`: data files of any bytes, and damaged valid ones, compared with a separate reader
+//!   (`packmaster_sim::format`)
 //! * `frames`: frames, hello, and every message by itself
 //! * `certificate`, `greeting`: whom a certificate names, and as whom its owner is accepted
 //! * `entry`: tokens, and what a caller without a certificate sends to the port of entry
 //! * `raft_log`: the two files of the Raft log and the promise, damaged
 //! * `config`: configuration files
 //!
-//! `machine` is a shell around a production core that does only what it is told. Only the authority of `entry` draws random
-//! numbers and reads a clock, so the same input always does the same. The checkers share no code with what they check.
+//! `machine` is a shell around a production core that does only what it is told. Only the authority of `entry` draws
+//! random numbers and reads a clock, so the same input always does the same. The checkers share no code with what they
+//! check.
 
 pub mod certificate;
 pub mod config;

@@ -133,7 +133,8 @@ fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
 fn config() -> Vec<Seed> {
     let with = |name: &str, overrides: &str| named(name, format!("{EXAMPLE}\0{overrides}"));
     let edited = |name: &str, from: &str, to: &str| named(name, EXAMPLE.replace(from, to));
-    let small = "cluster=\"c\"\nnode=\"a\"\ndata=\"d\"\n[[member]]\nid=1\nname=\"a\"\ndurus=\"h:1\"\npeer=\"h:2\"\nhttp=\"h:3\"\n";
+    let small = "cluster=\"c\"\nnode=\"a\"\ndata=\"d\"\n[[member]]\nid=1\nname=\"a\"\ndurus=\"h:1\"\npeer=\"h:2\"\n\
+        http=\"h:3\"\n";
     vec![
         named("small", small),
         named("empty", ""),

@@ -110,9 +110,9 @@ fn with_tls(standby: &Standby) -> (Follower, String) {
     let new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
     standby
         .run(&format!(
-            "{new} -subj /CN=ca -keyout ca.key -out ca.pem && {new} -subj /CN=other -keyout other.key -out other.pem && \
-             {new} -subj /CN=s3 -CA ca.pem -CAkey ca.key -keyout s3.key -out s3.pem \
-             -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false"
+            "{new} -subj /CN=ca -keyout ca.key -out ca.pem && {new} -subj /CN=other -keyout other.key -out other.pem \
+             && {new} -subj /CN=s3 -CA ca.pem -CAkey ca.key -keyout s3.key -out s3.pem -addext \
+             subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:false"
         ))
         .done();
     let script = r"

@@ -60,7 +60,8 @@ fn commits_do_not_wait_for_another_clients_reads_from_disk() {
 
     let file = File::open(node.file()).expect("open the node's file");
     file.sync_all().expect("sync the node's file");
-    // A read that must not wait still starts the disk, and gets its data if that has answered at once. Then nothing is delayed.
+    // A read that must not wait still starts the disk, and gets its data if that has answered at once. Then nothing is
+    // delayed.
     let mut commits = 0;
     for _ in 0..LOADS_MAX {
         fadvise(&file, 0, None, Advice::DontNeed).expect("drop the file from the page cache");

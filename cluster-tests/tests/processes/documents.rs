@@ -125,3 +125,18 @@ fn the_lines_of_the_manual_fit_a_screen() {
         }
     }
 }
+
+/// rustfmt silently skips a statement that contains a long string. A row of a table cannot be wrapped.
+#[test]
+fn the_lines_of_the_code_fit_a_screen() {
+    let is_code = |path: &Path| path.extension().is_some_and(|end| end == "rs" || end == "proto");
+    let mut too_long = Vec::new();
+    for (path, text) in sources().iter().filter(|(path, _)| is_code(path)) {
+        for (line, number) in text.lines().zip(1..) {
+            if line.chars().count() > COLUMNS_MAX && !line.starts_with("//! |") {
+                too_long.push(format!("{}:{number}", path.display()));
+            }
+        }
+    }
+    assert!(too_long.is_empty(), "over {COLUMNS_MAX} columns:\n{}", too_long.join("\n"));
+}

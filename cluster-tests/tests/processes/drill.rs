@@ -1,5 +1,5 @@
-//! `packmaster drill`: the short one passes, also with its archive in S3; one whose database loses a commit fails; and SIGINT
-//! leaves nothing behind.
+//! `packmaster drill`: the short one passes, also with its archive in S3; one whose database loses a commit fails; and
+//! SIGINT leaves nothing behind.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};

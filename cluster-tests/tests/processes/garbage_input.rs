@@ -17,7 +17,8 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// Invalid input is answered by closing at once. This time is for a busy machine.
 const CLOSED: Duration = Duration::from_secs(8);
-/// Time to wait for the end of a client that stops within a command. The node disconnects it after `limits.command_max`.
+/// Time to wait for the end of a client that stops within a command. The node disconnects it after
+/// `limits.command_max`.
 const STALLED: Duration = Duration::from_secs(25);
 
 /// A piece of invalid input, and what the sender does after it.

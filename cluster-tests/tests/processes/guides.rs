@@ -1,7 +1,8 @@
 //! Types the commands of the README and the guides, taken from their text, and checks the data with stock clients.
 //!
 //! Only ports, addresses and paths are replaced. Directories stand for hosts, and shell functions for ssh and systemd.
-//! `enrolment` types the way with tokens, and `cluster-tests/deployment` types the installation on hosts with real ones.
+//! `enrolment` types the way with tokens, and `cluster-tests/deployment` types the installation on hosts with real
+//! ones.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! `packmaster ctl` on the host of a node, through its Unix socket: the kernel names the user, so nobody needs a certificate.
+//! `packmaster ctl` on the host of a node, through its Unix socket: the kernel names the user, so nobody needs a
+//! certificate.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -44,7 +45,8 @@ fn users_of_the_host_need_no_certificate() {
     // Only root can become another user.
     if rustix::process::geteuid().is_root() {
         let binary = place.path().join("packmaster");
-        // A file that this process has written may still be open in a process that another test is starting, and could not be run.
+        // A file that this process has written may still be open in a process that another test is starting, and could
+        // not be run.
         stock::run(Command::new("install").arg(packmaster()).arg(&binary))
             .expect("copy the program to where others can read it");
         let looked = ctl(&binary, Some(NOBODY), &socket, &["status"]);

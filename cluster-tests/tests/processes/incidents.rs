@@ -102,8 +102,8 @@ fn the_same_damage_on_all_nodes_is_repaired_from_a_backup() {
     }
 }
 
-/// The estimate was 97 %. A small record counted with the length of the large one that replaced it. And the share of replaced records
-/// that a pack had found was applied to new objects.
+/// The estimate was 97 %. A small record counted with the length of the large one that replaced it. And the share of
+/// replaced records that a pack had found was applied to new objects.
 #[test]
 fn a_large_object_is_not_taken_for_garbage() {
     let cluster = Builder::default().nodes(1).start();

@@ -86,8 +86,8 @@ fn directories_of_others_are_left_alone_and_errors_name_paths() {
     cluster.terminate(0);
     let data = cluster.nodes[0].data.clone();
     // Not even root can list a directory whose path is too long.
-    let script = "mkdir -m 0 lost+found; for i in $(seq 45); do mkdir -p .snapshot/$(printf %0100d 0); mv .snapshot $(printf %0100d 0); \
-                  mkdir .snapshot; mv $(printf %0100d 0) .snapshot/; done";
+    let script = "mkdir -m 0 lost+found; for i in $(seq 45); do mkdir -p .snapshot/$(printf %0100d 0); mv .snapshot \
+                  $(printf %0100d 0); mkdir .snapshot; mv $(printf %0100d 0) .snapshot/; done";
     assert!(Command::new("sh").args(["-c", script]).current_dir(&data).status().unwrap().success());
     cluster.launch(0);
     cluster.wait_healthy();

@@ -55,7 +55,8 @@ fn all_listen_addresses_serve_the_same_database() {
         );
     }
     // A log line about a client names the client and the listener.
-    let nonsense = "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); s.send(b'?'); s.recv(1)";
+    let nonsense = "import socket, sys; s = socket.socket(socket.AF_UNIX); s.connect(sys.argv[1]); s.send(b'?'); \
+        s.recv(1)";
     let mut python = Command::new(stock::python());
     assert!(python.args(["-c", nonsense, path]).status().expect("run python").success());
     cluster.wait_for("a line about the invalid command", 5, |cluster| {

@@ -261,7 +261,8 @@ fn heals(mut fixture: Fixture, one: &[Do], two: &[[Do; 2]]) -> (usize, usize) {
     let history = fixture.cluster.ctl(&["history"]).done().stdout;
     assert!(history.contains("has recovered everything that its disk lost"), "{history}");
     print(&format!(
-        "{}: {done} losses of one or two files each, all recovered; the status showed {told_of} of {lost} losses of data",
+        "{}: {done} losses of one or two files each, all recovered; the status showed {told_of} of {lost} losses of \
+         data",
         fixture.name
     ));
     fixture.finish();

@@ -78,7 +78,12 @@ fn every_state_is_archived(standby: &Standby, url: &str) {
     }
 
     let node = cluster.nodes[0].peer;
-    standby.run(&format!("packmaster ctl --nodes {node} restore --yes --from {url} --identity key --at-seq {first}")).done();
+    standby
+        .run(&format!(
+            "packmaster ctl --nodes {node} restore --yes --from {url} --identity key --at-seq \
+        {first}"
+        ))
+        .done();
     assert_eq!(StockClient::connect(cluster.nodes[0].durus).run("result = root['n']"), "0");
     archived(&cluster, 6);
     assert_eq!(standby.restored(url, "--identity key"), 6);

@@ -45,7 +45,8 @@ fn long_records_of_several_clients_arrive_whole_while_they_change() {
         for nth in 0..3 {
             let mut reader = StockClient::connect(proxy.address);
             let read = format!(
-                "import zlib; c.abort(); one = root['all'][{nth}]; one._p_set_status_ghost(); result = zlib.crc32(one['data']) == one['sum']"
+                "import zlib; c.abort(); one = root['all'][{nth}]; one._p_set_status_ghost(); result = \
+                 zlib.crc32(one['data']) == one['sum']"
             );
             scope.spawn(move || (0..10).for_each(|_| assert_eq!(reader.run(&read), "True")));
         }

@@ -1,4 +1,5 @@
-//! Proxies whose cluster changes under them: disks are put back, members are replaced, nodes are gone, or another cluster answers.
+//! Proxies whose cluster changes under them: disks are put back, members are replaced, nodes are gone, or another
+//! cluster answers.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -54,7 +55,8 @@ fn restart_all(cluster: &mut Cluster, command: &str) {
 const SNAPSHOT: &str = "cp -a $d $d.snapshot";
 const PUT_BACK: &str = "rm -r $d && mv $d.snapshot $d";
 
-/// The proxy caches a commit that is then lost, and a client has begun a commit on it. The proxy returns after `meanwhile`.
+/// The proxy caches a commit that is then lost, and a client has begun a commit on it. The proxy returns after
+/// `meanwhile`.
 fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)) {
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = fill(proxy.address);

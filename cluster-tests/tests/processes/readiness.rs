@@ -1,4 +1,5 @@
-//! What a real node tells load balancers and systemd while it is cut off. The simulator checks how soon (`simulation/readiness.rs`).
+//! What a real node tells load balancers and systemd while it is cut off. The simulator checks how soon
+//! (`simulation/readiness.rs`).
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -190,8 +190,8 @@ fn fill(fixture: &mut Fixture, whom: Whom) {
         (told && barred && relieved).then_some(())
     });
     fixture.wait_for_commits("commits while a disk is nearly full", 20);
-    // A node that misses a pack for lack of space appends nothing any more, so nothing would stop it. It must catch up when there is
-    // space again, and the fault starts anew.
+    // A node that misses a pack for lack of space appends nothing any more, so nothing would stop it. It must catch up
+    // when there is space again, and the fault starts anew.
     if has_missed_a_pack(fixture, &name) {
         fixture.cluster.nodes[i].small_disk().empty();
         fixture.cluster.wait_healthy();

@@ -166,7 +166,8 @@ fn a_node_that_is_starting_again_can_be_stopped() {
     cluster.finish();
 }
 
-/// Neither `show` nor `apply` goes on with the stopped n1. `tls` is the certificate of ctl, and `cause` a part of the refusal.
+/// Neither `show` nor `apply` goes on with the stopped n1. `tls` is the certificate of ctl, and `cause` a part of the
+/// refusal.
 #[track_caller]
 fn assert_others_run(cluster: &Cluster, tls: &Path, cause: &str) {
     let data = &cluster.nodes[0].data;

@@ -80,7 +80,10 @@ fn the_list_of_commits_leads_to_a_time() {
     let mut client = StockClient::connect(cluster.nodes[0].durus);
     client.commit("root['a'] = Dict(n=1)");
     let good = seq(&cluster);
-    let time = client.run("import time, datetime; time.sleep(1); result = datetime.datetime.now(datetime.timezone.utc).isoformat(); time.sleep(1)");
+    let time = client.run(
+        "import time, datetime; time.sleep(1); result = \
+        datetime.datetime.now(datetime.timezone.utc).isoformat(); time.sleep(1)",
+    );
     client.commit("root['b'] = Dict(n=2)");
     let listed = cluster.ctl(&["history", "--commits"]).done().stdout;
     assert!(listed.contains("PersistentDict"), "{listed}");

@@ -155,7 +155,8 @@ fn heals(name: &str, seed: u64, what: &[Damage]) {
     blocks.dedup();
     assert!(repaired >= blocks.len() as u64, "{repaired} of {} blocks", blocks.len());
     print(&format!(
-        "{name}: {} blocks damaged by {what:?}; {found} found, {repaired} repaired; {loads} records loaded by the test itself",
+        "{name}: {} blocks damaged by {what:?}; {found} found, {repaired} repaired; {loads} records loaded by the test \
+         itself",
         blocks.len(),
     ));
     fixture.finish();

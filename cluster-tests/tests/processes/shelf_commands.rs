@@ -32,24 +32,7 @@ const COMMANDS: [(&str, &[&str]); 14] = [
 ];
 
 /// Exit statuses: 0 means done, 1 refused; `shelf verify` has more.
-const WANTED: &str = "
-                              verify   restore       log      show   history     blame      diff    export    import     adopt    repair   salvage      pack replicate
-Durus 3.8                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
-Durus 3.9                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
-Durus 4.3                          5         5         0         0         0         0         0         0         1         0         0         0         0         0
-chained                            0         0         0         0         0         0         0         0         1         1         0         0         0         0
-chained, stock appended            4         4         0         0         0         0         0         1         1         0         0         0         1         0
-empty                              1         1         1         1         1         1         1         1         1         1         1         1         1         1
-plain, torn                        3         3         1         0         0         0         0         0         1         1         0         1         1         0
-plain, a length flipped            6         6         1         1         1         1         1         1         1         1         1         0         1         1
-plain, half of it                  6         6         1         1         1         1         1         1         1         1         1         1         1         1
-chained, torn                      3         3         1         0         0         0         0         0         1         1         0         1         1         0
-chained, a bit flipped             6         6         1         1         1         1         1         1         1         1         1         1         1         1
-chained, half of it                6         6         1         1         1         1         1         1         1         1         1         1         1         1
-text                               1         1         1         1         1         1         1         1         1         1         1         1         1         1
-zeros                              1         1         1         1         1         1         1         1         1         1         1         1         1         1
-foreign SQLite database            1         1         1         1         1         1         1         1         1         1         1         1         1         1
-";
+const WANTED: &str = include_str!("shelf_commands.txt");
 
 const APPEND: &str = "
 from durus.file_storage import FileStorage
@@ -185,7 +168,7 @@ fn every_command_on_every_kind_of_file_keeps_all_data() {
         table += "\n";
     }
     println!("{table}\n{reasons}");
-    assert_eq!(table, WANTED[1..], "exit statuses have changed:\n{table}");
+    assert_eq!(table, WANTED, "exit statuses have changed:\n{table}");
 }
 
 /// Run by hand: takes a minute and 15 GB of disk.

@@ -80,7 +80,8 @@ fn killed_with_much_to_send(mib: u64, bytes_per_s: u64, others_up: bool) {
     let acknowledged = committing.join().expect("join the client");
     let bytes_take = Duration::from_secs_f64((mib * MIB) as f64 / bytes_per_s as f64);
     print(&format!(
-        "{mib} MiB at {bytes_per_s} bytes/s take {bytes_take:.1?}; a master opened after {opened:.1?} and {elections} elections"
+        "{mib} MiB at {bytes_per_s} bytes/s take {bytes_take:.1?}; a master opened after {opened:.1?} and {elections} \
+         elections"
     ));
     assert!(elections <= 4, "{elections} elections: waiting must cause none");
     // The client has lost its connection. The data shows whether its commit was stored, and must be the same on all

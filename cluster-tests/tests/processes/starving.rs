@@ -5,8 +5,8 @@ use cluster_tests::permit;
 use cluster_tests::proxy::Proxy;
 use cluster_tests::python;
 
-/// Eight conflicts before a client counts as starving, four in which its reservations grow to seconds, and as many again
-/// for a machine whose speed changes.
+/// Eight conflicts before a client counts as starving, four in which its reservations grow to seconds, and as many
+/// again for a machine whose speed changes.
 const ATTEMPTS_MAX: &str = "24";
 
 #[test]

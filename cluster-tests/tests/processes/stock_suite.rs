@@ -377,8 +377,8 @@ fn kill_followed(cluster: &mut Cluster, proxy: &Proxy) {
     cluster.wait_healthy();
 }
 
-/// Most checks take much less than two seconds. So those that commit are slowed down, and the first kill follows their first commit.
-/// Before that, a new master would begin with other oids than one check expects.
+/// Most checks take much less than two seconds. So those that commit are slowed down, and the first kill follows their
+/// first commit. Before that, a new master would begin with other oids than one check expects.
 #[test]
 #[ignore = "the long run"]
 fn long_run_stock_suite_through_a_proxy_whose_node_is_killed() {

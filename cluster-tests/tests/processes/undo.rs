@@ -132,7 +132,8 @@ for nth in range(ROUNDS):
         assert '1 later transaction may depend' in answer.stderr
         toggle(wanted, mistake)
         seq += 1
-    outcomes |= {sign for sign in ['below', 'no longer a node', 'was changed', 'later transaction'] if sign in answer.stderr}
+    signs = ['below', 'no longer a node', 'was changed', 'later transaction']
+    outcomes |= {sign for sign in signs if sign in answer.stderr}
     c.abort()
     height(tree.root)
     assert tree.items() == sorted(wanted.items()), (mistake, later, answer.stderr)

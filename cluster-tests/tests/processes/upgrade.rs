@@ -1,4 +1,5 @@
-//! This version beside the release before it, and beside versions that it does not know. The steps are those of `deploy/guides/operate.md`.
+//! This version beside the release before it, and beside versions that it does not know. The steps are those of
+//! `deploy/guides/operate.md`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -99,7 +100,8 @@ fn long_run_a_cluster_under_load_is_upgraded_and_downgraded() {
     }
     assert_eq!(allowed(&fixture.cluster)["order"], serde_json::json!([]));
 
-    // The old version must read what only the new one has written: a generation, a Raft snapshot, and a command after it.
+    // The old version must read what only the new one has written: a generation, a Raft snapshot, and a command after
+    // it.
     fixture.cluster.ctl(&["pack", "--wait"]).done();
     fixture.cluster.ctl(&["member", "set", "n2", "--priority", "7"]).done();
     fixture.cluster.ctl(&["config", "set", "durability", "all"]).done();

@@ -194,7 +194,8 @@ fn a_backup_replaces_a_file_that_is_damaged_on_every_node() {
     let (cluster, standby) = (Builder::default().start(), Standby::new(None));
     let backup = standby.path("backup.durus").display().to_string();
     let mut client = StockClient::connect(cluster.nodes[0].durus);
-    client.commit("import durus.serialize as s; s.WRITE_COMPRESSED_STATE_PICKLES = False; root['a'] = Dict(n='LIVE' * 3000)");
+    client.commit("import durus.serialize as s; s.WRITE_COMPRESSED_STATE_PICKLES = False; root['a'] = Dict(n='LIVE' * \
+        3000)");
     client.commit("root['pad'] = Dict(n='p' * 20000)");
     cluster.wait_level();
     cluster.ctl(&["backup", &backup]).done();

@@ -40,7 +40,8 @@ fn launch(cluster: &mut Cluster, node: usize) {
     cluster.launch_by(node, command);
 }
 
-/// It has an archive with two folders and an old generation, all of which are to be kept for a month. Returns the first seq.
+/// It has an archive with two folders and an old generation, all of which are to be kept for a month. Returns the first
+/// seq.
 fn start(nodes: usize, standby: &Standby) -> Option<(Cluster, u64)> {
     library()?;
     let mut cluster = Builder::default().nodes(nodes).prepare();

@@ -18,9 +18,9 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("change"), after_help = "\
-`packmaster serve` creates a certificate authority (CA), whose key issues and renews certificates. Keep that key on two \
-members. If it is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while clients work. \
-Administrators and stopped proxies then need new invitations.
+`packmaster serve` creates a certificate authority (CA), whose key issues and renews certificates. Keep that key on \
+two members. If it is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while \
+clients work. Administrators and stopped proxies then need new invitations.
 Examples: packmaster ctl authority --copy-to n2
           packmaster ctl authority --revoke ann
           packmaster ctl authority --replace")]
@@ -134,7 +134,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 }
 
 fn read(client: &Client) -> Result<AuthorityStatus, Failure> {
-    client.status()?.authority.ok_or_else(|| refused("this cluster was configured by hand, and has no authority of its own: see `packmaster cert show`"))
+    client.status()?.authority.ok_or_else(|| {
+        refused(
+            "this cluster was configured by hand, and has no authority of its \
+        own: see `packmaster cert show`",
+        )
+    })
 }
 
 fn step(authority: &AuthorityStatus) -> String {

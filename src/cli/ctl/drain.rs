@@ -1,4 +1,5 @@
-//! `ctl drain`: takes a node out of service before maintenance, and waits until it has neither the mastership nor clients.
+//! `ctl drain`: takes a node out of service before maintenance, and waits until it has neither the mastership nor
+//! clients.
 
 use std::time::Instant;
 
@@ -11,7 +12,8 @@ use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-A drained node still replicates and votes. It becomes master only if no other node can. The drain lasts through restarts.
+A drained node still replicates and votes. It becomes master only if no other node can. The drain lasts through \
+restarts.
 Its clients are disconnected between two commands, and have to connect to another node.
 Examples: packmaster ctl drain n1 --reason 'kernel update'
           packmaster ctl drain n1 --undo")]
@@ -50,7 +52,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     }
     answer.ok_or_else(|| {
         Failure::Unknown(format!(
-            "{name} is marked as drained, but has not handed over yet, or still has clients. The drain continues: see `packmaster ctl status --watch`."
+            "{name} is marked as drained, but has not handed over yet, or still has clients. The drain continues: see \
+             `packmaster ctl status --watch`."
         ))
     })
 }
@@ -68,7 +71,8 @@ fn drained(status: &Status, name: &String) -> Option<Answer> {
         false => "Commits may WAIT if you stop it now: see `packmaster ctl status` first.",
     };
     let text = format!(
-        "{name} is drained: it has no clients, and {master} is master.\n{stopping}\nAfterwards: packmaster ctl drain {name} --undo"
+        "{name} is drained: it has no clients, and {master} is master.\n{stopping}\nAfterwards: packmaster ctl drain \
+         {name} --undo"
     );
     let json = serde_json::json!({"outcome": "done", "message": text, "master": master, "can_stop": can_stop});
     Some(Answer { text, json, code: 0 })

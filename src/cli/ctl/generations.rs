@@ -9,7 +9,8 @@ use super::Answer;
 use crate::client::{Client, Failure};
 
 pub(super) const HELP: &str = "\
-Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member still
+Settings limit older generations by number, age and space (`packmaster ctl config show`). Generations that a member \
+still
 needs are always kept.
 Example: packmaster ctl generations";
 

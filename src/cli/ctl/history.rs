@@ -28,7 +28,8 @@ Examples: packmaster ctl history --since 2h
           packmaster ctl history --since 0s --follow --output json")]
 pub struct Args {
     /// Show one decision in full, with the others of its epoch
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["since", "follow"])]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
+        conflicts_with_all = ["since", "follow"])]
     explain: Option<u64>,
     /// Begin at this time: 2h ago, or "2026-12-19 14:00" (UTC)
     #[arg(long, value_name = "T", value_parser = time_us)]
@@ -80,7 +81,8 @@ fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
     let mut rows = Vec::new();
     for Commit { at, objects, classes, is_given_up } in commits.listed {
         let time = rfc3339(at.time_us).unwrap_or_default();
-        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes, "given_up": is_given_up}));
+        rows.push(json!({"seq": at.seq, "time": time, "objects": objects, "classes": classes,
+            "given_up": is_given_up}));
         text += &format!(
             "\n{:>10}  {time:24}  {objects:>7}  {}",
             at.seq,

@@ -19,10 +19,10 @@ use crate::client::{Client, Failure, refused};
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("what"), after_help = "\
-Prints the line to type on the other host. A token works for one host, so invite once for each. Whoever has it can enter \
-the cluster: pass it on as you would a password.
-The first invitation moves the peer port of a single node from loopback to an address that other hosts reach, where it takes \
-only TLS. Its clients go on.
+Prints the line to type on the other host. A token works for one host, so invite once for each. Whoever has it can \
+enter the cluster: pass it on as you would a password.
+The first invitation moves the peer port of a single node from loopback to an address that other hosts reach, where \
+it takes only TLS. Its clients go on.
 Examples: packmaster invite
           packmaster invite --proxy
           packmaster invite --operator --name ann")]

@@ -35,7 +35,8 @@ pub struct Args {
     #[arg(long, value_parser = rooms::LEVELS)]
     level: Option<String>,
     /// How long the level lasts
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", requires = "level", value_parser = packmaster_core::parse::duration)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", requires = "level",
+        value_parser = packmaster_core::parse::duration)]
     lasts: Duration,
     /// Only the lines of one commit or one election, by the `trace` in one of them
     #[arg(long, value_name = "ID")]

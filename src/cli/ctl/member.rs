@@ -33,14 +33,16 @@ pub enum Verb {
     List,
     /// Add a node that is running and asks to join
     #[command(after_help = "\
-On the new host, put the peer address of a member into `join` in the configuration, and start the node with an empty data
+On the new host, put the peer address of a member into `join` in the configuration, and start the node with an empty \
+data
 directory. It asks the others to join, and waits for this command. The other configurations need no change.
 Example: packmaster ctl member add n4")]
     Add(Add),
     /// Change the name, the role, the priority or the addresses of a member
     #[command(after_help = "\
 Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
-The newest change counts: a restart of the node takes back nothing, and a value that is edited in its configuration later takes
+The newest change counts: a restart of the node takes back nothing, and a value that is edited in its configuration \
+later takes
 effect when it starts. If a host moves, name its new peer address; the other configurations need no change.
 Examples: packmaster ctl member set n2 --priority 5
           packmaster ctl member set n3 --role learner --wait
@@ -49,7 +51,8 @@ Examples: packmaster ctl member set n2 --priority 5
     /// Remove a member; it stops when the others go on without it
     #[command(after_help = "\
 A master hands over first. The id of a removed member is never used again.
-Its certificate is revoked if the authority is in certs/, or above the directory of --tls; otherwise the command for that is shown.
+Its certificate is revoked if the authority is in certs/, or above the directory of --tls; otherwise the command for \
+that is shown.
 Examples: packmaster ctl member remove n2 --dry-run
           packmaster ctl member remove n2")]
     Remove(Remove),
@@ -316,8 +319,8 @@ fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Refused(format!(
-        "the change is made, but {node} runs on another disk than the cluster knows. If its earlier data directory is gone for good: \
-         packmaster ctl member replace {} --wait",
+        "the change is made, but {node} runs on another disk than the cluster knows. If its earlier data directory is \
+         gone for good: packmaster ctl member replace {} --wait",
         quoted(node)
     )))
 }

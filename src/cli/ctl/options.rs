@@ -19,9 +19,10 @@ const HOST_SOCKET: &str = "/run/packmaster/ctl.sock";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Options {
-    /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host [default: the
-    /// node of this directory or on this host, or else a playground]
-    #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT", value_delimiter = ',',
+    /// Peer addresses of nodes, which are tried one after the other, or the path of a node's socket on this host
+    /// [default: the node of this directory or on this host, or else a playground]
+    #[arg(long, visible_alias = "nodes", global = true, env = "PACKMASTER_NODES", value_name = "HOST:PORT",
+        value_delimiter = ',',
           value_parser = checked_list)]
     node: Vec<String>,
     /// Take the addresses from this configuration of a node, instead of --node

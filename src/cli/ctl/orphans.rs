@@ -174,7 +174,8 @@ fn list(client: &Client) -> Result<Answer, Failure> {
     }
     let row = |orphan: &Orphan| {
         json!({
-            "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan), "what": orphan.why(),
+            "node": orphan.node, "name": orphan.short(), "bytes": orphan.len, "kept_at": time(orphan),
+            "what": orphan.why(),
         })
     };
     let json =
@@ -258,7 +259,8 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
                      next: packmaster shelf diff {file} today.durus --objects",
                     orphan.node, report.len
                 );
-                let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq, "bytes": report.len});
+                let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq,
+                    "bytes": report.len});
                 return Ok(Answer { text, json, code: 0 });
             }
             Err(error) => troubles.push(format!("{}: {error}", row.name)),

@@ -45,8 +45,8 @@ pub(super) fn resume(client: &Client, args: ResumeArgs) -> Result<Answer, Failur
     client.change(Verb::SetPause(SetPause { paused: false, for_ms: 0, node })).map(done)
 }
 
-/// Turns `ctl pause --node n2` into `ctl pause n2`. Everywhere else `--node` has the addresses to ask. If clap parsed the name as
-/// that option, it would replace the addresses, and the request could go to another cluster.
+/// Turns `ctl pause --node n2` into `ctl pause n2`. Everywhere else `--node` has the addresses to ask. If clap parsed
+/// the name as that option, it would replace the addresses, and the request could go to another cluster.
 pub fn member_as_argument(mut words: Vec<OsString>) -> Vec<OsString> {
     let is_name =
         |word: &str| !word.is_empty() && !word.starts_with('-') && !word.contains([':', '/', ',']);

@@ -24,7 +24,8 @@ pub struct Args {
     /// Show what would happen, judged by the same code, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Promote the node even if it is not in step, which loses nothing. With --accept-loss: even if the last master is only silent
+    /// Promote the node even if it is not in step, which loses nothing. With --accept-loss: even if the last master is
+    /// only silent
     #[arg(long)]
     force: bool,
     /// Beside a witness, if the only disk with all commits is gone for good: give up the commits that this node lacks

@@ -16,7 +16,8 @@ use crate::tools::destination::check_file;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Every node keeps its last steps in memory: minutes of them if it is idle, about a second under full load. The file contains the objects
+Every node keeps its last steps in memory: minutes of them if it is idle, about a second under full load. The file \
+contains the objects
 that were loaded and stored in that time, so protect it like the database.
 Example: packmaster ctl record n2 && packmaster replay n2.rec")]
 pub struct Args {

@@ -27,7 +27,8 @@ pub(super) enum Verb {
     /// Show what each remaining node has, which one has most, and what may be lost
     #[command(after_help = "\
 It changes nothing. Other members are asked by themselves, if a given one knows their addresses. Whatever accepts a
-connection counts as running: with TLS, this command needs an administrator's certificate (--tls), also on a node's host.
+connection counts as running: with TLS, this command needs an administrator's certificate (--tls), also on a node's \
+host.
 Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
     Show {
         /// Data directories of stopped nodes on this host, and peer addresses of running ones
@@ -36,7 +37,8 @@ Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
     },
     /// Make a stopped node's data the beginning of a new cluster, and give the old one up
     #[command(after_help = "\
-`show` prints the command. The next start of the node begins the new cluster. The other members can join it with whatever disks
+`show` prints the command. The next start of the node begins the new cluster. The other members can join it with \
+whatever disks
 they have: packmaster ctl member replace NODE
 Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")]
     Apply {
@@ -90,8 +92,9 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
             text += "\nThese nodes are a majority: the cluster continues when they run. Nothing has to be rescued.";
         }
         None => {
-            text += "\nNo survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data directory (cp \
-                 --remove-destination), and repeat this command with that directory.";
+            text += "\n\
+                 No survivor has a usable data file. Stop a node, put a backup in place of current.durus in its data \
+                 directory (cp --remove-destination), and repeat this command with that directory.";
         }
         Some(best) => {
             let lost = remains.loss(best, tip)?;
@@ -102,8 +105,9 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
                 lost.text()
             );
             if !found.missing.is_empty() {
-                text += "\nMake sure that the missing nodes are gone: one of 0.2.0 also refuses connections while it verifies its file \
-                         at the start.";
+                text += "\n\
+                         Make sure that the missing nodes are gone: one of 0.2.0 also refuses connections while it \
+                         verifies its file at the start.";
             }
             let command = command(remains, best, &lost);
             if let RunState::Running { .. } = best.is {
@@ -115,7 +119,8 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
     }
     let survivors: Vec<_> = remains.survivors.iter().map(row).collect();
     let json = json!({
-        "survivors": survivors, "missing": found.missing, "best": best.map(|survivor| &survivor.name), "loss": loss, "next": next
+        "survivors": survivors, "missing": found.missing, "best": best.map(|survivor| &survivor.name), "loss": loss,
+        "next": next
     });
     Ok(Answer { text, json, code: 0 })
 }
@@ -164,7 +169,8 @@ fn row(survivor: &Survivor) -> serde_json::Value {
     let orphan = |(name, to): &(String, Seq)| json!({"name": name, "to_seq": to.0});
     let orphans: Vec<_> = survivor.orphans.iter().map(orphan).collect();
     json!({
-        "name": survivor.name, "place": survivor.place, "running": survivor.directory().is_none(), "generation": survivor.generation.0,
+        "name": survivor.name, "place": survivor.place, "running": survivor.directory().is_none(),
+        "generation": survivor.generation.0,
         "epoch": survivor.tip.map(|tip| tip.epoch.0), "seq": survivor.tip.map(|tip| tip.seq.0), "time": survivor.time,
         "verified_bytes": survivor.tip.map(|tip| tip.offset), "troubles": survivor.troubles, "orphans": orphans
     })
@@ -206,14 +212,15 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
     let consent = Consent { id, figure, asked_by: client.asked_by().to_owned() };
     let decision = remains.decision(chosen, consent, OIDS_AHEAD)?;
     rescue::decide(&PosixDisk::new(&chosen.place), &decision).map_err(refused)?;
-    // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced theirs.
+    // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced
+    // theirs.
     let disks = match state {
         Some(_) => "with whatever disks they have",
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };
     let text = format!(
-        "Start {}: it begins the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the command that \
-         lets each one in.",
+        "Start {}: it begins the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the \
+         command that lets each one in.",
         chosen.name
     );
     let json = json!({"outcome": "done", "message": text});

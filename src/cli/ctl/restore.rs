@@ -32,11 +32,13 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("state").args(["at_seq", "at_time", "from", "release"]).multiple(true).required(true),
-    override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>\n       packmaster ctl restore --release",
+    override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>\n       packmaster ctl \
+        restore --release",
     after_help = "\
-It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients stay \
-connected, and their next transaction sees the restored state. Members and settings stay. The state before is kept for a day, \
-so the restore can be taken back. Ctrl-C cancels a restore that has not taken effect yet. This needs the role admin.
+It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients \
+stay connected, and their next transaction sees the restored state. Members and settings stay. The state before is \
+kept for a day, so the restore can be taken back. Ctrl-C cancels a restore that has not taken effect yet. This needs \
+the role admin.
 
 Examples:
   packmaster ctl restore --at-time 1h --dry-run
@@ -216,7 +218,11 @@ fn follow(client: &Client, known: u64, interrupt: &Interrupt) -> Result<(String,
             Err(failure) => errln!("packmaster ctl: {failure}"),
         }
         if heard.elapsed() >= client.timeout() {
-            return Err(Failure::Unknown("the cluster has no master; `packmaster ctl history` will show whether the state was restored".into()));
+            return Err(Failure::Unknown(
+                "the cluster has no master; `packmaster ctl history` will show whether the \
+                state was restored"
+                    .into(),
+            ));
         }
         std::thread::sleep(POLL / 5);
     }

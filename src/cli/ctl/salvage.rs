@@ -29,8 +29,10 @@ use crate::tools::command_replacing;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It lists the objects that are or may be affected, with their classes, who refers to them, and their last sound versions. When the loss
-is typed, all nodes start again with a new file that has everything else, and keep the damaged one in orphans/. Clients have to connect
+It lists the objects that are or may be affected, with their classes, who refers to them, and their last sound \
+versions. When the loss
+is typed, all nodes start again with a new file that has everything else, and keep the damaged one in orphans/. \
+Clients have to connect
 again. If nothing is lost and all members answer, there is nothing to type, and that happens at once.
 If a backup has the damaged bytes, `packmaster shelf repair` loses nothing.
 Examples: packmaster ctl salvage
@@ -75,7 +77,10 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
             .needless("Nothing has to be salvaged: the other nodes can get everything from it."));
     }
     if !chosen.report().damage.is_empty() && members.can_repair(&chosen) {
-        return Ok(listing.needless("Other nodes have these bytes undamaged, so nothing has to be given up: the nodes repair each other."));
+        return Ok(listing.needless(
+            "Other nodes have these bytes undamaged, so nothing has to be given up: the nodes \
+            repair each other.",
+        ));
     }
     for (name, why) in &members.missing {
         listing.text += &format!(
@@ -95,7 +100,8 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     errln!("{}\nThe nodes start again, and {} salvages its file.", listing.text, chosen.name);
     members.carry_out(&chosen, &decision)?;
     let mut text = format!(
-        "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files in orphans/.",
+        "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files \
+         in orphans/.",
         chosen.name, listing.figure
     );
     for name in members.missing_names() {
@@ -143,7 +149,8 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
         return Ok(listing.needless("Nothing has to be salvaged: start the node."));
     }
     if !others.is_empty() {
-        listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. If they can be \
+        listing.text += "\n\
+            The other members were not compared, and commits that only they have would be lost as well. If they can be \
             started, start all nodes, and leave the directory out.";
         listing.is_harmless = false;
     }

@@ -49,8 +49,8 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failur
         return Err(Failure::Unreachable(why));
     }
     stopped.iter().for_each(|sentence| errln!("{sentence}"));
-    let note = "This host runs a proxy, and no node answers here. To manage the cluster from here, run `packmaster invite --operator` \
-                on a node's host.";
+    let note = "This host runs a proxy, and no node answers here. To manage the cluster from here, run `packmaster \
+                invite --operator` on a node's host.";
     if !shows_proxies {
         return Err(Failure::Unreachable(note.to_owned()));
     }

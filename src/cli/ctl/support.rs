@@ -12,14 +12,16 @@ use crate::tools::replay;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The archive has, of every node that answers: its status, history, settings, configuration, metrics, the end of its log, and the trace of its
+The archive has, of every node that answers: its status, history, settings, configuration, metrics, the end of its \
+log, and the trace of its
 flight recording. It has names and addresses, but no keys, no URLs or commands of hooks, and no data of objects.
 Example: packmaster ctl support --to report.tar")]
 pub struct Args {
     /// The file to create
     #[arg(long, value_name = "FILE", default_value = "packmaster-support.tar")]
     to: PathBuf,
-    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. Only with these a developer can replay a fault
+    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. Only
+    /// with these a developer can replay a fault
     #[arg(long)]
     with_data: bool,
 }

@@ -28,7 +28,8 @@ pub struct Args {
     #[arg(long = "for", value_name = "TIME", default_value = "2s", value_parser = count_ms)]
     for_ms: u32,
     /// Rows in each table
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..=ROWS_MAX as i64))]
+    #[arg(long, value_name = "N", default_value_t = 5,
+        value_parser = clap::value_parser!(u8).range(1..=ROWS_MAX as i64))]
     rows: u8,
 }
 
@@ -74,7 +75,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         ));
     }
     let objects = added_up(&tops);
-    let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects, "missing": missing});
+    let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
+        "missing": missing});
     Ok(Answer { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
 }
 

@@ -1,7 +1,7 @@
 //! `ctl undo`: reverts one transaction with a new one, which stores the earlier versions of its objects.
 //!
-//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`), which
-//! has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
+//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`),
+//! which has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
 
 mod btree;
 mod search;
@@ -23,9 +23,10 @@ const SHOWN: usize = 20;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones refer to them. \
-It is refused if one of its objects has been changed since, if a pack has removed something that they would refer to, or if a BTree \
-could become invalid. Nothing checks whether your own data still fits together. This reads the whole data file, and needs the role admin.
+Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones \
+refer to them. It is refused if one of its objects has been changed since, if a pack has removed something that they \
+would refer to, or if a BTree could become invalid. Nothing checks whether your own data still fits together. This \
+reads the whole data file, and needs the role admin.
 To find the number: packmaster ctl history --commits --since 2h
 Examples: packmaster ctl undo 1234 --dry-run
           packmaster ctl undo 1234")]
@@ -86,8 +87,10 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
         time.as_deref().unwrap_or("an unknown time"),
         listed(undo.objects.iter().map(line))
     );
-    let objects = undo.objects.iter().map(|(oid, object)| json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()}));
-    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time, "objects": Vec::from_iter(objects),
+    let objects = undo.objects.iter().map(|(oid,
+        object)| json!({"oid": oid.0, "class": object.class(), "was_new": object.before.is_none()}));
+    let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
+        "objects": Vec::from_iter(objects),
         "later_transactions": later});
     Ok(Answer { text, json, code: 0 })
 }

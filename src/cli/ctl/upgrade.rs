@@ -12,7 +12,8 @@ use serde::Serialize;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
 
-const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
+const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
+    --wait";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -71,14 +72,15 @@ fn settled_status(client: &Client) -> Result<Status, Failure> {
 fn check(status: &Status, program: &str) -> Check {
     let mut others: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.version != program).collect();
-    // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it moves once.
+    // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it
+    // moves once.
     others.sort_by_key(|node| (node.is(NodeRole::Master), node.raft_voter));
     let mut obstacles: Vec<String> =
         others.iter().filter_map(|node| incompatibility(node, program)).collect();
     if status.command_level > COMMAND_LEVEL {
         obstacles.push(format!(
-            "The cluster has used commands of level {}, and {program} knows level {COMMAND_LEVEL}. To go back to {program}, start a new \
-             cluster from `packmaster ctl backup`.",
+            "The cluster has used commands of level {}, and {program} knows level {COMMAND_LEVEL}. To go back to \
+             {program}, start a new cluster from `packmaster ctl backup`.",
             status.command_level
         ));
     }
@@ -110,15 +112,15 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     }
     let Some(formats) = node.formats else {
         return Some(format!(
-            "{name} runs {version}, beside which newer nodes stall all clients. Stop all nodes first, install {program} on each \
-             host, and start them again: see \"From 0.1.0\" in guides/operate.md."
+            "{name} runs {version}, beside which newer nodes stall all clients. Stop all nodes first, install \
+             {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
         ));
     };
     let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
         return Some(format!(
-            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, start a new cluster from \
-             `packmaster ctl backup`.",
+            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, start a \
+             new cluster from `packmaster ctl backup`.",
             formats.directory
         ));
     }

@@ -1,7 +1,8 @@
 //! `ctl what-if`: what a failure or a pack would do, by a simulation with the real core.
 //!
-//! The simulated cluster gets the members, time limits and settings of the live one, and is brought to the same master, Raft leader,
-//! pauses and absent nodes. Its database is tiny, so nothing is predicted that depends on the size of the file.
+//! The simulated cluster gets the members, time limits and settings of the live one, and is brought to the same master,
+//! Raft leader, pauses and absent nodes. Its database is tiny, so nothing is predicted that depends on the size of the
+//! file.
 
 mod client;
 mod world;

@@ -41,7 +41,8 @@ Example: packmaster bench --workload commit --clients 16 --address 127.0.0.1:297
 pub struct Args {
     /// Address of the server: HOST:PORT, the path of a Unix socket, or @NAME for an abstract one; clients are spread
     /// over several addresses
-    #[arg(long, visible_aliases = ["node", "nodes"], value_name = "ADDRESS", value_delimiter = ',', default_value = "127.0.0.1:2972")]
+    #[arg(long, visible_aliases = ["node", "nodes"], value_name = "ADDRESS", value_delimiter = ',',
+        default_value = "127.0.0.1:2972")]
     address: Vec<String>,
     /// Kind of requests
     #[arg(long, value_enum, default_value_t = Workload::Mixed)]

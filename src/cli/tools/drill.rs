@@ -32,7 +32,8 @@ use super::{error_text, print, stamp};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The drill starts a cluster of its own, and touches no other. Its steps: deploy, load, rolling restart, replace a node, rotate
+The drill starts a cluster of its own, and touches no other. Its steps: deploy, load, rolling restart, replace a \
+node, rotate
 certificates, pack, promote, lose a disk, grow to five, shrink to three, upgrade, rescue, restore a backup, undo,
 go back, lose all hosts. In the last three, the clients use a proxy.
 Exit status: 0 passed; 1 failed, interrupted, or could not start; 2 usage.

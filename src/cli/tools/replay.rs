@@ -16,9 +16,11 @@ use slog::{Drain, KV, Level, Logger, OwnedKVList, Record, o};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It needs no cluster and no data file. Use the binary that made the recording, or one with a fix that leaves the core's types as they are.
+It needs no cluster and no data file. Use the binary that made the recording, or one with a fix that leaves the \
+core's types as they are.
 The output has lengths and checksums in place of the data of objects.
-Exit status: 0 every step did the same again, or a recorded panic is gone; 1 a step differs or panics, or the file cannot be read.
+Exit status: 0 every step did the same again, or a recorded panic is gone; 1 a step differs or panics, or the file \
+cannot be read.
 Example: packmaster ctl record n2 && packmaster replay n2.rec")]
 pub struct Args {
     /// A file from `packmaster ctl record`, or from the directory `recordings` of a node

@@ -47,10 +47,12 @@ const GIVEN_NODES_WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The replica is a Durus file like its source. The small file REPLICA.replica beside it records its position and the hash that
+The replica is a Durus file like its source. The small file REPLICA.replica beside it records its position and the \
+hash that
 the next run compares. While a new replica is being written, it is called REPLICA.part.
 
-Exit status: 0 in step; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was changed.
+Exit status: 0 in step; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was \
+changed.
 Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
           packmaster replicate -s /srv/site.durus -d /backup/site.durus -n durus@db1 --follow
           packmaster replicate -s node:db1:3972 -d /backup/site.durus --follow --archive s3://bucket/site
@@ -94,7 +96,8 @@ pub struct Args {
     #[arg(long, value_name = "DIR-OR-URL")]
     archive: Option<String>,
     /// How often a follower updates the archive, such as 1m
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval, requires_all = ["archive", "follow"])]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval,
+        requires_all = ["archive", "follow"])]
     archive_every: Duration,
     /// Encrypt the archive to this public key of age; can be repeated. The secret key is needed only to restore
     #[arg(long, value_name = "KEY", requires = "archive")]
@@ -110,7 +113,8 @@ pub struct Args {
     /// Only for a new replica.
     #[command(flatten)]
     at: PointInTime,
-    /// Serve metrics for Prometheus at /metrics on this address, including how far the replica and its archive are behind
+    /// Serve metrics for Prometheus at /metrics on this address, including how far the replica and its archive are
+    /// behind
     #[arg(long, value_name = "ADDRESS", requires = "follow")]
     http: Option<String>,
     /// Command for ssh with its options, such as "ssh -p 2222"

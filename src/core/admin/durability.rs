@@ -106,8 +106,8 @@ impl DurabilityStatus {
             let LossStatus { node, epoch, transactions, after_seq, to_seq, kept, at } = lost;
             let at = at.as_deref().unwrap_or("an unknown time");
             out += &format!(
-                "LOST    up to {transactions} acknowledged transactions of epoch {epoch}, after seq {after_seq} up to {to_seq}, at \
-                 {at}; saved on {node} in {kept}\n"
+                "LOST    up to {transactions} acknowledged transactions of epoch {epoch}, after seq {after_seq} up to \
+                 {to_seq}, at {at}; saved on {node} in {kept}\n"
             );
         }
         out

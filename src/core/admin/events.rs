@@ -1,7 +1,7 @@
 //! The events for which hooks run. They are derived from the status and the history, so the core does not know of them.
 //!
-//! A decision gives its event once. Role, verdict and quarantine are states: an event says that the state differs from the last one
-//! that was reported.
+//! A decision gives its event once. Role, verdict and quarantine are states: an event says that the state differs from
+//! the last one that was reported.
 
 use std::collections::BTreeMap;
 

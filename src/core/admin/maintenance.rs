@@ -76,7 +76,8 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
     }
 }
 
-/// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything else.
+/// Adds the commands that end planned work. A pause that keeps the cluster without a master comes before everything
+/// else.
 pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
     let master = view.mastership().map(|elect| elect.master);
     let blocks = master.is_some() && view.open_master().is_none() && view.raft_leader.is_some();

@@ -5,8 +5,8 @@
 //! [`render`] turns that JSON into tables. `ctl`, the HTTP pages and the playground all do it this way, so they always
 //! agree.
 //!
-//! Only `policy::eligible` decides who may become master. The failover controller, `promote --dry-run` and status all ask it,
-//! so status never calls a node in sync that promote would refuse.
+//! Only `policy::eligible` decides who may become master. The failover controller, `promote --dry-run` and status all
+//! ask it, so status never calls a node in sync that promote would refuse.
 //!
 //! Nothing here reads a clock, a file or a socket.
 

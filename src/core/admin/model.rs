@@ -230,8 +230,8 @@ pub const STARTING: &str = "it is starting";
 pub struct NodeStatus {
     /// The member's name, as `ctl` commands take it.
     pub name: String,
-    /// `master`, `slave`, `learner`, `witness`, `dropped`, `joining`, `becoming-learner` (its vote still counts) or `leaving` (it is being
-    /// removed).
+    /// `master`, `slave`, `learner`, `witness`, `dropped`, `joining`, `becoming-learner` (its vote still counts) or
+    /// `leaving` (it is being removed).
     pub role: String,
     /// For people: what the node is doing, or in short what is wrong with it.
     pub state: String,
@@ -245,7 +245,8 @@ pub struct NodeStatus {
     pub offset: u64,
     /// The chain hash of that transaction, as 40 hex digits.
     pub chain: String,
-    /// The epoch in which that transaction was written. Of two nodes, the one with the greater (`tip_epoch`, `seq`) has more.
+    /// The epoch in which that transaction was written. Of two nodes, the one with the greater (`tip_epoch`, `seq`) has
+    /// more.
     #[serde(default)]
     pub tip_epoch: u64,
     /// The same as `seq`.
@@ -267,7 +268,8 @@ pub struct NodeStatus {
     pub raft: String,
     /// Open connections of Durus clients, with those of the proxies that follow it; 0 if it does not answer.
     pub clients: u64,
-    /// How long its clients waited for a commit, as the mean of the newest second with commits; `null` if there were none.
+    /// How long its clients waited for a commit, as the mean of the newest second with commits; `null` if there were
+    /// none.
     #[serde(default)]
     pub commit_latency_ms: Option<f64>,
     /// The age of `commit_latency_ms`, in milliseconds.
@@ -361,7 +363,8 @@ pub struct CertificateStatus {
     pub days_left: i64,
     /// The path of the certificate, on the node's own host.
     pub file: String,
-    /// For people: that it has expired or was revoked, or why its changed files are not used; `null` if nothing is wrong.
+    /// For people: that it has expired or was revoked, or why its changed files are not used; `null` if nothing is
+    /// wrong.
     pub wrong: Option<String>,
     /// Why its changed files are not used; `null` if they are.
     pub unused: Option<String>,

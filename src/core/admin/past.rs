@@ -33,8 +33,8 @@ pub(super) fn warnings(view: &ClusterView) -> String {
     let newest_us = beats.iter().map(|(_, beat)| beat.report().tip_wall_us).max().unwrap_or(0);
     if newest_us > view.now_wall_us.saturating_add(2 * TOLERANCE_US) {
         text += &format!(
-            " A wrong clock has dated commits in the future, up to {}. Until then new commits get that time too, so restore \
-             with --at-seq, not --at-time.",
+            " A wrong clock has dated commits in the future, up to {}. Until then new commits get that time too, so \
+             restore with --at-seq, not --at-time.",
             clock_time(newest_us)
         );
     }
@@ -49,7 +49,8 @@ pub(super) fn warnings(view: &ClusterView) -> String {
         let evicted = beat.report().evicted_generation;
         if ways_back(view, beat).iter().any(|way| way.generations.contains(&evicted)) {
             text += &format!(
-                " {name} was short of disk space, and has released states from before restores (up to generation {evicted})."
+                " {name} was short of disk space, and has released states from before restores (up to generation \
+                 {evicted})."
             );
         }
     }

@@ -18,7 +18,8 @@ pub struct ProxiesStatus {
     pub connected: Vec<ProxyStatus>,
     /// The number of proxies that are still enrolled, although no node hears them.
     pub silent: usize,
-    /// The names of proxies that belong to another cluster, and reach only this one. They serve no client. Left out if there is none.
+    /// The names of proxies that belong to another cluster, and reach only this one. They serve no client. Left out if
+    /// there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub of_other_cluster: Vec<String>,
 }
@@ -126,8 +127,8 @@ impl ProxiesStatus {
         }
         for name in self.of_other_cluster.iter().take(LISTED_MAX) {
             out += &format!(
-                "proxy   {name} belongs to another cluster, and serves no client: correct its list of nodes, or restart it \
-                 to use this cluster\n"
+                "proxy   {name} belongs to another cluster, and serves no client: correct its list of nodes, or \
+                 restart it to use this cluster\n"
             );
         }
         out

@@ -1,8 +1,8 @@
 //! The answers for load balancers and supervisors: is the answering node ready, the master, a slave, sound?
 //!
-//! A master that is cut off cannot learn that it was replaced, and the replicated state on its disk calls it master for as long as
-//! the cut lasts. So a node also needs recent proof, by heartbeats in both directions, that its master and a majority of the data
-//! voters hear each other. Witnesses do not count, since commits do not need them.
+//! A master that is cut off cannot learn that it was replaced, and the replicated state on its disk calls it master for
+//! as long as the cut lasts. So a node also needs recent proof, by heartbeats in both directions, that its master and a
+//! majority of the data voters hear each other. Witnesses do not count, since commits do not need them.
 //!
 //! Safety depends on none of this: a master without a majority commits nothing, whatever its pages say.
 

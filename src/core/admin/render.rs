@@ -450,7 +450,8 @@ pub fn generations(told: &Generations) -> String {
     let mut out = format!("{table}\n");
     if !told.held_back_by.is_empty() {
         out.push_str(&format!(
-            "{} does not have the current generation yet: until then the other nodes keep what it may need, up to keep.bytes\n",
+            "{} does not have the current generation yet: until then the other nodes keep what it may need, up to \
+             keep.bytes\n",
             told.held_back_by.join(" and ")
         ));
     }

@@ -1,6 +1,7 @@
 //! Which values of a configuration others may see.
 
-/// Tables and keys whose values are never secret. Commands and URLs may contain passwords, and so may whatever is added later.
+/// Tables and keys whose values are never secret. Commands and URLs may contain passwords, and so may whatever is added
+/// later.
 pub const PUBLIC: [&str; 20] = [
     "advertise",
     "cluster",

@@ -73,7 +73,8 @@ fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     };
     let name = quoted(&status.nodes.iter().find(can_work)?.name);
     Some(format!(
-        " An election follows, but after a pause if the last ones have not helped. To elect at once: packmaster ctl promote {name}."
+        " An election follows, but after a pause if the last ones have not helped. To elect at once: packmaster ctl \
+         promote {name}."
     ))
 }
 
@@ -81,7 +82,8 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
     let count = view.pack_interruptions();
     let seconds = patience::patience_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
     Some(format!(
-        " Elections have interrupted the pack {count} times, so until it ends a silent master is replaced only after {seconds} s."
+        " Elections have interrupted the pack {count} times, so until it ends a silent master is replaced only after \
+         {seconds} s."
     ))
 }
 
@@ -97,7 +99,8 @@ fn imported(view: &ClusterView) -> Option<String> {
         return (view.now_wall_us.saturating_sub(*wall_us) < RECENT_US).then(|| what + ".");
     }
     Some(format!(
-        "{what}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its directory back."
+        "{what}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its \
+         directory back."
     ))
 }
 
@@ -242,20 +245,26 @@ fn what_holds(status: &Status) -> String {
                 _ => format!(" (the oldest for {} ms)", now.only_on_master_ms),
             };
             format!(
-                "Durability is local: {risk} acknowledged commits are only on the master{oldest} and would be lost with it."
+                "Durability is local: {risk} acknowledged commits are only on the master{oldest} and would be lost \
+                 with it."
             )
         }
         _ if is_majority_damaged(status) => {
             "Most nodes have unrepaired damaged blocks: blocks that no node has intact cannot be read.".to_owned()
         }
-        _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all data.".to_owned(),
+        _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all \
+            data.".to_owned(),
         "all" => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
         _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
-        0 if has_two_voters(status) => "Two voters are not safer than one: commits stop if either fails. Add a third, or a witness.".to_owned(),
-0 => "The cluster survives no further failure.".to_owned(),
+        0 if has_two_voters(status) => {
+            "Two voters are not safer than one: commits stop if either fails. Add a third, \
+            or a witness."
+                .to_owned()
+        }
+        0 => "The cluster survives no further failure.".to_owned(),
         1 => "The cluster survives one more failure.".to_owned(),
         n => format!("The cluster survives {n} more failures."),
     };
@@ -286,7 +295,8 @@ fn not_begun(status: &Status) -> String {
 fn unavailable(view: &ClusterView, status: &Status) -> String {
     if has_successor(view) {
         return format!(
-            "Unavailable: the cluster of {} was given up, and `packmaster ctl rescue` has begun a new one without it. Its data is kept.",
+            "Unavailable: the cluster of {} was given up, and `packmaster ctl rescue` has begun a new one without it. \
+             Its data is kept.",
             status.answered_by
         );
     }

@@ -120,7 +120,8 @@ impl ClusterView {
         }
     }
 
-    /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The lower id is first.
+    /// Pairs of Raft voters that both answer, and of which one does not hear the other or gets no data from it. The
+    /// lower id is first.
     pub(super) fn broken_links(&self) -> Vec<[NodeId; 2]> {
         let mut voters = self.raft_voters();
         voters.retain(|id| self.fresh_beat(*id).is_some());

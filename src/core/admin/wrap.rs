@@ -90,7 +90,10 @@ mod tests {
 
     #[test]
     fn a_command_is_broken_only_where_a_shell_joins_it_again() {
-        let line = r"packmaster node --config '/a  # b/it'\''s here' --set node=n3  # on h: n3's port refuses connections";
+        let line = concat!(
+            r"packmaster node --config '/a  # b/it'\''s here' --set node=n3",
+            "  # on h: n3's port refuses connections"
+        );
         let broken = r"next    packmaster node --config \
           '/a  # b/it'\''s here' --set \
           node=n3

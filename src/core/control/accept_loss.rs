@@ -1,11 +1,12 @@
 //! A dropped voter takes over although it is missing commits (`ctl promote --accept-loss`).
 //!
-//! Beside a witness, one data node can continue alone. If its disk is then lost, Raft still works, but no node has all commits. This
-//! command makes the dropped voter the only settled one, and begins an election. As in a `rescue`, no other disk with data belongs to a
-//! member afterwards: it may have commits that the new history contradicts, and comes back only by `ctl member replace`.
+//! Beside a witness, one data node can continue alone. If its disk is then lost, Raft still works, but no node has all
+//! commits. This command makes the dropped voter the only settled one, and begins an election. As in a `rescue`, no
+//! other disk with data belongs to a member afterwards: it may have commits that the new history contradicts, and comes
+//! back only by `ctl member replace`.
 //!
-//! A master that is alone needs no other node to commit. So only the administrator can make sure that it has stopped (model
-//! `data_voters`, rule `GivenUpHasStopped`).
+//! A master that is alone needs no other node to commit. So only the administrator can make sure that it has stopped
+//! (model `data_voters`, rule `GivenUpHasStopped`).
 
 use packmaster_proto::control as pb;
 
@@ -35,8 +36,8 @@ impl State {
         let may_lead = member.role == Role::Voter && member.may_be_master && !self.is_leaving(node);
         refuse_if(!may_lead || remain.count() < majority(self.raft_voters.len()), || {
             format!(
-                "{name} must be a voter that may be master, and a majority together with the witnesses. Otherwise see `packmaster ctl \
-                 rescue show --help`"
+                "{name} must be a voter that may be master, and a majority together with the witnesses. Otherwise see \
+                 `packmaster ctl rescue show --help`"
             )
         })?;
         let why = because(&format!("commits that {name} lacks are given up"), &accepted.reason);

@@ -305,8 +305,9 @@ impl State {
         Ok(())
     }
 
-    /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the last elected
-    /// master alone if the same process still runs (`lives` is its boot). The earliest versions did not say who reported.
+    /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the
+    /// last elected master alone if the same process still runs (`lives` is its boot). The earliest versions did not
+    /// say who reported.
     fn check_reported(&self, elected: &Mastership, lives: u64) -> CommandResult {
         let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
             return Ok(());
@@ -462,7 +463,8 @@ impl State {
         refuse_if(
             lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all"),
             || {
-                "commits would not wait for a voter that was dropped: repeat this when `packmaster ctl status` says healthy".into()
+                "commits would not wait for a voter that was dropped: repeat this when `packmaster ctl status` says \
+                 healthy".into()
             },
         )?;
         let before = self.settings.get(name).cloned();

@@ -1,8 +1,8 @@
 //! Which commands a version of packmaster knows, so that members of two versions keep equal states.
 //!
-//! A program that applied only the part of a command that it knows would differ from the others from then on, and nothing would show
-//! it. So whatever changes the meaning of the log (a new command, a new field that matters, a new value of an enum) gets the next
-//! *level*, and three rules hold:
+//! A program that applied only the part of a command that it knows would differ from the others from then on, and
+//! nothing would show it. So whatever changes the meaning of the log (a new command, a new field that matters, a new
+//! value of an enum) gets the next *level*, and three rules hold:
 //!
 //! * Each node says in its heartbeats which level it knows. A command is proposed only if all members know its level.
 //! * A command carries its level. A node that meets a higher one than it knows stops before it applies the command.
@@ -28,8 +28,8 @@ pub const COMMAND_LEVEL: u32 = 2;
 pub(crate) const RECOVER_LEVEL: u32 = 1;
 
 /// What to do about a node whose program is older than its data or its cluster. Messages add this after a full stop.
-pub const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. On their hosts, \
-    `packmaster ctl upgrade check` shows it. No data is lost";
+pub const INSTALL_NEWER: &str = "Install the version that the other nodes run, and start this node again. On their \
+    hosts, `packmaster ctl upgrade check` shows it. No data is lost";
 
 /// The level that a program must know to apply the command.
 pub(super) fn level_of(kind: &Kind) -> u32 {
@@ -68,8 +68,9 @@ pub(super) fn level_of(kind: &Kind) -> u32 {
 }
 
 impl State {
-    /// A member that keeps commands of this level from being proposed. `known` is the level in a member's newest heartbeat, however old;
-    /// None if there is none. A level that the log has already needs no heartbeats: no node runs without knowing it.
+    /// A member that keeps commands of this level from being proposed. `known` is the level in a member's newest
+    /// heartbeat, however old; None if there is none. A level that the log has already needs no heartbeats: no node
+    /// runs without knowing it.
     pub(crate) fn member_below(
         &self,
         level: u32,

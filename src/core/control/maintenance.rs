@@ -1,7 +1,7 @@
 //! Commands for planned work: pauses, drains and the scheduled promote.
 //!
-//! None of them changes who votes or acknowledges, or which position an election requires. They decide only when an election begins,
-//! and which of the possible masters is preferred (`policy::eligible`).
+//! None of them changes who votes or acknowledges, or which position an election requires. They decide only when an
+//! election begins, and which of the possible masters is preferred (`policy::eligible`).
 //!
 //! The state machine does not act on the times that it stores. The Raft leader compares them with its clock, and
 //! proposes what is due (`failover::maintenance`).
@@ -106,7 +106,8 @@ impl State {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
             refuse_if(!has_other, || {
                 format!(
-                    "without {name} no node would be left to be master: end another drain with `packmaster ctl drain NODE --undo`, or add a member"
+                    "without {name} no node would be left to be master: end another drain with `packmaster ctl drain \
+                     NODE --undo`, or add a member"
                 )
             })?;
             refuse_if(
@@ -156,7 +157,11 @@ impl State {
         }
         if let Some(other) = &self.maintenance.promote {
             let name = self.name_of(NodeId(other.target));
-            return Err(format!("a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` first").into());
+            return Err(format!(
+                "a promote of {name} is scheduled: run `packmaster ctl promote {name} --cancel` \
+                first"
+            )
+            .into());
         }
         let node = NodeId(target);
         refuse_if(!self.is_promotable(node), || {

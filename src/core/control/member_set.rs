@@ -76,8 +76,8 @@ impl Member {
         };
         refuse_if((role == Role::Witness) != (self.role == Role::Witness), || {
             format!(
-                "a witness has no data, so no member becomes one or ceases to be one: remove {}, and add it again with an empty data \
-                 directory and --role {}",
+                "a witness has no data, so no member becomes one or ceases to be one: remove {}, and add it again with \
+                 an empty data directory and --role {}",
                 self.name,
                 role.name()
             )

@@ -1,6 +1,7 @@
 //! Commands that change the members, or what the state knows of them.
 //!
-//! A member that is added or removed changes its place in small steps, which the Raft leader proposes (`failover::members`):
+//! A member that is added or removed changes its place in small steps, which the Raft leader proposes
+//! (`failover::members`):
 //!
 //! | added | removed |
 //! | --- | --- |
@@ -8,17 +9,19 @@
 //! | It counts in Raft. | It no longer counts in Raft. |
 //! | It is a data voter, by an election. | It is no member any more. |
 //!
-//! A learner that becomes a voter takes the last two steps of the first column; a voter that becomes a learner, the first two of the second.
+//! A learner that becomes a voter takes the last two steps of the first column; a voter that becomes a learner, the
+//! first two of the second.
 //!
 //! A witness takes only the steps in Raft.
 //!
-//! **Raft's voters** change by one member at a time. Sets that differ by one member have no majorities without a member in common, so two
-//! parts of the cluster can never decide separately. Every command names the last change, so two of them that were decided on the same
-//! state cannot both take effect.
+//! **Raft's voters** change by one member at a time. Sets that differ by one member have no majorities without a member
+//! in common, so two parts of the cluster can never decide separately. Every command names the last change, so two of
+//! them that were decided on the same state cannot both take effect.
 //!
-//! **Data voters** change by an election, and are *settled* when its master has opened. Every election reads the settled voters. A master
-//! with other voters commits nothing before Raft has its `Opened`, which proves that a majority of them has everything. So a change that
-//! never opens has no effect. Models: `raft_voters` and `data_voters` in cluster-tests.
+//! **Data voters** change by an election, and are *settled* when its master has opened. Every election reads the
+//! settled voters. A master with other voters commits nothing before Raft has its `Opened`, which proves that a
+//! majority of them has everything. So a change that never opens has no effect. Models: `raft_voters` and `data_voters`
+//! in cluster-tests.
 
 use packmaster_proto::control as pb;
 use packmaster_proto::control::MemberRole;
@@ -118,8 +121,8 @@ impl State {
         let changed = self.members_changed;
         refuse_if(after != changed, || {
             format!(
-                "the members were changed by another request in the meantime (at Raft index {changed}, known was {after}): look at \
-                 `packmaster ctl member list`, and repeat the change if it is still wanted"
+                "the members were changed by another request in the meantime (at Raft index {changed}, known was \
+                 {after}): look at `packmaster ctl member list`, and repeat the change if it is still wanted"
             )
         })
     }

@@ -50,8 +50,8 @@ impl State {
         let stale = after != changed && !mutants::broken(Mutant::LateStartTaken);
         refuse_if(stale, || {
             format!(
-                "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, known \
-                 was {after}): see `packmaster ctl history`, and ask again if a pack is still wanted"
+                "another pack was started, ended or cancelled since this one was asked for (at Raft index {changed}, \
+                 known was {after}): see `packmaster ctl history`, and ask again if a pack is still wanted"
             )
         })?;
         let current = self.generation().expect("a master is open").number;
@@ -235,8 +235,8 @@ impl State {
         let other = present != id && !mutants::broken(Mutant::LateCancelTaken);
         refuse_if(other, || {
             format!(
-                "the request was to cancel pack {id}, but pack {present} is in progress now: see `packmaster ctl history`, \
-                 and cancel again if you mean that one"
+                "the request was to cancel pack {id}, but pack {present} is in progress now: see `packmaster ctl \
+                 history`, and cancel again if you mean that one"
             )
         })?;
         self.pack = None;

@@ -3,8 +3,8 @@
 use super::codec::FieldError;
 use super::settings::SettingError;
 
-/// Why a command or a request of an administrator was refused: a sentence for the history, the log and the screen, which
-/// says what to do if there is something to do.
+/// Why a command or a request of an administrator was refused: a sentence for the history, the log and the screen,
+/// which says what to do if there is something to do.
 ///
 /// This is not an enum, since the program treats all refusals alike. Only people need to distinguish them.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

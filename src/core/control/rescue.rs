@@ -51,8 +51,8 @@ impl State {
         Ok(State::new(members?))
     }
 
-    /// Turns the last state of the old cluster into the first one of the new. `file` is the position of the node's data file, and
-    /// `generation` describes it as far as the file itself shows. `index` is the Raft index of the new state.
+    /// Turns the last state of the old cluster into the first one of the new. `file` is the position of the node's data
+    /// file, and `generation` describes it as far as the file itself shows. `index` is the Raft index of the new state.
     pub fn rescued(
         mut self,
         node: NodeId,

@@ -59,8 +59,12 @@ impl Kind {
             Kind::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
             Kind::Hours => "hours such as 22-5".into(),
             Kind::Choice(words) => words.join(" or "),
-Kind::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a directory that all nodes reach".into(),
-Kind::Recipients => "public keys as `age-keygen -y FILE` prints them, which begin with age1".into(),
+            Kind::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
+                            directory that all nodes reach"
+                .into(),
+            Kind::Recipients => {
+                "public keys as `age-keygen -y FILE` prints them, which begin with age1".into()
+            }
         }
     }
 }
@@ -75,8 +79,8 @@ pub struct Definition {
     pub kind: Kind,
     /// Unit of the value.
     pub unit: &'static str,
-    /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each node's
-    /// configuration.
+    /// In the form that `check` returns, so sizes are in bytes. `keep.generations` has none: its default is in each
+    /// node's configuration.
     pub default: &'static str,
     pub help: &'static str,
 }
@@ -144,7 +148,8 @@ settings! {
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
     REPLACED_DISK, level 0, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
-        "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters are in step";
+        "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters \
+         are in step";
     "repair.replace_after", level 0, Kind::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is let in automatically; 0s: at once"
         => replace_after_ms: Option<u64> =

@@ -461,8 +461,8 @@ impl State {
         self.opened
     }
 
-    /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members with the role
-    /// voter.
+    /// The settled data voters, ascending: a majority of them has every commit. Before the first election, all members
+    /// with the role voter.
     pub fn voters(&self) -> Vec<NodeId> {
         let configured = || {
             let voters = self.members.values().filter(|member| member.role == Role::Voter);

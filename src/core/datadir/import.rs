@@ -101,7 +101,8 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedF
         milestones::passed(Pass::Copy, at, len);
     }
     match VerifiedFile::take(disk, IMPORTED) {
-        // A killed stock server may have left an incomplete transaction. It stays in the source, which is never changed.
+        // A killed stock server may have left an incomplete transaction. It stays in the source, which is never
+        // changed.
         Err(ShelfError::Torn { offset, .. }) => {
             copy.truncate(offset)?;
             copy.sync()?;

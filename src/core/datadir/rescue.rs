@@ -1,9 +1,9 @@
 //! Creates a new cluster from one data directory, after a majority of the old cluster's disks is permanently lost.
 //!
-//! `ctl rescue apply` decides, and writes its decision into the file `rescue` of the stopped node's directory. The next start of the
-//! node carries it out, since it knows the configuration. Nothing of the old cluster is changed or removed: its Raft log, promise and
-//! identity are put aside under `orphans/`. All steps can be repeated, and the file `rescue` is removed last. So after a crash at any
-//! point, the next start continues.
+//! `ctl rescue apply` decides, and writes its decision into the file `rescue` of the stopped node's directory. The next
+//! start of the node carries it out, since it knows the configuration. Nothing of the old cluster is changed or
+//! removed: its Raft log, promise and identity are put aside under `orphans/`. All steps can be repeated, and the file
+//! `rescue` is removed last. So after a crash at any point, the next start continues.
 //!
 //! `control::rescue` says why the old cluster can do no harm.
 
@@ -265,7 +265,8 @@ fn open_file(
     synced::lower(disk, shelf.tip().offset)?;
     if let Some(torn) = torn {
         let keep_as = format!("{prefix}{name}-from-{}", torn.offset);
-        warn!(log, "rescue: the end of the file does not verify, and is cut off"; "offset" => torn.offset, "bytes" => torn.len,
+        warn!(log, "rescue: the end of the file does not verify, and is cut off";
+            "offset" => torn.offset, "bytes" => torn.len,
             "kept_as" => &keep_as, "damage" => damage.map(|error| error.to_string()));
         drop(shelf);
         Shelf::cut_torn(disk, name, &torn, &keep_as)?;

@@ -151,7 +151,8 @@ impl Survivors {
     pub fn check_given_up(&self) -> Result<(), Refusal> {
         if let Some(node) = self.works() {
             return Err(Refusal(format!(
-                "the cluster has a master, as {} says: nothing has to be rescued. See `packmaster ctl status --node {}`",
+                "the cluster has a master, as {} says: nothing has to be rescued. See `packmaster ctl status --node \
+                 {}`",
                 node.name, node.place
             )));
         }
@@ -159,8 +160,8 @@ impl Survivors {
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
-                "the running nodes are a majority, and can elect a master beside a new cluster. See `packmaster ctl status --node \
-                 {}`. To give them up nevertheless, stop them first",
+                "the running nodes are a majority, and can elect a master beside a new cluster. See `packmaster ctl \
+                 status --node {}`. To give them up nevertheless, stop them first",
                 node.place
             ))),
             _ => Ok(()),

@@ -1,7 +1,8 @@
 //! Statistics of client activity, for `ctl top` and the status. No decision depends on them.
 //!
-//! Clients and objects are counted only while an administrator asks. A stock client finds most conflicts itself, and does not say
-//! which object caused them. So a conflict is blamed on all objects that were in the client's cache and had changed.
+//! Clients and objects are counted only while an administrator asks. A stock client finds most conflicts itself, and
+//! does not say which object caused them. So a conflict is blamed on all objects that were in the client's cache and
+//! had changed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,8 +27,8 @@ const LATENCY_WINDOW_MS: u64 = 1000;
 /// Outcomes are counted in periods of this length.
 const OUTCOMES_PERIOD_US: u64 = 5_000_000;
 
-/// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all counts divided
-/// by `OBJECTS_MAX`.
+/// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all
+/// counts divided by `OBJECTS_MAX`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Tally(BTreeMap<Oid, u64>);
 
@@ -165,7 +166,8 @@ impl Latency {
         self.present.commits = self.present.commits.saturating_add(commits.into());
     }
 
-    /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present one.
+    /// The mean latency and the time of its last commit: of the last complete window if recent, else of the present
+    /// one.
     fn mean_us(&self, now: Now) -> Option<(u64, Now)> {
         let is_recent =
             self.before.commits > 0 && now.since_ms(self.before.last) < LATENCY_WINDOW_MS;

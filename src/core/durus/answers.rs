@@ -55,7 +55,8 @@ impl Sessions {
         if !self.rounds.contains_key(&id) {
             return;
         }
-        // The answer is also valid for all earlier rounds. So a session's start is never handled after its first command.
+        // The answer is also valid for all earlier rounds. So a session's start is never handled after its first
+        // command.
         let later = self.rounds.split_off(&(id + 1));
         let answered = std::mem::replace(&mut self.rounds, later);
         for waiter in answered.values().flatten() {
@@ -221,8 +222,8 @@ impl Sessions {
         }
     }
 
-    /// Handles the answer that a commit is stored as transaction `seq` and may be acknowledged. The session acknowledges
-    /// it to the client once it is visible on this node.
+    /// Handles the answer that a commit is stored as transaction `seq` and may be acknowledged. The session
+    /// acknowledges it to the client once it is visible on this node.
     pub fn committed(
         &mut self,
         id: u64,
@@ -251,9 +252,9 @@ impl Sessions {
         self.wake(now, view, out);
     }
 
-    /// Handles the answer that a commit is not stored and never will be. `dead` are removed objects that the commit uses;
-    /// the client is told of them at its next sync. That sync waits until `changed_by` is visible on this node, since the
-    /// client would otherwise only load the replaced state again.
+    /// Handles the answer that a commit is not stored and never will be. `dead` are removed objects that the commit
+    /// uses; the client is told of them at its next sync. That sync waits until `changed_by` is visible on this node,
+    /// since the client would otherwise only load the replaced state again.
     pub fn conflict(
         &mut self,
         id: u64,
@@ -285,8 +286,8 @@ impl Sessions {
         self.continue_session(conn, Ok(()), now, view, out);
     }
 
-    /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects that
-    /// the client may have read.
+    /// Handles the answer that others have committed since a commit's base: sends the commit again with the objects
+    /// that the client may have read.
     pub fn send_touched(&mut self, id: u64, out: &mut Vec<SessionAction>) {
         if let Some((conn, _)) = self.committer(id) {
             self.ask_commit(conn, usize::MAX, out);

@@ -10,9 +10,9 @@
 //! only in proportion to the time that it really needs. A client that needs longer than the limits allow gets no long
 //! reservation, since others would wait for nothing. A client that has never begun a commit gets none at all.
 //!
-//! One thread may use several connections that compete. Then it waits in one of them for the reservation of another, and
-//! its attempts take longer the longer the reservations are. A node cannot see threads, so two rules bound the growth
-//! for commits that are not large:
+//! One thread may use several connections that compete. Then it waits in one of them for the reservation of another,
+//! and its attempts take longer the longer the reservations are. A node cannot see threads, so two rules bound the
+//! growth for commits that are not large:
 //!
 //! * An attempt is *overtaken* if another session of this node gets a reservation before the client has sent its data.
 //!   The next reservation is then the shortest one. The only exception is a failure of the session that has starved

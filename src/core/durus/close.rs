@@ -79,8 +79,8 @@ pub enum CloseReason {
     Refused(String),
     /// The client may have seen transactions that were lost under durability `local`.
     #[error(
-        "transactions after seq {after} that were acknowledged here are lost: mastership moved before a majority had them, which \
-         durability local permits; this client may have seen them"
+        "transactions after seq {after} that were acknowledged here are lost: mastership moved before a majority had \
+         them, which durability local permits; this client may have seen them"
     )]
     Lost {
         /// The last transaction before the lost ones.
@@ -93,7 +93,8 @@ pub enum CloseReason {
     Restored,
     /// The session holds an oid that belongs to another session now.
     #[error(
-        "an oid of this session was given to another session while its node was disconnected, or a restore has brought back its object"
+        "an oid of this session was given to another session while its node was disconnected, or a restore has brought \
+         back its object"
     )]
     Revoked,
     /// The data file could not be read.

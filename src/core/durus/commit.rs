@@ -239,8 +239,8 @@ impl CommitChecker {
         })
     }
 
-    /// The index of the first change after `seq`. The search begins at the end, which is in the processor's cache, and takes
-    /// no longer than reading these changes.
+    /// The index of the first change after `seq`. The search begins at the end, which is in the processor's cache, and
+    /// takes no longer than reading these changes.
     fn first_after(&self, seq: Seq) -> usize {
         self.changes.iter().rposition(|(at, _)| *at <= seq).map_or(0, |nth| nth + 1)
     }

@@ -4,7 +4,8 @@
 //! except the one that got the root's oid. Here, while one client may still store the first root, others that look for
 //! it wait for up to `FIRST_ROOT_WAIT_MS`.
 //!
-//! They also wait while a client of a proxy holds the root's oid. If that proxy is dead, the master forgets it meanwhile.
+//! They also wait while a client of a proxy holds the root's oid. If that proxy is dead, the master forgets it
+//! meanwhile.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -102,8 +103,8 @@ impl Sessions {
         out.push(SessionAction::Ask { id, ask: RequestKind::FirstRoot { session: conn.0 } });
     }
 
-    /// Handles the answer to a FirstRoot. The root exists at `seq`, and the session reads it once `seq` is visible on this
-    /// node. 0 means that there is no root, and the client may create it.
+    /// Handles the answer to a FirstRoot. The root exists at `seq`, and the session reads it once `seq` is visible on
+    /// this node. 0 means that there is no root, and the client may create it.
     pub fn first_root(
         &mut self,
         id: u64,

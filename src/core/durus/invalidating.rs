@@ -89,7 +89,8 @@ impl Sessions {
         }
     }
 
-    /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another file.
+    /// Records that the visible seq has jumped to `to`, skipping transactions, because the node switched to another
+    /// file.
     pub fn jumped(&mut self, to: Seq) {
         self.log.jump(to);
         for session in self.sessions.values_mut() {

@@ -415,8 +415,9 @@ impl Invalidations {
         log.removals.iter().filter(move |removal| removal.generation > told)
     }
 
-    /// To be called before `tell`, which leaves out objects that the client has not `touched` after a gap, a pack or a long
-    /// idle time. Returns those among `referenced` that may have changed, and removes from it what packs have removed.
+    /// To be called before `tell`, which leaves out objects that the client has not `touched` after a gap, a pack or a
+    /// long idle time. Returns those among `referenced` that may have changed, and removes from it what packs have
+    /// removed.
     pub fn tell_referenced(
         &self,
         log: &ChangeLog,

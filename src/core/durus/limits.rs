@@ -12,11 +12,11 @@ use crate::parse;
 macro_rules! client_limits {
     ($declare:ident $($more:tt)*) => { $declare! {
     numbers {
-        /// Number of Durus clients connected to this node at the same time. Each needs a file descriptor: see `ulimit -n`, or
-        /// LimitNOFILE= in systemd.
+        /// Number of Durus clients connected to this node at the same time. Each needs a file descriptor: see
+        /// `ulimit -n`, or LimitNOFILE= in systemd.
         clients_max: usize = Count 4096, 1..=1 << 20;
-        /// Size of the data of one commit (at most 1 GiB). A commit of 100 MiB keeps a node busy for about 0.2 s: consider
-        /// timing.silence_ms before you raise this.
+        /// Size of the data of one commit (at most 1 GiB). A commit of 100 MiB keeps a node busy for about 0.2 s:
+        /// consider timing.silence_ms before you raise this.
         transaction_bytes_max: u64 = Bytes "128 MiB", 1024..=$crate::durus::TRANSACTION_BYTES_MOST;
         /// Number of objects in one commit.
         objects_per_transaction_max: usize = Count 1000000, 1..=u32::MAX as u64;
@@ -24,11 +24,12 @@ macro_rules! client_limits {
         record_bytes_max: u64 = Bytes "128 MiB", 1024..=u32::MAX as u64;
         /// Number of objects in one bulk load.
         bulk_oids_max: u32 = Count 100000, 1..=u32::MAX as u64;
-        /// Memory for one client: unprocessed input, answers that it has not read, and the lists of objects that it has loaded or
-        /// that have changed since. A client that has about 4 MiB of unread answers gets no further ones until it reads them.
+        /// Memory for one client: unprocessed input, answers that it has not read, and the lists of objects that it has
+        /// loaded or that have changed since. A client that has about 4 MiB of unread answers gets no further ones
+        /// until it reads them.
         session_bytes_max: u64 = Bytes "1 GiB", 1024..=1 << 62;
-        /// The same for all clients of this node together, without answers and without commits that wait (see below). If it is
-        /// exceeded, the client that uses the most memory is disconnected.
+        /// The same for all clients of this node together, without answers and without commits that wait (see below).
+        /// If it is exceeded, the client that uses the most memory is disconnected.
         clients_bytes_max: u64 = Bytes "2 GiB", 1024..=1 << 62;
         /// Input that a client may send in advance while an earlier command waits.
         input_buffered_bytes_max: u64 = Bytes "16 MiB", 1024..=1 << 62;
@@ -39,15 +40,16 @@ macro_rules! client_limits {
         unused_oids_max: u64 = Count 1000000, 255..=1 << 62;
         /// How long a client may pause inside a command, or leave an answer unread. Idle clients are not disconnected.
         command_max_ms as command_max: u64 = Time "10s", 10..=365 * 86_400_000;
-        /// Average number of bytes per second that a client must send during this time while it is inside a command. 0: one byte
-        /// is enough.
+        /// Average number of bytes per second that a client must send during this time while it is inside a command. 0:
+        /// one byte is enough.
         command_bytes_per_s_min: u64 = Bytes "1 KiB", 0..=u64::MAX;
-        /// How long a command waits while there is no master with a majority. Then its client is disconnected, and does not learn
-        /// whether its commit was stored.
+        /// How long a command waits while there is no master with a majority. Then its client is disconnected, and does
+        /// not learn whether its commit was stored.
         wait_max_ms as wait_max: u64 = Time "60s", 10..=365 * 86_400_000;
     }
     flags {
-        /// Whether the Q command of a client (`durus -s --stop`) stops this node. Otherwise it only closes the connection.
+        /// Whether the Q command of a client (`durus -s --stop`) stops this node. Otherwise it only closes the
+        /// connection.
         allow_quit = false;
     }
     $($more)*
@@ -56,7 +58,8 @@ macro_rules! client_limits {
 
 macro_rules! declare {
     (
-        numbers { $($(#[$help:meta])* $field:ident $(as $key:ident)?: $type:ty = $unit:ident $default:literal, $range:expr;)* }
+        numbers { $($(#[$help:meta])* $field:ident $(as $key:ident)?: $type:ty = $unit:ident $default:literal,
+            $range:expr;)* }
         flags { $($(#[$flag_help:meta])* $flag:ident = $flag_default:literal;)* }
     ) => {
         /// The most that this node accepts from, or keeps for, one client or all clients.

@@ -10,7 +10,8 @@ use crate::types::{ConnId, Epoch, Oid, Seq};
 /// Why a record cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadError {
-    /// The bytes on the disk are damaged and are being repaired: [`Sessions::resume_after_repair`](super::Sessions::resume_after_repair).
+    /// The bytes on the disk are damaged and are being repaired:
+    /// [`Sessions::resume_after_repair`](super::Sessions::resume_after_repair).
     Damaged,
     /// The record is not in memory.
     NotCached,
@@ -76,7 +77,8 @@ pub enum SessionAction {
     Drain {
         conn: ConnId,
     },
-    /// Read what loads of these objects need as of that seq, and then call [`Sessions::prefetched`](super::Sessions::prefetched).
+    /// Read what loads of these objects need as of that seq, and then call
+    /// [`Sessions::prefetched`](super::Sessions::prefetched).
     Prefetch {
         conn: ConnId,
         oids: Vec<Oid>,
@@ -88,8 +90,8 @@ pub enum SessionAction {
     Quit {
         conn: ConnId,
     },
-    /// Send this to the master, repeatedly until it is answered. The answer goes to [`Sessions::on_answer`](super::Sessions::on_answer), unless the
-    /// request needs none.
+    /// Send this to the master, repeatedly until it is answered. The answer goes to
+    /// [`Sessions::on_answer`](super::Sessions::on_answer), unless the request needs none.
     Ask {
         id: u64,
         ask: RequestKind,

@@ -433,9 +433,9 @@ impl OidPool {
         oid < self.origin.issued_below && !left()
     }
 
-    /// Whether a reference to this oid leads to a missing object although the oid was given out once. The reference is in
-    /// a commit of this session that does not store the oid itself. Either a pack has dropped the object, under this or an
-    /// earlier master, or another session holds the oid and has not stored anything yet.
+    /// Whether a reference to this oid leads to a missing object although the oid was given out once. The reference is
+    /// in a commit of this session that does not store the oid itself. Either a pack has dropped the object, under this
+    /// or an earlier master, or another session holds the oid and has not stored anything yet.
     pub fn leads_nowhere(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> bool {
         // Most references are to objects in the base, which the offset map shows without a read.
         let origin = &self.origin;

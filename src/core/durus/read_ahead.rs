@@ -2,7 +2,8 @@
 //!
 //! A client cannot know how long a record is before it arrives. So the Python module ends a bulk load with a *limit
 //! marker*: an oid that names no object, and carries a number of bytes. Only the first oid of such a load is required.
-//! The others are answered until a record would exceed the limit or cannot be read. Then the status `S` ends the answer.
+//! The others are answered until a record would exceed the limit or cannot be read. Then the status `S` ends the
+//! answer.
 //!
 //! A server that does not know the marker answers all oids, and the marker like any missing object.
 

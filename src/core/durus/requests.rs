@@ -16,8 +16,8 @@ pub enum RequestKind {
     Sync,
     /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
-    /// Asks to store a commit. Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the same
-    /// commit is sent again with `touched`.
+    /// Asks to store a commit. Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the
+    /// same commit is sent again with `touched`.
     Commit(Arc<CommitData>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.

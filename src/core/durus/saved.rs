@@ -71,7 +71,8 @@ impl Sessions {
         self.sessions.iter().filter(|(_, session)| !session.closed).map(|(conn, _)| *conn)
     }
 
-    /// Saves all sessions. [`Sessions::can_be_saved`] must hold; the view must never have shown uncommitted transactions.
+    /// Saves all sessions. [`Sessions::can_be_saved`] must hold; the view must never have shown uncommitted
+    /// transactions.
     pub fn save(&mut self) -> SavedSessions {
         assert!(self.can_be_saved(), "a session is inside a command");
         let saved = |(conn, session): (&ConnId, &mut Session)| SavedSession {

@@ -1,7 +1,7 @@
 //! Serializes commands that wait for the cluster, so that another process can continue them. See `saved`.
 //!
-//! A command that has had no effect goes back into its session's input, and is executed again. The others keep the id of their request,
-//! so that the master recognises it.
+//! A command that has had no effect goes back into its session's input, and is executed again. The others keep the id
+//! of their request, so that the master recognises it.
 
 use std::sync::Arc;
 

@@ -293,8 +293,8 @@ impl Session {
         }
     }
 
-    /// The client was told that these objects are invalid. It drops them from its cache, or aborts its transaction if it
-    /// has used one of them in it. So they count as read only when it loads them again.
+    /// The client was told that these objects are invalid. It drops them from its cache, or aborts its transaction if
+    /// it has used one of them in it. So they count as read only when it loads them again.
     pub fn on_told(&mut self, told: &RoaringTreemap) {
         if !told.is_empty() {
             self.touched -= told;

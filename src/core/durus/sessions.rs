@@ -212,8 +212,8 @@ impl Sessions {
         self.leave(conn, out);
     }
 
-    /// Applies the master's newest list of oids that sessions of this node hold, but that belong to others now. A session
-    /// that holds such an oid is closed.
+    /// Applies the master's newest list of oids that sessions of this node hold, but that belong to others now. A
+    /// session that holds such an oid is closed.
     pub fn revoke(&mut self, revoked: &[(u64, Vec<Oid>)], out: &mut Vec<SessionAction>) {
         self.sessions.values_mut().for_each(|session| session.revoked.clear());
         for (conn, oids) in revoked {

@@ -219,9 +219,9 @@ fn next_voters(state: &State, fence: &Fencing, counted: &CountedReports<'_>) -> 
     if fence.voters.iter().any(leads) { fence.voters.clone() } else { state.voters() }
 }
 
-/// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that, or if no more
-/// reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do not, since the master may be
-/// unable to fetch anything from them.
+/// In a cluster with a witness, half of the voters can continue alone (`policy::quorums`): if the fence asks for that,
+/// or if no more reports are expected. Returns the new voters, and the reports that count. Those of dropped voters do
+/// not, since the master may be unable to fetch anything from them.
 fn without_the_others<'a>(
     state: &State,
     next: &[NodeId],

@@ -1,19 +1,20 @@
 //! Finds the peers whose heartbeats arrive while their data does not.
 //!
-//! Heartbeats are short and have a connection of their own, so they also pass where data cannot: through a link that drops
-//! large packets, or beside a connection that hangs. While a peer is heard, this node counts for how long each of these has
-//! been true:
+//! Heartbeats are short and have a connection of their own, so they also pass where data cannot: through a link that
+//! drops large packets, or beside a connection that hangs. While a peer is heard, this node counts for how long each of
+//! these has been true:
 //!
 //! * Nothing arrives on one of the peer's lanes, although a node sends keepalives to each peer that it hears. So this
 //!   also finds a peer that cannot hear this node.
 //! * This node has asked for a *probe*, which is a keepalive of several full packets, and none has arrived.
 //! * The peer is the master and has transactions that this node lacks, and no part of them arrives.
 //!
-//! The longest of these times makes the link *suspected*, and later *stalled*. Heartbeats report both. As long as any node
-//! suspects a link or has waiting clients, all nodes ask each other for probes. So the cluster knows which other links work
-//! before it must choose (`policy::links`), and a link stays stalled until large messages pass again.
+//! The longest of these times makes the link *suspected*, and later *stalled*. Heartbeats report both. As long as any
+//! node suspects a link or has waiting clients, all nodes ask each other for probes. So the cluster knows which other
+//! links work before it must choose (`policy::links`), and a link stays stalled until large messages pass again.
 //!
-//! A slow link is not stalled: the shell reports parts of a long message as they arrive. Safety depends on none of this.
+//! A slow link is not stalled: the shell reports parts of a long message as they arrive. Safety depends on none of
+//! this.
 
 use std::collections::BTreeMap;
 

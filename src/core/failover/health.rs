@@ -1,8 +1,8 @@
 //! What this node knows about the health of the others.
 //!
 //! A dead process shows at once: its connections close, and its port refuses new ones. A dead machine or a stopped
-//! process shows by silence, and sooner if it was punctual before (`silence`). Each node's heartbeats say how it sees the
-//! others, so no single node's view decides.
+//! process shows by silence, and sooner if it was punctual before (`silence`). Each node's heartbeats say how it sees
+//! the others, so no single node's view decides.
 
 use std::collections::BTreeMap;
 
@@ -111,7 +111,8 @@ impl Health {
         self.watch.on_sign(id, now);
     }
 
-    /// Records a pulse. The peer's core may hang while pulses continue, so only a question or an answer counts as heard.
+    /// Records a pulse. The peer's core may hang while pulses continue, so only a question or an answer counts as
+    /// heard.
     pub fn on_pulse(&mut self, id: NodeId, pulse: Pulse, now: Now) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if pulse.asks || pulse.answers {

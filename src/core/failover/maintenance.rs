@@ -1,7 +1,8 @@
-//! Carries out planned work (`control::maintenance`): ends pauses that have expired, lets a drained master hand over, and begins the
-//! scheduled promote.
+//! Carries out planned work (`control::maintenance`): ends pauses that have expired, lets a drained master hand over,
+//! and begins the scheduled promote.
 //!
-//! Times are compared with the time of the majority's clocks. If that is wrong, these things happen early or late, which loses no data.
+//! Times are compared with the time of the majority's clocks. If that is wrong, these things happen early or late,
+//! which loses no data.
 
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{
@@ -30,7 +31,8 @@ pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
-            "no node can take over from {} now: that needs one that is in step, and neither drained nor paused. See `packmaster ctl status`",
+            "no node can take over from {} now: that needs one that is in step, and neither drained nor paused. See \
+             `packmaster ctl status`",
             name(view, node)
         )
         .into());
@@ -47,7 +49,8 @@ impl Controller {
         }
     }
 
-    /// Fences for a scheduled promote or a drain. Administrators have asked for these, so a pause does not prevent them.
+    /// Fences for a scheduled promote or a drain. Administrators have asked for these, so a pause does not prevent
+    /// them.
     pub(super) fn hand_over_as_planned(
         &mut self,
         view: &View<'_>,

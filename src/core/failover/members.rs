@@ -1,7 +1,7 @@
 //! Carries out additions, removals and role changes of members, one small step at a time (table in `control::members`).
 //!
-//! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues with the same
-//! step.
+//! The leader computes the next step from the state alone. So if it dies, or the master does, the next leader continues
+//! with the same step.
 
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
@@ -20,8 +20,8 @@ use crate::types::NodeId;
 const BAD_BLOCK_BYTES: u64 = 4096;
 
 impl Controller {
-    /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The others come back
-    /// like new members. Returns true if it made a decision.
+    /// In a cluster with a witness: lets a master that cannot reach a majority continue with half of its voters. The
+    /// others come back like new members. Returns true if it made a decision.
     pub(super) fn drop_absent(
         &mut self,
         view: &View<'_>,

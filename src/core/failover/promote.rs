@@ -25,7 +25,11 @@ pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), R
     }
     if view.is_cut_off(target) {
         let name = &member.name;
-        return Err(format!("data does not flow between {name} and a majority of the voters: see `packmaster ctl status`").into());
+        return Err(format!(
+            "data does not flow between {name} and a majority of the voters: see `packmaster ctl \
+            status`"
+        )
+        .into());
     }
     if member.role == Role::Voter && !view.state.voters().contains(&target) {
         return Err(format!(
@@ -38,7 +42,8 @@ pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), R
     // No election would choose this node, so a forced election would only make clients wait.
     if force && member.role == Role::Voter && !member.may_be_master {
         let name = &member.name;
-        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master yes").into());
+        return Err(format!("{name} may not be master. To allow it: packmaster ctl member set {name} --may-be-master \
+            yes").into());
     }
     undrained(target, &member.name, view.state.maintenance())
         .map_err(|why| format!("{}: {why}", member.name))?;

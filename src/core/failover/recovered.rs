@@ -3,7 +3,8 @@
 //! A node that lost its file and does not know how far it went has everything again once it has all that was committed
 //! before an epoch later than the loss (`storage::loss`). While the master is healthy, nothing else would start such an
 //! epoch, and the node would recover forever. So the leader starts one when the node has everything that the master has
-//! announced. It prefers the same master, clients wait as in any election, and one process causes that at most once a minute.
+//! announced. It prefers the same master, clients wait as in any election, and one process causes that at most once a
+//! minute.
 
 use packmaster_proto::control::Reason;
 

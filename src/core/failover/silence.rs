@@ -1,18 +1,19 @@
 //! Decides how long another node may be silent before it is *overdue*, from how punctual it has been.
 //!
-//! The limit `silence_ms` must allow for a core that is busy with one large input, on an overloaded machine. Most clusters
-//! can tell much sooner that a process has stopped or a machine is gone. For that, a thread beside the core sends *pulses* at
-//! regular intervals (`peers::links`). They show that the process runs, however busy its core is. The receiver measures how
-//! late they come, and how late its own timer is. The limit is a multiple of the worst recent delay, so it widens at once when
-//! a machine or the network stalls, and narrows again after some calm minutes.
+//! The limit `silence_ms` must allow for a core that is busy with one large input, on an overloaded machine. Most
+//! clusters can tell much sooner that a process has stopped or a machine is gone. For that, a thread beside the core
+//! sends *pulses* at regular intervals (`peers::links`). They show that the process runs, however busy its core is. The
+//! receiver measures how late they come, and how late its own timer is. The limit is a multiple of the worst recent
+//! delay, so it widens at once when a machine or the network stalls, and narrows again after some calm minutes.
 //!
 //! Without enough pulses to measure, or with great delays, no node is overdue, and only `silence_ms` applies. Pulses
 //! never count against that limit, so a core that hangs is noticed as well.
 //!
 //! `watch` detects a silent master sooner, if that master is known to answer questions.
 //!
-//! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and safety does
-//! not: a needless election only makes clients wait. With durability `local` it could lose commits, so no node is overdue then.
+//! A master or a Raft leader that is overdue for a majority is replaced. Nothing else depends on this module, and
+//! safety does not: a needless election only makes clients wait. With durability `local` it could lose commits, so no
+//! node is overdue then.
 
 use serde::{Deserialize, Serialize};
 
@@ -107,8 +108,8 @@ impl Pulses {
         at.since_ms(self.last).saturating_sub(PULSE_EVERY_MS)
     }
 
-    /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived. `own`:
-    /// the delays of this node's timer. While this node stalls, all others seem silent.
+    /// The limit in milliseconds, if the peer has been silent for longer. `heard`: when its last other message arrived.
+    /// `own`: the delays of this node's timer. While this node stalls, all others seem silent.
     pub fn exceeded_ms(
         &self,
         heard: Now,

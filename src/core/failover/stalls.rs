@@ -24,7 +24,8 @@ const HELPED_MS: u64 = 2000;
 /// What the Raft leader remembers about stalls.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stalls {
-    /// The elections since the last one that helped: their count, the epoch that the newest of them ended, and its time.
+    /// The elections since the last one that helped: their count, the epoch that the newest of them ended, and its
+    /// time.
     elections: Option<(usize, Epoch, Now)>,
     /// Since when the master of this epoch has worked beyond doubt.
     works_since: Option<(Epoch, Now)>,

@@ -13,14 +13,15 @@ pub struct Timing {
     pub beat_ms: u64,
     /// A node that a majority has not heard from for this long counts as dead.
     pub silence_ms: u64,
-    /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`). None: never.
+    /// A master or Raft leader whose pulses have been punctual for this long is replaced sooner (`failover::silence`).
+    /// None: never.
     pub silence_adapts_after_ms: Option<u64>,
     /// A link that carries heartbeats but no data for this long is stalled (`failover::flow`). None: no detection.
     pub stall_ms: Option<u64>,
     /// Length of a Raft tick.
     pub raft_tick_ms: u64,
-    /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further one 3 more.
-    /// If the leader's process has ended, `delays::CAMPAIGN_STEP_MS` counts instead.
+    /// The first member waits this many ticks for a silent Raft leader before it starts an election, and each further
+    /// one 3 more. If the leader's process has ended, `delays::CAMPAIGN_STEP_MS` counts instead.
     pub raft_election_ticks: u64,
     /// An elected master that has transferred almost nothing for this long and is not open is replaced.
     pub open_timeout_ms: u64,
@@ -30,8 +31,8 @@ pub struct Timing {
     pub disk_bytes_per_s_min: u64,
     /// A promote is cancelled when its target has not come closer to the master's position for this long.
     pub promote_patience_ms: u64,
-    /// How long an election waits for more voters that seem alive, once a majority has reported. For the target of a promote it
-    /// waits up to `open_timeout_ms`.
+    /// How long an election waits for more voters that seem alive, once a majority has reported. For the target of a
+    /// promote it waits up to `open_timeout_ms`.
     pub report_grace_ms: u64,
     /// How long a pack waits for slower nodes once a majority is ready.
     pub straggler_ms: u64,
@@ -43,7 +44,8 @@ pub struct Timing {
     pub proxy_forgotten_ms: u64,
     /// The state is saved as a snapshot after this many applied Raft entries.
     pub raft_compact_every: u64,
-    /// Whether heartbeats carry the clock, latencies and recent counts. It changes their length, and with that the runs of simulated seeds.
+    /// Whether heartbeats carry the clock, latencies and recent counts. It changes their length, and with that the runs
+    /// of simulated seeds.
     pub reports_times: bool,
 }
 

@@ -176,7 +176,8 @@ mod tests {
         Now { mono_us: ms * 1000, wall_us: 0 }
     }
 
-    /// A busy master falls silent at `from_ms`, and this node looks this often. Returns the silence after which it is overdue.
+    /// A busy master falls silent at `from_ms`, and this node looks this often. Returns the silence after which it is
+    /// overdue.
     fn overdue_after(
         watch: &mut Watch,
         from_ms: u64,

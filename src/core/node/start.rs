@@ -21,16 +21,18 @@
 //! | link, or its file | a born disk, a promised epoch, or entries in the Raft log | The data is lost (2). |
 //! | anything | nothing | This is the first start, or one that was interrupted (3). |
 //!
-//! 1. The node could vote or acknowledge against what it has forgotten. It creates an empty log and takes no part until the
-//!    Raft leader has sent it everything that it can have helped to commit (`voter::rejoin`).
+//! 1. The node could vote or acknowledge against what it has forgotten. It creates an empty log and takes no part until
+//!    the Raft leader has sent it everything that it can have helped to commit (`voter::rejoin`).
 //! 2. The node fetches the data from the others. Until it has everything, nothing that it acknowledges counts
 //!    (`storage::loss`).
-//! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates the promise.
+//! 3. The node takes no part until it knows whether the whole cluster is new (`voter::new_disk`). Only then it creates
+//!    the promise.
 //!
 //! If only blocks of the base are damaged, and the table of checksums shows which, the running node fetches just these
-//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on (`storage::set_aside`).
-//! A master sends that again. Without one, the nodes restore their files from each other (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as damaged, too, even if it
-//! looks complete or as if a crash has interrupted an append.
+//! (`shelf::bad_base`, `repair`). If other parts of the file are damaged, it is put aside from there on
+//! (`storage::set_aside`). A master sends that again. Without one, the nodes restore their files from each other
+//! (`reconstruct`, `put_back`). A file that lacks something before the offset that was noted as synced counts as
+//! damaged, too, even if it looks complete or as if a crash has interrupted an append.
 //!
 //! A file that is damaged in both copies is lost. If only the link is missing, nothing is lost, provided that it is
 //! certain which file it pointed to (`links`).
@@ -70,8 +72,8 @@ use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
 
 /// `REMEDY` for the only node of a cluster.
-const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last ran. No \
-    object is lost: current.durus is a Durus file, which stock Durus opens";
+const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last \
+    ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
@@ -114,8 +116,8 @@ pub enum StartError {
     DataLost(String),
     /// The link to the current file is a plain file. The text is the name that this file should have.
     #[error(
-        "{CURRENT} in the data directory is not a link, as after a copy that followed links, and no other file there is \
-         equal to it. If it is the newest one: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
+        "{CURRENT} in the data directory is not a link, as after a copy that followed links, and no other file there \
+         is equal to it. If it is the newest one: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
     )]
     Copied(String),
     /// The [`Setup`] is inconsistent, or does not fit the data directory.
@@ -151,8 +153,9 @@ pub fn start(setup: Setup, now: Now) -> Result<(Core, RaftLog), StartError> {
     start_with(setup, None, Box::new(Sha1::new()), now)
 }
 
-/// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from [`untouched_file`], and be
-/// open on the same `Setup::disk`, which checks every later read. Otherwise `hashing` computes the hash of the file's base.
+/// Like [`start`]. If `verified` is still the whole current file, that is not read again. It must come from
+/// [`untouched_file`], and be open on the same `Setup::disk`, which checks every later read. Otherwise `hashing`
+/// computes the hash of the file's base.
 pub fn start_with(
     setup: Setup,
     verified: Option<Shelf>,
@@ -365,7 +368,8 @@ fn write_again(
         if !shelf.is_blank() {
             // A file that was put here by hand has no sync marker, although nothing has crashed.
             if from == 0 {
-                slog::info!(log, "the data file is not known to be synced, so all of it is written again"; "bytes" => end);
+                slog::info!(log, "the data file is not known to be synced, so all of it is written again";
+                    "bytes" => end);
             } else if from < end {
                 slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
                     "from_offset" => from, "bytes" => end - from);
@@ -451,7 +455,8 @@ fn quarantine_at_start(
     let what_to_do = if others { REMEDY } else { ALONE };
     if let Some(why) = &lost.raft_log {
         return Ok(forgotten(format!(
-            "its Raft log (raft-a.log and raft-b.log) {why}: it can't know what it has voted for and acknowledged. {what_to_do}"
+            "its Raft log (raft-a.log and raft-b.log) {why}: it can't know what it has voted for and acknowledged. \
+             {what_to_do}"
         )));
     }
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);

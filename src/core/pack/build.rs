@@ -142,7 +142,8 @@ impl Build {
         }
     }
 
-    /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole file.
+    /// Like `whole`, but writes a plain file, byte for byte as stock Durus 4.3 packs. The base hash covers the whole
+    /// file.
     pub fn plain(file: String, to: String) -> Build {
         Build { has_seal: false, ..Build::whole(file, to) }
     }

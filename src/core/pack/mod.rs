@@ -11,8 +11,8 @@
 //! Durus writes.
 //!
 //! A job reads the file from its beginning and verifies it on the way. It uses the index of an open file only to get
-//! past damage (`skip_damage`). The file may grow in the meantime. A job works in bounded steps, so that it can be slowed
-//! down and cancelled.
+//! past damage (`skip_damage`). The file may grow in the meantime. A job works in bounded steps, so that it can be
+//! slowed down and cancelled.
 //!
 //! This module does not decide when a pack starts, or what happens to its result.
 
@@ -229,7 +229,8 @@ pub enum JobError {
     Disk(#[from] DiskError),
     /// The two passes of a restore have produced different bytes from the same records.
     #[error(
-        "two builds of the same state differ, so the disk or memory of this node is probably faulty: check or replace it"
+        "two builds of the same state differ, so the disk or memory of this node is probably faulty: check or replace \
+         it"
     )]
     BuildsDiffer,
 }

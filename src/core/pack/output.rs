@@ -60,8 +60,8 @@ impl Output {
         Ok(&mut self.buf)
     }
 
-    /// Writes out the buffer. Records were checked when read, and the checksums for reading them back come from the written
-    /// bytes. Corruption in between is found by another node's build, or by the second pass of a restore.
+    /// Writes out the buffer. Records were checked when read, and the checksums for reading them back come from the
+    /// written bytes. Corruption in between is found by another node's build, or by the second pass of a restore.
     pub fn flush(&mut self) -> Result<(), DiskError> {
         match &mut self.second_pass {
             Some((hash, _)) => hash.update(&self.buf),

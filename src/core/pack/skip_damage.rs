@@ -4,11 +4,11 @@
 //! from the index of the open file (`shelf::DamageMap`). So the result is the index that a scan of the undamaged file
 //! would give, and a pack writes the same bytes as on any other node. It fails if it needs a record with a *lost* byte.
 //!
-//! A byte in a damaged block is lost unless SHA-1 proves it. The block is read once, without its checksum. A transaction
-//! that overlaps it is proved if its chain follows from the chain before it, and is either known from elsewhere, or of
-//! the epoch of the next known one: an epoch has only one transaction for each seq, whereas a write that the disk has
-//! lost may uncover a valid transaction of an earlier epoch. The base is proved by its hash, and parts of the offset
-//! map by their own checksums.
+//! A byte in a damaged block is lost unless SHA-1 proves it. The block is read once, without its checksum. A
+//! transaction that overlaps it is proved if its chain follows from the chain before it, and is either known from
+//! elsewhere, or of the epoch of the next known one: an epoch has only one transaction for each seq, whereas a write
+//! that the disk has lost may uncover a valid transaction of an earlier epoch. The base is proved by its hash, and
+//! parts of the offset map by their own checksums.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,8 +1,9 @@
 //! Decides which nodes may become master, and which of several does.
 //!
-//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition according
-//! to its heartbeat. An election checks the former, and takes the condition from the node's report, which is newer
-//! (`failover::election::Report`). [`electable`] checks the same for `ctl promote` and the status, and gives the reason.
+//! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition
+//! according to its heartbeat. An election checks the former, and takes the condition from the node's report, which is
+//! newer (`failover::election::Report`). [`electable`] checks the same for `ctl promote` and the status, and gives the
+//! reason.
 //!
 //! **The order.** Elections, the choice of a transfer target for a working master, and the status compare nodes as
 //! [`Candidate`]s. The first difference decides:
@@ -226,7 +227,8 @@ impl PartialOrd for Candidate {
 
 /// The winner of an election for `reason`.
 pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
-    // A new generation must begin on a node that has everything. And after a master that did not open, clients have waited long enough.
+    // A new generation must begin on a node that has everything. And after a master that did not open, clients have
+    // waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
     let has_choice = may_fetch
         && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.failing);

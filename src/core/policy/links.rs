@@ -69,7 +69,8 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
         (self.beat)(node).and_then(|beat| beat.flow.as_ref()).is_some_and(|flow| flow.clients_wait)
     }
 
-    /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits alone.
+    /// Whether stalled links keep the master from serving. `is_local`: with durability `local` it acknowledges commits
+    /// alone.
     pub fn stop_master(&self, master: NodeId, voters: &[NodeId], is_local: bool) -> bool {
         self.is_cut_off(master, voters) && (!is_local || self.clients_wait(master))
     }

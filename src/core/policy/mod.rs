@@ -1,4 +1,5 @@
-//! The rules that several parts must agree on: who may become master, whether there is space for a pack, which older files stay.
+//! The rules that several parts must agree on: who may become master, whether there is space for a pack, which older
+//! files stay.
 //!
 //! The controller acts on them, a dry run answers by them, and the status explains them. No other code decides these.
 

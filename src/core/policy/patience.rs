@@ -6,8 +6,8 @@
 /// From this many interruptions on, patience has not helped, and an administrator must act.
 pub const INTERRUPTIONS_ALARMING: usize = 4;
 
-/// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what` of
-/// each decision, oldest first.
+/// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what`
+/// of each decision, oldest first.
 pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> usize {
     let of_this_pack =
         history.rev().take_while(|what| !["generation", "pack cancel"].contains(what));

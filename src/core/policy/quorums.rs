@@ -1,10 +1,11 @@
 //! How many nodes an election needs, and how many failures a cluster survives.
 //!
-//! A commit needs a majority of the data voters. An election needs only so many reports that every majority contains one of them, since
-//! Raft alone ensures that there is one master (Gifford 1979, "Weighted voting for replicated data"). For an even number of voters
-//! that is half of them. They cannot commit, so such an election also makes them the only voters. It takes place only in a cluster
-//! with a witness, whose vote keeps Raft working without the other half. If the other half runs and only recovers its data, the election
-//! needs no witness, and the voters stay the same (`failover::election`).
+//! A commit needs a majority of the data voters. An election needs only so many reports that every majority contains
+//! one of them, since Raft alone ensures that there is one master (Gifford 1979, "Weighted voting for replicated
+//! data"). For an even number of voters that is half of them. They cannot commit, so such an election also makes them
+//! the only voters. It takes place only in a cluster with a witness, whose vote keeps Raft working without the other
+//! half. If the other half runs and only recovers its data, the election needs no witness, and the voters stay the same
+//! (`failover::election`).
 
 use packmaster_proto::control::Beat;
 

@@ -1,7 +1,7 @@
 //! Chooses what a proxy fetches into its cache before a client asks for it.
 //!
-//! A record lists the objects that it refers to. If a client misses one of them, the others are fetched in the same request. Sessions
-//! know nothing of that, so it changes no answer and causes no conflict.
+//! A record lists the objects that it refers to. If a client misses one of them, the others are fetched in the same
+//! request. Sessions know nothing of that, so it changes no answer and causes no conflict.
 //!
 //! A budget bounds the waste. Each record fetched ahead is charged to it, and a record that is then used earns the cost
 //! of several. Every miss earns a little, so that a traversal is noticed after random lookups have used the budget up.
@@ -79,7 +79,8 @@ mod tests {
 
     use super::*;
 
-    /// Loads these of the 20 children of each of 1,000 parents. Returns the requests for children, and the records fetched in vain.
+    /// Loads these of the 20 children of each of 1,000 parents. Returns the requests for children, and the records
+    /// fetched in vain.
     fn walk(children: std::ops::Range<u64>) -> (usize, usize) {
         let (mut ahead, mut cached, mut requests) = (FetchAhead::default(), BTreeSet::new(), 0);
         for first in (0..1000u64).map(|parent| parent * 20) {

@@ -1,8 +1,8 @@
 //! A proxy's own oids, from which its sessions are served without a request to the master.
 //!
-//! For the master, an oid that was only *lent* to a session is still in the block, and it returns there when the session ends. A commit
-//! *claims* the lent oids that it uses. From then on they are the session's, as on a node, and only the master frees them. So the
-//! master still refuses a commit with an oid of another session.
+//! For the master, an oid that was only *lent* to a session is still in the block, and it returns there when the
+//! session ends. A commit *claims* the lent oids that it uses. From then on they are the session's, as on a node, and
+//! only the master frees them. So the master still refuses a commit with an oid of another session.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -81,7 +81,8 @@ impl Block {
         Some((id, oids))
     }
 
-    /// Drops the free oids after a pack, so that its holes are used first, as in stock Durus. The next master finds them.
+    /// Drops the free oids after a pack, so that its holes are used first, as in stock Durus. The next master finds
+    /// them.
     pub fn on_packed(&mut self) {
         self.free.clear();
     }

@@ -1,7 +1,8 @@
 //! The state that a proxy's sessions read: records as of its position.
 //!
-//! The cache has only records that are current at that position, and loses each one in the step in which the sessions learn of its
-//! change. So it answers exactly like a node's file at the same position. Earlier versions are used by one load and not kept.
+//! The cache has only records that are current at that position, and loses each one in the step in which the sessions
+//! learn of its change. So it answers exactly like a node's file at the same position. Earlier versions are used by one
+//! load and not kept.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -29,7 +30,8 @@ pub struct Position {
     pub generation: Generation,
     pub acknowledged: Seq,
     pub has_root: bool,
-    /// The chain and commit id of transaction `seq`, if a node has sent them. The next node proves the position by them.
+    /// The chain and commit id of transaction `seq`, if a node has sent them. The next node proves the position by
+    /// them.
     pub chain: Option<Chain>,
     pub commit_id: Option<CommitId>,
     /// Earlier positions were not proved, so no commit may be based on them.

@@ -163,7 +163,8 @@ impl Proxy {
             return;
         }
         if let Some(Choice { name, why }) = self.nodes.choose(self.now) {
-            slog::info!(self.setup.log, "following a node"; "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
+            slog::info!(self.setup.log, "following a node";
+                "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
             self.resume();
         }
     }
@@ -402,8 +403,8 @@ impl Proxy {
         let (has_root, proved_from) = (gap.has_root, before.proved_from.max(Seq(gap.proved_from)));
         let after = Position { seq, generation, has_root, commit_id: None, proved_from, ..before };
         if self.enrollment.position.replace(after).is_some() {
-            slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients will empty \
-                their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
+            slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients \
+                will empty their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);
         }
         if generation > before.generation {
             self.enrollment.block.on_packed();

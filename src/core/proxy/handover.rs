@@ -1,8 +1,9 @@
 //! Passes the sessions on to the next process of this proxy, which may be of another version.
 //!
-//! Further input of clients is held until every command is answered, or until it is clear that the cluster does not answer. Then the
-//! waiting commands are passed on as well. The next process is the next incarnation of the same proxy, so for the cluster it only
-//! changes its node. Saving changes nothing: if the handover fails, this process continues. The cache is not passed on.
+//! Further input of clients is held until every command is answered, or until it is clear that the cluster does not
+//! answer. Then the waiting commands are passed on as well. The next process is the next incarnation of the same proxy,
+//! so for the cluster it only changes its node. Saving changes nothing: if the handover fails, this process continues.
+//! The cache is not passed on.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use crate::durus::{Access, RequestKind, SavedReferences, SavedSessions, SavedWai
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `SavedProxy`, `Appendix` and `SavedReferences` in the encoding of postcard 1.
-/// Only processes with the same one hand over.
+/// The version of what [`Proxy::save`] returns: `SavedProxy`, `Appendix` and `SavedReferences` in the encoding of
+/// postcard 1. Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
@@ -131,7 +132,8 @@ impl Proxy {
         ))
     }
 
-    /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`] returns.
+    /// Fails unless version 0.2.0, which cannot take over waiting clients, can continue from what [`Proxy::save`]
+    /// returns.
     pub fn check_at_rest(&self) -> Result<(), HandoverError> {
         self.enrollment.position.ok_or(HandoverError::NotServing)?;
         self.is_at_rest().then_some(()).ok_or(HandoverError::Busy)
@@ -154,8 +156,8 @@ impl Proxy {
         sent
     }
 
-    /// Continues from a saved state. Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and new
-    /// ones need greater numbers than any before. The proxy that has saved the state must not do another step.
+    /// Continues from a saved state. Each saved connection must be announced by `ClientOpened` or `ClientClosed`, and
+    /// new ones need greater numbers than any before. The proxy that has saved the state must not do another step.
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
@@ -268,8 +270,8 @@ impl Proxy {
         self.hold.as_ref().is_some_and(|hold| !hold.is_answered && is_over(hold))
     }
 
-    /// Requests the handover when the hold is over. Called at the end of a tick, which is the last input of a round: the
-    /// shell carries out no action after this one.
+    /// Requests the handover when the hold is over. Called at the end of a tick, which is the last input of a round:
+    /// the shell carries out no action after this one.
     pub(super) fn poll_hold(&mut self) {
         if self.is_hold_over()
             && let Some(hold) = &mut self.hold

@@ -61,8 +61,8 @@ impl Loads {
         self.push(PendingLoad { is_ahead, ..PendingLoad::new(conn, oids, as_of) });
     }
 
-    /// Asks for objects that a client only reads ahead. A node sends a long record only if it is the first of a load, so
-    /// an oid without an object goes first.
+    /// Asks for objects that a client only reads ahead. A node sends a long record only if it is the first of a load,
+    /// so an oid without an object goes first.
     pub fn add_optional(&mut self, conn: ConnId, mut oids: Vec<Oid>, as_of: Seq) {
         oids.insert(0, MARKER);
         oids.truncate(OIDS_AT_ONCE);

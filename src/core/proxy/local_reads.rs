@@ -1,8 +1,8 @@
 //! Decides whether a proxy may answer a sync from its feed, without asking the cluster (`max_staleness`).
 //!
-//! It may if a confirmed sync began at most `max_staleness` ago, and the feed has reached that sync's position. Then the
-//! feed has every commit that was acknowledged anywhere before that sync began. It always has those that this proxy has
-//! acknowledged. The clock only bounds how old a snapshot is: commits are checked as without it.
+//! It may if a confirmed sync began at most `max_staleness` ago, and the feed has reached that sync's position. Then
+//! the feed has every commit that was acknowledged anywhere before that sync began. It always has those that this proxy
+//! has acknowledged. The clock only bounds how old a snapshot is: commits are checked as without it.
 
 use std::collections::BTreeMap;
 

@@ -1,23 +1,25 @@
 //! A proxy as a pure state machine: the sessions of a node, without its file.
 //!
-//! The sessions are those of `durus`, unchanged. What a node reads from its file comes from the node that the proxy *follows*: a feed
-//! with the oids of every committed transaction, and records as of a given transaction (`loads`, `cache`). That node also passes
-//! requests on to the master. So a node keeps nothing that a session needs, and `nodes` may choose another one at any time:
+//! The sessions are those of `durus`, unchanged. What a node reads from its file comes from the node that the proxy
+//! *follows*: a feed with the oids of every committed transaction, and records as of a given transaction (`loads`,
+//! `cache`). That node also passes requests on to the master. So a node keeps nothing that a session needs, and `nodes`
+//! may choose another one at any time:
 //!
 //! 1. The proxy becomes a new incarnation, and sends the new node its position. The feed continues exactly there.
 //! 2. It registers its oids with the master, which refuses requests of older incarnations from then on.
 //! 3. It repeats all unanswered loads and requests. The master recognises a repeated commit by its id.
 //!
-//! The feed has only committed transactions, so the position never goes back. After a gap in it, any object may have changed:
-//! the cache is emptied, and each client gets invalidations for all that it may have cached. If the cluster has
-//! forgotten the proxy (`control::proxies`), all sessions end, and the proxy starts over with another id.
+//! The feed has only committed transactions, so the position never goes back. After a gap in it, any object may have
+//! changed: the cache is emptied, and each client gets invalidations for all that it may have cached. If the cluster
+//! has forgotten the proxy (`control::proxies`), all sessions end, and the proxy starts over with another id.
 //!
 //! Only a reset of all disks undoes committed transactions. So each node that the proxy switches to proves the proxy's
-//! position by the chain (`node::handlers::proxies::proof`). Without proof there is a gap, and commits from before it are
-//! refused. If the position is not in the history, the cluster forgets the proxy. `reset` detects rolled-back epochs.
+//! position by the chain (`node::handlers::proxies::proof`). Without proof there is a gap, and commits from before it
+//! are refused. If the position is not in the history, the cluster forgets the proxy. `reset` detects rolled-back
+//! epochs.
 //!
-//! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers from its feed if
-//! its configuration allows that (`local_reads`).
+//! Only syncs bypass the followed node: the proxy asks the master and other voters directly (`confirm`), or answers
+//! from its feed if its configuration allows that (`local_reads`).
 //!
 //! Nothing here decides whether a commit is stored, and safety depends on no timeout.
 
@@ -116,7 +118,8 @@ struct ProxyRegistration {
     position: Option<Position>,
     sessions: Sessions,
     requests: OpenRequests,
-    /// Answers that name a transaction after the position, by request. They wait for the feed, since only it can be proved.
+    /// Answers that name a transaction after the position, by request. They wait for the feed, since only it can be
+    /// proved.
     early: BTreeMap<u64, (Seq, Reply)>,
     loads: Loads,
     block: Block,
@@ -177,7 +180,8 @@ impl Proxy {
         }
     }
 
-    /// Passes in the cluster's origin and the nodes that an earlier process learned (`Action::Connect`). Call before `step`.
+    /// Passes in the cluster's origin and the nodes that an earlier process learned (`Action::Connect`). Call before
+    /// `step`.
     pub fn remember(&mut self, origin: Bytes, addresses: Vec<String>) {
         self.nodes.remember(origin, addresses);
     }
@@ -198,7 +202,8 @@ impl Proxy {
         self.is_refused = is_refused;
     }
 
-    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the [`FullStatus`].
+    /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the
+    /// [`FullStatus`].
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
         if self.stage == Stage::Ended {
             return;
@@ -281,7 +286,8 @@ impl Proxy {
         }
     }
 
-    /// Disconnects all clients if only another cluster is reachable. The Durus protocol has no other way to report errors.
+    /// Disconnects all clients if only another cluster is reachable. The Durus protocol has no other way to report
+    /// errors.
     fn check_stray(&mut self) {
         self.nodes.check_stray(self.is_refused, self.now);
         if !self.nodes.is_stray(self.now) || !self.inherited.is_empty() {

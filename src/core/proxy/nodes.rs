@@ -1,8 +1,9 @@
 //! Which node a proxy follows.
 //!
-//! It keeps a link to every node, so a change costs no connection and no handshake. Among the nodes that work it prefers one on its own
-//! host, and then the nearest ones. Among those it prefers the master while its clients write: their commits save a round trip, and
-//! they learn of other commits sooner. Otherwise it prefers a slave, which spreads the loads. Any choice is safe; a bad one is only slow.
+//! It keeps a link to every node, so a change costs no connection and no handshake. Among the nodes that work it
+//! prefers one on its own host, and then the nearest ones. Among those it prefers the master while its clients write:
+//! their commits save a round trip, and they learn of other commits sooner. Otherwise it prefers a slave, which spreads
+//! the loads. Any choice is safe; a bad one is only slow.
 
 mod members;
 mod watch;
@@ -26,7 +27,8 @@ const BYTES_PER_MS: u64 = 20 << 10;
 /// How often the time limits double, while changing the node does not help.
 const STUCK_DOUBLINGS_MAX: u32 = 6;
 const SILENT_DOUBLINGS_MAX: u32 = 2;
-/// A proxy is not ready if no node has given it what it waits for in this time, and a millisecond for each KiB of commits.
+/// A proxy is not ready if no node has given it what it waits for in this time, and a millisecond for each KiB of
+/// commits.
 const STARVED_MS: u64 = 5000;
 
 #[derive(Default)]
@@ -395,7 +397,8 @@ impl Nodes {
         }
     }
 
-    /// To be called after every input. After `Ask` the followed node must get a ping, and otherwise `choose` must be called.
+    /// To be called after every input. After `Ask` the followed node must get a ping, and otherwise `choose` must be
+    /// called.
     pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
         let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
         // If a change has not helped, the longer limits apply.

@@ -1,8 +1,9 @@
 //! Finds out whether the cluster was rolled back to an earlier epoch.
 //!
-//! A proxy uses no master of an older epoch than the newest that it has heard of. Such a master is usually one that was replaced and
-//! does not know it. But after a reset of all disks it is the only one. To tell these apart, the proxy asks it for a new enrollment,
-//! under its next id. Raft commits that only in the present epoch. So if it succeeds, the newer epoch is lost.
+//! A proxy uses no master of an older epoch than the newest that it has heard of. Such a master is usually one that was
+//! replaced and does not know it. But after a reset of all disks it is the only one. To tell these apart, the proxy
+//! asks it for a new enrollment, under its next id. Raft commits that only in the present epoch. So if it succeeds, the
+//! newer epoch is lost.
 
 use packmaster_proto::proxy::Follow;
 use packmaster_proto::proxy::link_message::Kind;

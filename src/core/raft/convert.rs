@@ -112,7 +112,8 @@ pub fn conf_state(voters: &[NodeId], learners: &[NodeId]) -> eraftpb::ConfState 
     eraftpb::ConfState { voters, learners, ..Default::default() }
 }
 
-/// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster never makes.
+/// The members of a snapshot; None if it has no voters, or was taken during a change in two steps, which packmaster
+/// never makes.
 pub fn plain_members(state: &RaftConfState) -> Option<eraftpb::ConfState> {
     let RaftConfState { voters, learners, voters_outgoing, learners_next, auto_leave: _ } = state;
     let mut all: Vec<&u64> = voters.iter().chain(learners).collect();

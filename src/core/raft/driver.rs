@@ -11,14 +11,16 @@
 //! * Committed entries are returned when raft-rs considers them committed and they are durable here, and a leader's
 //!   snapshot when it is durable here. The caller applies them before it does anything else.
 //! * The commit index is written as well, but nothing waits for it. It is in the same record as the entries that it
-//!   came with, so a restarted node knows which earlier entries were committed when an entry arrived. A record with nothing
-//!   else in it would delay the next one by its syncs, so the caller can let it wait for that one (`let_commit_wait`).
+//!   came with, so a restarted node knows which earlier entries were committed when an entry arrived. A record with
+//!   nothing else in it would delay the next one by its syncs, so the caller can let it wait for that one
+//!   (`let_commit_wait`).
 //!
-//! **Members.** Changes of the members are ordinary commands. When the caller has applied one, it tells the driver who counts from
-//! then on (`set_members`). So nodes count by the members of what they have applied. This is safe because sets of voters that
-//! follow each other differ by one, because a change is proposed only when the leader has applied its whole log, and because a
-//! node does not campaign before it has applied all that it knows to be committed. (Model: `raft_voters` in cluster-tests, which
-//! also shows why the commit index must be in the record of the entries that it came with.)
+//! **Members.** Changes of the members are ordinary commands. When the caller has applied one, it tells the driver who
+//! counts from then on (`set_members`). So nodes count by the members of what they have applied. This is safe because
+//! sets of voters that follow each other differ by one, because a change is proposed only when the leader has applied
+//! its whole log, and because a node does not campaign before it has applied all that it knows to be committed. (Model:
+//! `raft_voters` in cluster-tests, which also shows why the commit index must be in the record of the entries that it
+//! came with.)
 
 use std::mem;
 
@@ -160,9 +162,9 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts from a recovered log. `founders` are the first members, which are the same on every node; they count until
-    /// the log says otherwise. A node starts an election after `election_ticks` ticks without a leader: at least 2, and
-    /// different on each node, so that elections do not collide without randomness. The first `poll` returns the
+    /// Starts from a recovered log. `founders` are the first members, which are the same on every node; they count
+    /// until the log says otherwise. A node starts an election after `election_ticks` ticks without a leader: at least
+    /// 2, and different on each node, so that elections do not collide without randomness. The first `poll` returns the
     /// recovered snapshot as `restore`, and the entries after it that are known to be committed.
     pub fn new(
         id: NodeId,
@@ -242,8 +244,8 @@ impl Driver {
         }
     }
 
-    /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the voters. See also
-    /// `installing`.
+    /// A node must apply everything that it knows to be committed before it campaigns: it may be a change of the
+    /// voters. See also `installing`.
     fn may_campaign(&self) -> bool {
         !self.installing() && self.node.raft.raft_log.committed <= self.applied
     }
@@ -308,8 +310,8 @@ impl Driver {
             return Err(DriverError::TooLarge(command.len()));
         }
         if self.has_just_won() {
-            // raft-rs sends a follower nothing more before it has answered the first append. That one has not left yet, so
-            // it is made again, with this command in it.
+            // raft-rs sends a follower nothing more before it has answered the first append. That one has not left yet,
+            // so it is made again, with this command in it.
             let raft = &mut self.node.raft;
             raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend);
             raft.mut_prs().iter_mut().for_each(|(_, follower)| follower.resume());
@@ -317,8 +319,8 @@ impl Driver {
         self.node.propose(Vec::new(), command).map_err(|_| DriverError::Dropped)
     }
 
-    /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed now
-    /// shares the message and the record of the empty entry that begins the term.
+    /// Whether this node has become leader since the last `poll`, and has proposed nothing. A command that is proposed
+    /// now shares the message and the record of the empty entry that begins the term.
     pub fn has_just_won(&self) -> bool {
         let unwritten = self.node.raft.raft_log.unstable_entries();
         self.is_leader() && unwritten.last().is_some_and(|entry| entry.data.is_empty())
@@ -372,8 +374,8 @@ impl Driver {
         }
     }
 
-    /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that is not a voter, or while
-    /// committed entries are not applied.
+    /// Starts an election now, with pre-votes first. Does nothing on the leader, on a node that is not a voter, or
+    /// while committed entries are not applied.
     pub fn campaign(&mut self) {
         if self.may_campaign() && self.node.raft.promotable() {
             // The only error concerns messages, and this is not one.

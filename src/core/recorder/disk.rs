@@ -9,7 +9,8 @@ use crate::replay_log;
 use crate::storage::table_file::{BadBlocks, Identity};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 
-/// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the core.
+/// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the
+/// core.
 pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
     Arc::new(RecordedFile { name: String::new(), real: Some(disk) })
 }

@@ -1,15 +1,18 @@
 //! The flight recorder keeps the last steps of a core in memory, so that they can be run again elsewhere.
 //!
-//! A step depends only on the core's state, the time, its input, and what it reads (`replay_log`). The recorder keeps a ring of *segments*.
-//! Each begins with the state, and then has the steps, each with a checksum of its actions. `replay` compares those.
+//! A step depends only on the core's state, the time, its input, and what it reads (`replay_log`). The recorder keeps a
+//! ring of *segments*. Each begins with the state, and then has the steps, each with a checksum of its actions.
+//! `replay` compares those.
 //!
-//! Memory and time are bounded. A segment has at most a quarter of the ring, and at most ten begin in a second. Steps that exceed this are
-//! not recorded, and a replay shows the gap. The state is recorded without the tables that grow with the database.
+//! Memory and time are bounded. A segment has at most a quarter of the ring, and at most ten begin in a second. Steps
+//! that exceed this are not recorded, and a replay shows the gap. The state is recorded without the tables that grow
+//! with the database.
 //!
-//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes, big-endian)
-//! and its content. A segment contains frames: the number of its first step with the state, and then one for each step. A step's
-//! frame has the time, the input, when to poll, the reads, and the checksum (4 bytes, big-endian; 0 if the step has panicked). Values
-//! are encoded by postcard, in the layout of this build's types. The file ends with the CRC32C of all this (4 bytes, big-endian).
+//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes,
+//! big-endian) and its content. A segment contains frames: the number of its first step with the state, and then one
+//! for each step. A step's frame has the time, the input, when to poll, the reads, and the checksum (4 bytes,
+//! big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of this build's types. The
+//! file ends with the CRC32C of all this (4 bytes, big-endian).
 
 mod describe;
 mod disk;
@@ -30,7 +33,8 @@ use crate::types::Now;
 const MAGIC: &[u8; 8] = b"PMFLIGHT";
 /// Least time between the beginnings of two segments.
 const SEGMENT_EVERY_US: u64 = 100_000;
-/// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer pause.
+/// If a segment overflows within this time, most steps are lost anyway, and the next one begins only after a longer
+/// pause.
 const FLOOD_WITHIN_US: u64 = SEGMENT_EVERY_US / 4;
 const FLOOD_PAUSE_US: u64 = 400_000;
 /// At least this many bytes after the last step are touched in advance (`prepare`).
@@ -128,8 +132,8 @@ impl Recorder {
         }
     }
 
-    /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be called on the same
-    /// thread, and the recording ends with that step.
+    /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be
+    /// called on the same thread, and the recording ends with that step.
     pub fn recording(&mut self, head: &Head) -> Vec<Bytes> {
         self.end_step(PANICKED);
         self.end_segment();
@@ -141,7 +145,8 @@ impl Recorder {
         [first.bytes.into()].into_iter().chain(self.segments.iter().cloned()).collect()
     }
 
-    /// The capacity that suffices for a segment that ends as soon as it is due, so that its memory can be reused as it is.
+    /// The capacity that suffices for a segment that ends as soon as it is due, so that its memory can be reused as it
+    /// is.
     fn usual_bytes(&self) -> usize {
         self.bytes_max / 7
     }

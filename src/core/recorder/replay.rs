@@ -99,7 +99,8 @@ impl Recording {
         Ok(Recording { head, segments })
     }
 
-    /// Runs all steps, until one differs or panics. The core writes to `log`, and `show` gets each step after it has run.
+    /// Runs all steps, until one differs or panics. The core writes to `log`, and `show` gets each step after it has
+    /// run.
     pub fn replay(
         &self,
         log: &Logger,

@@ -1,8 +1,9 @@
 //! A small file beside the replica, the note, which speeds up the next run.
 //!
-//! With the note, the next run need not read the whole replica, unless the file system says that the replica has changed.
-//! Before the note is used, the hash of the last bytes that it covers is checked. It also says which database the replica
-//! belongs to. Without a note, a run takes as long as reading the file, and follows only packs that hashes prove.
+//! With the note, the next run need not read the whole replica, unless the file system says that the replica has
+//! changed. Before the note is used, the hash of the last bytes that it covers is checked. It also says which database
+//! the replica belongs to. Without a note, a run takes as long as reading the file, and follows only packs that hashes
+//! prove.
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};

@@ -168,7 +168,8 @@ impl Replica {
                 return self.replace(source, &offers[0], &have);
             }
             return Err(ReplicaError::Refused(format!(
-                "{}\n{} is unchanged. With --rebase it is copied again, and the present file is kept under another name",
+                "{}\n{} is unchanged. With --rebase it is copied again, and the present file is kept under another \
+                 name",
                 have.damage.unwrap_or_default(),
                 self.name
             )));

@@ -19,7 +19,8 @@ pub struct ReplicaFile {
     pub end: u64,
     /// The cluster that the file was last compared with.
     pub origin: Option<Origin>,
-    /// Counts the times that the replica was created or replaced. Files with the same number follow each other by packs.
+    /// Counts the times that the replica was created or replaced. Files with the same number follow each other by
+    /// packs.
     pub copy: u64,
     /// An object of an archive that was a part of this file, or of one from which this file follows by packs.
     pub archived: Option<String>,
@@ -238,8 +239,8 @@ impl ReplicaState {
         self.is_changed && !self.note.as_ref().is_none_or(is_explained)
     }
 
-    /// Writes the unsynced bytes again, durably. Bytes that an earlier run has written but not synced may be only in the
-    /// page cache, even if they can be read (see `storage::again`).
+    /// Writes the unsynced bytes again, durably. Bytes that an earlier run has written but not synced may be only in
+    /// the page cache, even if they can be read (see `storage::again`).
     pub fn make_durable(&mut self) -> Result<(), DiskError> {
         if self.synced < self.reached.end {
             write_again(&*self.file, self.synced, self.reached.end)?;

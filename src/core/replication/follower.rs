@@ -9,8 +9,8 @@
 //! that the slave had processed. Messages on a connection keep their order. So a reply to number n covers everything up
 //! to n and nothing after it: what was sent after n is still on its way and is not sent again.
 //!
-//! Every append announces the committed position. An append without transactions is sent for that at once if the slave's
-//! clients wait for it, and otherwise only if no other append follows within `ANNOUNCE_US`.
+//! Every append announces the committed position. An append without transactions is sent for that at once if the
+//! slave's clients wait for it, and otherwise only if no other append follows within `ANNOUNCE_US`.
 
 use std::collections::VecDeque;
 

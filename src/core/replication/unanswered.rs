@@ -1,6 +1,7 @@
 //! The requests of a node's or a proxy's sessions that no master has answered yet, and when each must be sent.
 //!
-//! Nothing is sent to a master before it has confirmed the registration. Only the master to which a request was last sent can answer it.
+//! Nothing is sent to a master before it has confirmed the registration. Only the master to which a request was last
+//! sent can answer it.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,9 @@ impl OpenRequest {
     /// The request in the form in which it is sent now.
     ///
     /// A commit of more than `again_bytes_max` is not repeated. Instead the master is asked whether it has arrived. The
-    /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A new
-    /// epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the connection.
+    /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A
+    /// new epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the
+    /// connection.
     fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestKind {
         let before = self.sent.replace((epoch, now));
         let is_repeated =
@@ -44,8 +46,8 @@ impl OpenRequest {
         }
     }
 
-    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier copy, and each gets
-    /// that answer. A master of version 0.1.0 does not say which copy it means.
+    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier copy, and each
+    /// gets that answer. A master of version 0.1.0 does not say which copy it means.
     fn is_last(&self, copy: u32) -> bool {
         (self.is_questioned && [self.copies, 0].contains(&copy))
             || mutants::broken(Mutant::SentForEachAnswer)
@@ -148,8 +150,8 @@ impl OpenRequests {
         self.fresh || self.deadline_us().is_some_and(|due| due <= now.mono_us)
     }
 
-    /// The requests that this master has not received yet, or has not answered for too long. Commits that went to an earlier
-    /// master are among them only with `earlier_commits`.
+    /// The requests that this master has not received yet, or has not answered for too long. Commits that went to an
+    /// earlier master are among them only with `earlier_commits`.
     pub fn take_due(
         &mut self,
         epoch: Epoch,
@@ -175,8 +177,8 @@ impl OpenRequests {
         due
     }
 
-    /// Whether an answer of this master counts. A newer master already knows which oids the sessions hold. So answers of older
-    /// masters, which may contain oids, come too late.
+    /// Whether an answer of this master counts. A newer master already knows which oids the sessions hold. So answers
+    /// of older masters, which may contain oids, come too late.
     pub fn awaits(&self, epoch: Epoch, id: u64) -> bool {
         let late = self.register_sent.is_some_and(|(to, _)| to > epoch);
         !late && self.open.get(&id).and_then(|open| open.sent).is_some_and(|(to, _)| to == epoch)
@@ -194,7 +196,8 @@ impl OpenRequests {
         let asked = self.open.get_mut(&id)?;
         match answer {
             Answer::RegisterFirst => {
-                // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its id.
+                // The master has not looked at the request. If it took an earlier copy, it recognises the commit by its
+                // id.
                 asked.sent = None;
                 if self.is_registered(epoch) {
                     self.register_again();

@@ -1,8 +1,8 @@
 //! Collects what an open file knows about its damaged parts, so that a pack can skip them.
 //!
 //! Damaged bytes do not say which objects they held. If a reader skipped them, an older version would pass for the one
-//! that is hidden there. The index does say it, since it was made from verified bytes before the damage. A `DamageMap` has
-//! the index's entries for the damaged parts, and the chains at their ends, from which a scan continues.
+//! that is hidden there. The index does say it, since it was made from verified bytes before the damage. A `DamageMap`
+//! has the index's entries for the damaged parts, and the chains at their ends, from which a scan continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -5,9 +5,9 @@
 //!
 //! Garbage is what a pack would drop. It is counted without reading the disk, when transactions are indexed: each
 //! record that is replaced by a later one (if its place is on the disk, its length is guessed from the new record), and
-//! the length field and chain record of each transaction. Epoch starts have no records and do not count; otherwise the elections of packs
-//! alone would make enough garbage for the next pack of a small file. Objects that nothing refers to are garbage, too.
-//! Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
+//! the length field and chain record of each transaction. Epoch starts have no records and do not count; otherwise the
+//! elections of packs alone would make enough garbage for the next pack of a small file. Objects that nothing refers to
+//! are garbage, too. Only a mark finds them; `Generations::garbage_bytes` adds the result of the last one.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,8 +26,9 @@ use crate::work;
 /// Length of a transaction's length field and chain record.
 const OVERHEAD: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
-/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length, as
-/// an exponent and a mantissa, so that lengths need no memory of their own. Lengths are rounded down by less than 1 %.
+/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length,
+/// as an exponent and a mantissa, so that lengths need no memory of their own. Lengths are rounded down by less than 1
+/// %.
 const OFFSET_BITS: u32 = 50;
 const MANTISSA_BITS: u32 = 8;
 
@@ -80,8 +81,8 @@ impl Index {
         self.newer = None;
     }
 
-    /// Uses these saved offsets from now on, if they were expected or equal the present ones. Returns the map that is no
-    /// longer needed.
+    /// Uses these saved offsets from now on, if they were expected or equal the present ones. Returns the map that is
+    /// no longer needed.
     pub fn rely_on(&mut self, saved: Arc<SavedPlaces>) -> Option<OidMap> {
         let mut map = OidMap::new();
         if self.saved.as_ref().is_none_or(|present| present.tip != saved.tip) {

@@ -9,8 +9,8 @@
 //! * `open`, `store`: an open file with its index (`Shelf`)
 //! * `step_reads`: reads that the loads of one step share; `prefetch`: reads by another thread
 //! * `verify`: verifies a file that is in use; `moment`: names one of its earlier states
-//! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its base;
-//!   `end_tip`: where a damaged file ended
+//! * `suspect_blocks`: blocks that a read found damaged; `bad_base`: opens a file in spite of damaged blocks in its
+//!   base; `end_tip`: where a damaged file ended
 //! * `damage_map`: what a pack must know to skip damaged blocks
 //! * `adopt`: makes a data file out of a plain file of stock Durus; `repair`: repairs a damaged file that no server
 //!   uses

@@ -6,8 +6,8 @@
 //!
 //! The pages of low oids are in an array, as far as that takes little memory for each object. The others are in a tree.
 //!
-//! The offsets of all full pages are in one allocation. The allocator gives that back to the system when the map is dropped.
-//! It would keep the memory of many small allocations: a gigabyte after a pack of 50 million objects.
+//! The offsets of all full pages are in one allocation. The allocator gives that back to the system when the map is
+//! dropped. It would keep the memory of many small allocations: a gigabyte after a pack of 50 million objects.
 
 use std::collections::BTreeMap;
 

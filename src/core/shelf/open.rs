@@ -153,7 +153,8 @@ impl ShelfLoader {
         ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
     }
 
-    /// Continues after a prefix. `scan` gets the prefix's checksums, and returns a scan that starts at the prefix's end.
+    /// Continues after a prefix. `scan` gets the prefix's checksums, and returns a scan that starts at the prefix's
+    /// end.
     pub(super) fn after(
         name: &str,
         prefix: Prefix,

@@ -150,7 +150,8 @@ pub(super) struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Reads the record, which begins with its own oid. `read` returns at least the given number of bytes from `offset` on.
+    /// Reads the record, which begins with its own oid. `read` returns at least the given number of bytes from `offset`
+    /// on.
     pub fn read_record(
         &self,
         read: impl Fn(u64) -> Result<Bytes, ShelfError>,

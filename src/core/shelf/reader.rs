@@ -16,7 +16,8 @@ const KEEP_MAX: usize = 8 << 20;
 pub struct Reader {
     file: Arc<dyn DiskFile>,
     end: u64,
-    /// The first `filled` bytes are those of the file from `start` on. The rest is kept, so that it is not zeroed again.
+    /// The first `filled` bytes are those of the file from `start` on. The rest is kept, so that it is not zeroed
+    /// again.
     buf: Vec<u8>,
     filled: usize,
     start: u64,

@@ -4,8 +4,9 @@
 //! again for the offset map. A record enters this cache only from such a checked read. It leaves when its object is
 //! stored again, when visible transactions are cut off, or when its buffer is the oldest one and is needed again.
 //!
-//! A hit writes nothing, not even a reference count: a bulk load is bound by the speed of memory, and an atomic operation
-//! would wait for the copy of the record before it. So a record that is always in use is read again once per turnover.
+//! A hit writes nothing, not even a reference count: a bulk load is bound by the speed of memory, and an atomic
+//! operation would wait for the copy of the record before it. So a record that is always in use is read again once per
+//! turnover.
 
 use std::collections::VecDeque;
 

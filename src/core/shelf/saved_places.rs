@@ -1,8 +1,8 @@
 //! The object offsets in the saved index. They stay on the disk, so memory does not grow with the number of objects.
 //!
-//! They are in pages of `PAGE` bytes, ascending by oid. A page has runs of consecutive oids, and then zeros. A run is the
-//! number of its objects (2 bytes), the first oid (8), and the offset of each record (8). Memory has the set of all these
-//! oids, and the first oid and the checksum of each page.
+//! They are in pages of `PAGE` bytes, ascending by oid. A page has runs of consecutive oids, and then zeros. A run is
+//! the number of its objects (2 bytes), the first oid (8), and the offset of each record (8). Memory has the set of all
+//! these oids, and the first oid and the checksum of each page.
 
 use std::io;
 use std::sync::Arc;

@@ -36,7 +36,8 @@ pub struct SetAsideFile {
     pub end: u64,
     /// The offset up to which the file was recorded as synced. An append can only have been interrupted after it.
     pub synced: u64,
-    /// Whether the file has all that this node may have acknowledged: it was not too short, and nothing was lost before.
+    /// Whether the file has all that this node may have acknowledged: it was not too short, and nothing was lost
+    /// before.
     pub is_all: bool,
     /// The file's name. The part before the pieces is still there.
     pub file: String,

@@ -49,8 +49,8 @@ pub const AMNESIAC: &str = "amnesiac";
 /// disk for a rolled-back one.
 pub const CONFIRMED: &str = "amnesiac-confirmed";
 
-/// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no part in
-/// Raft.
+/// The name of the file that marks a disk whose Raft log was lost and created anew. While it exists, the node takes no
+/// part in Raft.
 pub const REJOINING: &str = "rejoining";
 
 /// One change to the data directory. It counts as done when it is durable.

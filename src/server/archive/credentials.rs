@@ -34,8 +34,12 @@ mod tests {
 
     #[test]
     fn the_keys_of_one_profile_are_read() {
-        let text = "\u{feff}[default]\r\n# aws_access_key_id = old\r\naws_access_key_id = a ; ours\r\nAWS_SECRET_ACCESS_KEY=\"b=/+\"\r\n\
-                    [other]\r\naws_access_key_id = secret\r\n";
+        let text = "\u{feff}[default]\r\n\
+                    # aws_access_key_id = old\r\n\
+                    aws_access_key_id = a ; ours\r\n\
+                    AWS_SECRET_ACCESS_KEY=\"b=/+\"\r\n\
+                    [other]\r\n\
+                    aws_access_key_id = secret\r\n";
         assert_eq!(Vec::from_iter(parse(text, "default").unwrap().into_values()), ["a", "b=/+"]);
         assert_eq!(parse(text, "other").unwrap_err(), "[other] has no aws_secret_access_key");
     }

@@ -66,7 +66,12 @@ fn recipient(text: &str) -> Result<Recipient> {
     let classic = text.parse::<x25519::Recipient>().map(|key| Box::new(key) as Recipient);
     classic
         .or_else(|_| text.parse::<pq::Recipient>().map(|key| Box::new(key) as Recipient))
-        .map_err(|_| anyhow!("this is no public key as age-keygen prints it: it begins with age1, and must be complete"))
+        .map_err(|_| {
+            anyhow!(
+                "this is no public key as age-keygen prints it: it begins with age1, and must be \
+            complete"
+            )
+        })
 }
 
 pub(super) fn identity(text: &str) -> Result<Identity> {
@@ -113,7 +118,8 @@ impl Keys {
         let recipients = keys_in(list).map(recipient).collect::<Result<_>>()?;
         let keys = Keys { recipients, names: key_names(list), identities: Vec::new() };
         keys.encode(&[]).map_err(|why| {
-            anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only others ({why})")
+            anyhow!("age cannot encrypt to these keys together: use only post-quantum keys (age1pq1...), or only \
+                others ({why})")
         })?;
         Ok(keys)
     }
@@ -165,10 +171,11 @@ impl Keys {
     fn decrypt(&self, name: &str, payload: &[u8]) -> Result<Vec<u8>, ObjectError> {
         let damaged = || ObjectError::Damaged("it cannot be decrypted".to_owned());
         let identities = self.identities.iter().map(|identity| &**identity as &dyn age::Identity);
-        let mut reader = age::Decryptor::new_buffered(payload).and_then(|object| object.decrypt(identities)).map_err(|error| match error {
+        let mut reader = age::Decryptor::new_buffered(payload).and_then(|object|
+            object.decrypt(identities)).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(
-                "{name} is encrypted to another key than that of --identity. `packmaster archive list` shows which key each range \
-                 needs; the file may have several")).into(),
+                "{name} is encrypted to another key than that of --identity. `packmaster archive list` shows which key \
+                 each range needs; the file may have several")).into(),
             _ => damaged(),
         })?;
         let mut bytes = Vec::new();

@@ -252,7 +252,8 @@ impl Folder {
         self.bad.insert(piece, why);
     }
 
-    /// Reads the pieces of the row that the head does not vouch for. Their writer may have died before it read them back.
+    /// Reads the pieces of the row that the head does not vouch for. Their writer may have died before it read them
+    /// back.
     pub fn check_beyond_head(&mut self) -> Result<(), ReplicaError> {
         if self.name.is_version_1() {
             return Ok(());

@@ -58,7 +58,8 @@ impl Review {
         Ok((Review { survey, findings }, false))
     }
 
-    /// A folder becomes removable once no state before the returned time must be kept. None if there is only one folder.
+    /// A folder becomes removable once no state before the returned time must be kept. None if there is only one
+    /// folder.
     pub fn next_removal_us(&self) -> Option<u64> {
         let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
@@ -108,7 +109,8 @@ impl Health {
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
-    /// Records that the archive reaches this generation and seq, the newest at `current_us`. True if this clears an error.
+    /// Records that the archive reaches this generation and seq, the newest at `current_us`. True if this clears an
+    /// error.
     pub fn note_written(
         &self,
         writer: &Writer,
@@ -173,7 +175,8 @@ impl Health {
         self.lock().prune_error = text.unwrap_or_default();
     }
 
-    /// Lists the archive and updates the report. Folders that end before `kept_since_us` may have been pruned on purpose.
+    /// Lists the archive and updates the report. Folders that end before `kept_since_us` may have been pruned on
+    /// purpose.
     pub fn review(
         &self,
         store: &Arc<dyn Store>,
@@ -214,7 +217,8 @@ impl Health {
         let mut report = self.lock();
         let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);
         let is_usable = |range: &&super::Range| {
-            let opens = matches!(&range.encryption, Encryption::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
+            let opens = matches!(&range.encryption,
+                Encryption::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
             opens && range.fault.is_none() && range.whole.is_some() && range.folder != damaged
         };
         let usable = review.findings.ranges.iter().rev().take_while(is_usable);

@@ -51,7 +51,8 @@ pub struct Summary {
     /// Whether the writer encrypted the piece.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub encrypted: bool,
-    /// The names of the recipients, the same in all pieces of a folder. Before 0.4.0 they were unrecorded and could change.
+    /// The names of the recipients, the same in all pieces of a folder. Before 0.4.0 they were unrecorded and could
+    /// change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
     /// The cluster's changed settings, if a node has written the piece.
@@ -227,8 +228,8 @@ fn get_stored<T: DeserializeOwned>(
     Ok((header, bytes.slice_ref(payload)))
 }
 
-/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary. Of an encrypted piece without an
-/// identity, only the checksum is checked, and there are no bytes.
+/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary. Of an encrypted piece without
+/// an identity, only the checksum is checked, and there are no bytes.
 pub fn get_piece(
     store: &dyn Store,
     folder: &FolderName,

@@ -190,8 +190,8 @@ impl World {
         }
     }
 
-    /// As an operator does it: the standbys are stopped, and started again with --rebase unless the cluster has recorded
-    /// the rollback.
+    /// As an operator does it: the standbys are stopped, and started again with --rebase unless the cluster has
+    /// recorded the rollback.
     fn roll_back(&mut self, nth: usize) {
         self.commit();
         self.run(nth);

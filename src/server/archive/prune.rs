@@ -1,7 +1,7 @@
 //! Removes the oldest folders of an archive, as far as no restore to a recent point in time needs them.
 //!
-//! The newest folder always stays. Nothing is removed unless the oldest remaining folder has been read and found intact,
-//! and no later folder is missing an object.
+//! The newest folder always stays. Nothing is removed unless the oldest remaining folder has been read and found
+//! intact, and no later folder is missing an object.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use super::object::TransactionRef;
 use super::store::Store;
 use super::survey::Survey;
 
-/// Prunes all but the states from `since_us` on. Returns how many folders were removed, if any, and the first state left.
+/// Prunes all but the states from `since_us` on. Returns how many folders were removed, if any, and the first state
+/// left.
 pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,

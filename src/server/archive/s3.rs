@@ -101,7 +101,8 @@ impl S3 {
         Ok(S3 { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
     }
 
-    /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in use.
+    /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in
+    /// use.
     fn client(&self, needs_checksums: bool) -> Result<AmazonS3, SourceError> {
         let mut client = lock(&self.client);
         let keys = self.settings.keys_in_file().unwrap_or_else(|_| client.keys_in_file.clone());
@@ -189,7 +190,8 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
         ("NoSuchBucket", "the bucket does not exist: create it first"),
         (
             "AccessDenied",
-            "access is denied: the keys must be allowed to list, get and put objects, and to delete them if old ones are to be removed",
+            "access is denied: the keys must be allowed to list, get and put objects, and to delete them if old ones \
+             are to be removed",
         ),
         ("edirect", "the bucket is in another region: set AWS_REGION"),
         ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),

@@ -64,7 +64,8 @@ impl Settings {
         builder
     }
 
-    /// The name of the variable that sets the proxy for requests. Its value is not returned, since it may have a password.
+    /// The name of the variable that sets the proxy for requests. Its value is not returned, since it may have a
+    /// password.
     pub fn proxy_variable(&self, endpoint: Option<&Url>) -> Option<&'static str> {
         if self.get("AWS_PROXY_URL").is_some() {
             return Some("AWS_PROXY_URL");

@@ -36,7 +36,8 @@ impl Survey {
         })?;
         if let Some(version) = later {
             return Err(SourceError::Refused(format!(
-                "the archive has format {version}, and this packmaster knows formats up to {VERSION}: install a later version"
+                "the archive has format {version}, and this packmaster knows formats up to {VERSION}: install a later \
+                 version"
             )));
         }
         let is_empty =

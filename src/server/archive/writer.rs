@@ -200,8 +200,8 @@ impl Writer {
             && super::prune::would_remove(&self.store, now.wall_us.saturating_sub(keep_us))?
         {
             self.remarks.push(format!(
-                "some folders stay for now: they are too old only by this host's clock, and no commit or earlier update \
-                 confirms a time after {}",
+                "some folders stay for now: they are too old only by this host's clock, and no commit or earlier \
+                 update confirms a time after {}",
                 words::time(ages_us)
             ));
         }
@@ -299,7 +299,8 @@ impl Writer {
         }
         let summary = newest.furthest().1;
         if summary.encrypted && !self.store.keys().encrypts() {
-            let why = "it is encrypted, and nothing is added in the clear: give its public key with --archive-recipient, or in the setting archive.recipient";
+            let why = "it is encrypted, and nothing is added in the clear: give its public key with \
+                --archive-recipient, or in the setting archive.recipient";
             return Err(SourceError::Refused(why.to_owned()).into());
         }
         let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
@@ -511,7 +512,8 @@ impl Writer {
             .run(&update.held, pieces)
     }
 
-    /// The summary from which an upload starts: the position of `position`, and the database of the update or of `known`.
+    /// The summary from which an upload starts: the position of `position`, and the database of the update or of
+    /// `known`.
     fn summary_after(&self, position: &Summary, known: &Summary, update: &Update) -> Summary {
         Summary {
             origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
@@ -535,7 +537,8 @@ impl Writer {
         Ok(head)
     }
 
-    /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is noticed.
+    /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is
+    /// noticed.
     fn finish(&mut self, mut survey: Survey, update: &Update, since_us: Option<u64>) -> Result<()> {
         if let [.., before, newest] = &mut survey.folders[..]
             && !before.lists_next

@@ -92,7 +92,8 @@ pub fn host_and_port(address: &str) -> Option<(&str, u16)> {
     .map(|host| (host, port))
 }
 
-/// Splits a list at commas or spaces. A socket's name may contain either, so it ends only at a comma followed by a space.
+/// Splits a list at commas or spaces. A socket's name may contain either, so it ends only at a comma followed by a
+/// space.
 pub fn split_list(text: &str) -> Vec<String> {
     let (mut entries, mut rest) = (Vec::new(), text);
     let is_separator = |c: char| c == ',' || c.is_whitespace();

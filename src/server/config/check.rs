@@ -367,7 +367,8 @@ mod tests {
         assert_eq!(config.limits.clients, Default::default());
         let cache = config.limits.record_cache_bytes_max;
         assert_eq!(cache, packmaster_core::shelf::RECORD_CACHE_BYTES);
-        // Every key that is commented out shows its default, so using them all must not change anything. Indented ones are examples.
+        // Every key that is commented out shows its default, so using them all must not change anything. Indented ones
+        // are examples.
         let uncommented: String = EXAMPLE
             .lines()
             .map(|line| {

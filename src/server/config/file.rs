@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn ctl_asks_the_node_of_the_file_first() {
-        let members = "\u{feff}node = 'b'\r\n[[member]]\r\nname = 'a'\r\npeer = 'a'\r\n[[member]]\r\nname = 'b'\r\npeer = 'b:1'\r\n";
+        let members = "\u{feff}node = 'b'\r\n[[member]]\r\nname = 'a'\r\npeer = 'a'\r\n[[member]]\r\nname = 'b'\r\n\
+            peer = 'b:1'\r\n";
         assert_eq!(of(members.as_bytes()).unwrap(), ["b:1", "a:3972"]);
         assert_eq!(
             of(b"join = 'a, b,'\nlisten.peer = '0.0.0.0:1'").unwrap(),

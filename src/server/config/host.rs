@@ -89,9 +89,9 @@ impl Config {
         let address = &self.listen.peer;
         match &self.tls {
             Tls::Absent if is_open => found.push(Finding::Wrong(format!(
-                "listen.peer: other hosts can connect to {address}, and whoever does could read and destroy the database. \
-                 Add [tls] to the configuration, with certificates that `packmaster cert` makes (guides/install.md). \
-                 If this network is protected in another way: --set tls.mode=unprotected"
+                "listen.peer: other hosts can connect to {address}, and whoever does could read and destroy the \
+                 database. Add [tls] to the configuration, with certificates that `packmaster cert` makes \
+                 (guides/install.md). If this network is protected in another way: --set tls.mode=unprotected"
             ))),
             Tls::Unprotected if is_open => found.push(Finding::Odd(format!(
                 "tls.mode: the peer port is unprotected: anyone who can connect to {address} can destroy this cluster. \
@@ -101,8 +101,8 @@ impl Config {
             Tls::Both(files) => {
                 if is_open {
                     found.push(Finding::Odd(format!(
-                        "tls.mode: {address} still accepts connections without TLS, and anyone who can connect can destroy \
-                         this cluster. When all nodes have [tls], set tls.mode to tls"
+                        "tls.mode: {address} still accepts connections without TLS, and anyone who can connect can \
+                         destroy this cluster. When all nodes have [tls], set tls.mode to tls"
                     )));
                 }
                 self.inspect_certificate(files, found);
@@ -120,8 +120,8 @@ impl Config {
         let cert = files.cert.display();
         if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
             found.push(Finding::Wrong(format!(
-                "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To make the right one: \
-                 packmaster cert node {me}",
+                "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To make the \
+                 right one: packmaster cert node {me}",
                 self.cluster
             )));
         }
@@ -185,7 +185,8 @@ impl Config {
             let address = host_and_port(peer).and_then(|(host, _)| host.parse().ok());
             if address.is_some_and(|address| !self.listen.allow.peer.contains(address)) {
                 found.push(Finding::Wrong(format!(
-                    "listen.allow.peer: does not contain the address of {name} ({peer}), which could not connect: add it"
+                    "listen.allow.peer: does not contain the address of {name} ({peer}), which could not connect: add \
+                     it"
                 )));
             }
         }
@@ -212,7 +213,8 @@ mod tests {
     use crate::security::{Authority, DAY};
 
     const HOSTS: &str = "127.0.0.1 localhost\n127.0.1.1 db1.example db1 # Debian\n10.0.0.2 db2\n";
-    const FSTAB: &str = "# what\nUUID=1 / ext4 defaults 0 1\n/dev/b /srv/big\\040disk ext4 defaults 0 2\nx none swap 0 0\n";
+    const FSTAB: &str = "# what\nUUID=1 / ext4 defaults 0 1\n/dev/b /srv/big\\040disk ext4 defaults 0 2\nx none swap 0 \
+        0\n";
 
     fn findings(mounts: &str, edit: impl Fn(&mut Config)) -> Vec<String> {
         let mut config = Config::parse(EXAMPLE, "example", &[]).unwrap();

@@ -39,7 +39,13 @@ pub(super) fn members(raw: &RawConfig) -> Result<Vec<RawMember>, ConfigError> {
             invalid(key, "is missing: with `join`, name the addresses in [listen]")
         })?;
         advertised(listens, raw.advertise.as_deref()).ok_or_else(|| {
-            invalid("advertise", format!("is missing: {key} is {listens}, so name the host at which others reach this node"))
+            invalid(
+                "advertise",
+                format!(
+                    "is missing: {key} is {listens}, so name the host at which others reach this \
+                node"
+                ),
+            )
         })
     };
     let listen = &raw.listen;

@@ -35,11 +35,13 @@ macro_rules! written {
 
 macro_rules! declare {
     // A row's key is the name of its field, unless the row has another one.
-    (numbers { $($(#[doc = $help:literal])* $field:ident $(as $key:ident)?: $type:ty = $unit:ident $default:literal, $range:expr;)* }
+    (numbers { $($(#[doc = $help:literal])* $field:ident $(as $key:ident)?: $type:ty = $unit:ident $default:literal,
+        $range:expr;)* }
      $($rest:tt)*) => {
         declare! { { $([$($help)*] [$($key)? $field] $field $type, $unit $default $range;)* } $($rest)* }
     };
-    ({ $([$($help:literal)*] [$key:ident $($unused:ident)?] $field:ident $type:ty, $unit:ident $default:literal $range:expr;)* }
+    ({ $([$($help:literal)*] [$key:ident $($unused:ident)?] $field:ident $type:ty,
+        $unit:ident $default:literal $range:expr;)* }
      flags { $($(#[doc = $flag_help:literal])* $flag:ident = $flag_default:literal;)* }
      node { $($(#[doc = $own_help:literal])* $own:ident: $own_type:ty = $own_unit:ident $own_default:literal,
               $own_range:expr $(, or $off:literal)?;)* }) => {
@@ -60,12 +62,14 @@ macro_rules! declare {
 
         fn check_ranges(raw: RawLimits) -> Result<Limits> {
             let clients = durus::Limits {
-                $($field: value(stringify!($key), written!($unit raw.$key), Unit::$unit, stringify!($default), $range)? as $type,)*
+                $($field: value(stringify!($key), written!($unit raw.$key), Unit::$unit, stringify!($default),
+                    $range)? as $type,)*
                 $($flag: raw.$flag.unwrap_or($flag_default),)*
             };
             Ok(Limits { clients, $($own: match written!($own_unit raw.$own) {
                 $(Some($off) => $off,)?
-                given => value(stringify!($own), given, Unit::$own_unit, stringify!($own_default), $own_range)? as $own_type,
+                given => value(stringify!($own), given, Unit::$own_unit, stringify!($own_default),
+                    $own_range)? as $own_type,
             },)* })
         }
 
@@ -83,8 +87,8 @@ macro_rules! declare {
 packmaster_core::client_limits! { declare node {
     /// Data that may wait for one connection to another node: at least one and a half times commits_waiting_bytes_max.
     peer_queue_bytes_max: usize = Bytes "1 GiB", 1 << 20..=1 << 62;
-    /// Bytes per second for fetching a packed file from other nodes, when this node cannot build it. 0: no limit. Commits use
-    /// separate connections and have priority in any case.
+    /// Bytes per second for fetching a packed file from other nodes, when this node cannot build it. 0: no limit.
+    /// Commits use separate connections and have priority in any case.
     fetch_bytes_per_s_max: u64 = Bytes 0, 0..=u64::MAX;
     /// Memory for the flight recorder (packmaster ctl record); 0 switches it off.
     recording_bytes_max: usize = Bytes "16 MiB", 1 << 20..=1 << 30, or 0;

@@ -93,8 +93,8 @@ pub struct Config {
     pub tls: Tls,
     /// All members in the order of their ids, including this node.
     pub members: Vec<Member>,
-    /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this node, with the
-    /// id 1, until `peers::join` has filled in what the cluster says.
+    /// Peer addresses at which this node finds its cluster, in place of a list of members. Then `members` has only this
+    /// node, with the id 1, until `peers::join` has filled in what the cluster says.
     pub join: Option<Vec<String>>,
     pub hooks: Vec<Hook>,
     pub timing: RawTiming,
@@ -140,7 +140,8 @@ pub struct UnixSockets {
 /// The Unix socket for `packmaster ctl` on this host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HostSocket {
-    /// The socket's path. If None, it is in the directory that systemd has made for the service, or in the data directory.
+    /// The socket's path. If None, it is in the directory that systemd has made for the service, or in the data
+    /// directory.
     pub path: Option<PathBuf>,
     /// Names or numbers of groups, and the role of their users.
     pub roles: Vec<(String, Role)>,

@@ -104,8 +104,8 @@ fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> O
     };
     (!host.is_loopback(name)).then(|| {
         Finding::Odd(format!(
-            "{key}: is missing, so whoever reaches {address} can {can}. List the networks of your applications, such as \
-             [\"10.0.0.0/24\"]"
+            "{key}: is missing, so whoever reaches {address} can {can}. List the networks of your applications, such \
+             as [\"10.0.0.0/24\"]"
         ))
     })
 }

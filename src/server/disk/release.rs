@@ -1,8 +1,9 @@
 //! Frees large files and large values on threads of their own, so that commits do not wait for that.
 //!
-//! When the last name and the last handle of a file are gone, the kernel frees all its cached pages in one go. That takes
-//! about 0.2 s for each GiB, and some kernels let no other thread have the processor meanwhile. So the pages are dropped
-//! piece by piece before the file is closed. The file is not shortened, because a backup may still be reading it.
+//! When the last name and the last handle of a file are gone, the kernel frees all its cached pages in one go. That
+//! takes about 0.2 s for each GiB, and some kernels let no other thread have the processor meanwhile. So the pages are
+//! dropped piece by piece before the file is closed. The file is not shortened, because a backup may still be reading
+//! it.
 
 use std::fs::File;
 use std::num::NonZeroU64;

@@ -17,7 +17,8 @@ pub const HTTP_PLUS: u16 = 2000;
 pub const NODE_PORTS: Range<u16> = DURUS_PORT..2990;
 pub const PROXY_PORTS: Range<u16> = 2990..2999;
 
-/// The address at which other hosts most likely reach this one: that of the default route, or else of the first interface.
+/// The address at which other hosts most likely reach this one: that of the default route, or else of the first
+/// interface.
 pub(crate) fn reachable() -> Option<IpAddr> {
     // Connecting a UDP socket only looks up the route. The address is reserved for documentation.
     let routed = || {

@@ -1,4 +1,5 @@
-//! The directory of a node, proxy or administrator that was not configured by hand. For a node it is the data directory.
+//! The directory of a node, proxy or administrator that was not configured by hand. For a node it is the data
+//! directory.
 //!
 //! ```text
 //! packmaster.toml   the configuration; an administrator has none

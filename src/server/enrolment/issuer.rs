@@ -309,7 +309,8 @@ impl Issuer {
         })
     }
 
-    /// Answers a refresh. The caller's revocation `lists` may, for a member, have entries from another holder of the key.
+    /// Answers a refresh. The caller's revocation `lists` may, for a member, have entries from another holder of the
+    /// key.
     pub(crate) fn refresh(
         &self,
         caller: &CertificateFields,
@@ -398,9 +399,9 @@ impl Issuer {
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
         if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(
-                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, and \
-                 the cluster has a majority: packmaster ctl member remove {0} --wait. To go on now, and invite it again \
-                 later: packmaster ctl authority --replace --force",
+                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, \
+                 and the cluster has a majority: packmaster ctl member remove {0} --wait. To go on now, and invite it \
+                 again later: packmaster ctl authority --replace --force",
                 quoted(&away.name)
             ));
         }
@@ -418,7 +419,8 @@ impl Issuer {
             && let Some(name) = told.not_trusting.iter().find(|name| !left.contains(*name))
         {
             return refuse(format!(
-                "{name} was configured by hand, and would be locked out: see \"Change the authority\" in guides/security.md"
+                "{name} was configured by hand, and would be locked out: see \"Change the authority\" in \
+                 guides/security.md"
             ));
         }
         self.with_ledger(|ledger| {

@@ -1,4 +1,5 @@
-//! Turns a token into a key and a certificate. It can be interrupted and repeated: the key is durable before it is used.
+//! Turns a token into a key and a certificate. It can be interrupted and repeated: the key is durable before it is
+//! used.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -140,7 +141,8 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
         match answer {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
                 return Err(EnrolmentError::NotNow(format!(
-                    "cannot reach {} ({why}). Check that it runs and that no firewall blocks this port, and repeat the command",
+                    "cannot reach {} ({why}). Check that it runs and that no firewall blocks this port, and repeat the \
+                     command",
                     token.issuer
                 )));
             }

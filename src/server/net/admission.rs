@@ -1,5 +1,5 @@
-//! Which hosts may connect to each port (`[listen.allow]`). Others are closed at once. They are counted and logged, like
-//! connections that TLS refuses.
+//! Which hosts may connect to each port (`[listen.allow]`). Others are closed at once. They are counted and logged,
+//! like connections that TLS refuses.
 
 use std::fmt::Display;
 use std::net::IpAddr;

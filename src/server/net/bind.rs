@@ -39,7 +39,8 @@ fn remedy(name: &str, error: &io::Error) -> String {
             ": stop the process that uses it (`ss -lxp` shows it), or choose another name".into()
         }
         ErrorKind::PermissionDenied if port > 0 && port < 1024 => {
-            ": ports below 1024 are reserved for root: choose another one, or give this process CAP_NET_BIND_SERVICE".into()
+            ": ports below 1024 are reserved for root: choose another one, or give this process \
+             CAP_NET_BIND_SERVICE".into()
         }
         ErrorKind::AddrNotAvailable => {
             ": no network interface of this machine has this address: correct it, or listen on 0.0.0.0 or [::]".into()

@@ -150,7 +150,8 @@ impl CertificateWatch {
 
 fn warn_of_expiry(keys: &KeysInUse, log: &Logger) {
     if let Some(warning) = keys.get().expiry_warning() {
-        warn!(log, "the certificate of this process {}", warning; "file" => keys.files().cert.display(), "days_left" => keys.get().days_left());
+        warn!(log, "the certificate of this process {}", warning;
+            "file" => keys.files().cert.display(), "days_left" => keys.get().days_left());
     }
 }
 

@@ -1,8 +1,8 @@
 //! Keeps a storm of TLS handshakes on the peer port from taking the processor that the core's thread needs.
 //!
-//! Handshakes beyond an ordinary number per second run on a thread of low priority. A member cannot be told from a stranger before its
-//! handshake, so two rules keep members from starving on a busy machine: without a storm nothing runs on that thread, and when it falls
-//! behind, further handshakes run at normal priority.
+//! Handshakes beyond an ordinary number per second run on a thread of low priority. A member cannot be told from a
+//! stranger before its handshake, so two rules keep members from starving on a busy machine: without a storm nothing
+//! runs on that thread, and when it falls behind, further handshakes run at normal priority.
 
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -19,7 +19,8 @@ use crate::system::lock;
 
 /// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
 const ORDINARY_PER_S: u32 = 64;
-/// Handshakes that may wait for the thread. Far fewer than `strangers::PLACES`, so that they do not lose their places meanwhile.
+/// Handshakes that may wait for the thread. Far fewer than `strangers::PLACES`, so that they do not lose their places
+/// meanwhile.
 const WAITING_MAX: usize = 16;
 /// Nice value: the thread gets a tenth of the processor time of one with normal priority.
 const NICE: i32 = 10;

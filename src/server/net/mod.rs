@@ -1,7 +1,7 @@
 //! Sockets, for nodes and proxies. `bind` opens them, or `activation` takes them from systemd. `admission` knows who
 //! may connect, and `strangers` limits connections of unknown origin. `handshakes` and `tls_port` do TLS, and
-//! `certificate` watches its files. `route` finds the address of a peer, `connection` is a connection to it, and `frame`
-//! divides its bytes into messages.
+//! `certificate` watches its files. `route` finds the address of a peer, `connection` is a connection to it, and
+//! `frame` divides its bytes into messages.
 
 pub mod activation;
 pub mod admission;

@@ -49,7 +49,8 @@ impl Places {
         if full && let Some(oldest) = self.held.pop_front() {
             // Fails only if that connection has just closed.
             let _ = oldest.send(());
-            // Let that connection's task close it. Otherwise a port with a long queue would accept many more before then.
+            // Let that connection's task close it. Otherwise a port with a long queue would accept many more before
+            // then.
             tokio::task::yield_now().await;
         }
         let (wanted, place) = oneshot::channel();

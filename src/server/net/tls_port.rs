@@ -1,5 +1,5 @@
-//! What Durus listeners and the HTTP port share if they use TLS: bounded handshakes, and files that are read again after a
-//! change and after SIGHUP. Files that cannot be used change nothing.
+//! What Durus listeners and the HTTP port share if they use TLS: bounded handshakes, and files that are read again
+//! after a change and after SIGHUP. Files that cannot be used change nothing.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -81,7 +81,8 @@ async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
         seen = now;
         if warned.elapsed() >= DAY && tls.days_left() < EXPIRES_SOON_DAYS {
             warned = Instant::now();
-            warn!(log, "the certificate of a port expires soon or has expired: renew it"; "days_left" => tls.days_left());
+            warn!(log, "the certificate of a port expires soon or has expired: renew it";
+                "days_left" => tls.days_left());
         }
     }
 }

@@ -111,7 +111,8 @@ pub(super) enum NodeError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(
-        "{error}. If no backup has these bytes, this lists what is lost, and keeps the rest: packmaster ctl salvage {dir}"
+        "{error}. If no backup has these bytes, this lists what is lost, and keeps the rest: packmaster ctl salvage \
+         {dir}"
     )]
     Damaged { error: StartError, dir: String },
     #[error(transparent)]
@@ -178,8 +179,8 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// Replaces this process by a new one of `program`, with the same arguments and process id. Returns only if that is not
-/// possible; then whoever supervises the node must start it again. systemd has to do it if it has passed sockets, since it passes
-/// them only to processes that it starts.
+/// possible; then whoever supervises the node must start it again. systemd has to do it if it has passed sockets, since
+/// it passes them only to processes that it starts.
 fn start_again(program: &Path, has_passed: bool) -> ExitCode {
     if !has_passed {
         let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();

@@ -22,7 +22,8 @@ use crate::telemetry;
 pub enum Verb {
     /// Form a new cluster of this one node; run it once, as the user that runs the node
     #[command(after_help = "\
-The configuration must have `join`. It fills the empty data directory, with the file in `import` if there is one, and ends.
+The configuration must have `join`. It fills the empty data directory, with the file in `import` if there is one, and \
+ends.
 Then start this node and the others, and add each of the others with `packmaster ctl member add NODE`.
 Example: packmaster cluster init --config /etc/packmaster/packmaster.toml")]
     Init {
@@ -66,7 +67,8 @@ pub fn import_now(config: &Config) -> Result<()> {
 fn init(config: &Config) -> Result<()> {
     ensure!(
         config.join.is_some(),
-        "this configuration has a list of members, which forms the cluster when all of them run: start them with `packmaster node`"
+        "this configuration has a list of members, which forms the cluster when all of them run: start them with \
+         `packmaster node`"
     );
     ensure!(
         config.me().role == packmaster_core::control::Role::Voter,

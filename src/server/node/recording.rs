@@ -1,6 +1,8 @@
-//! The core with its flight recorder: gives recordings to `ctl`, and saves one when the core panics, fails or logs an error.
+//! The core with its flight recorder: gives recordings to `ctl`, and saves one when the core panics, fails or logs an
+//! error.
 //!
-//! They are saved in the data directory as `recordings/REASON.rec`, so a later one replaces an earlier one for the same reason.
+//! They are saved in the data directory as `recordings/REASON.rec`, so a later one replaces an earlier one for the same
+//! reason.
 
 use std::cell::Cell;
 use std::fs::DirBuilder;

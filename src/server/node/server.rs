@@ -193,7 +193,8 @@ pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Resul
     Ok(())
 }
 
-/// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the process.
+/// SIGHUP opens the log file again and notifies `hung_up`. SIGUSR1 and SIGUSR2 do nothing, instead of ending the
+/// process.
 pub fn mind_signals(
     runtime: &Runtime,
     reopen: Reopen,
@@ -209,8 +210,11 @@ pub fn mind_signals(
     runtime.spawn(async move {
         while hangup.recv().await.is_some() {
             reopen.ask();
-            info!(log, "SIGHUP: opening the log file again, and reading the files of the certificate; the configuration \
-                        is read only at the start");
+            info!(
+                log,
+                "SIGHUP: opening the log file again, and reading the files of the certificate; the \
+                        configuration is read only at the start"
+            );
             hung_up.notify_one();
         }
     });

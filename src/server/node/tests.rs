@@ -485,8 +485,8 @@ fn messages_arrive_on_every_lane_and_a_dead_peer_is_noticed_at_once() {
     }
 }
 
-/// A node that the configuration lists is accepted until the core has said who the members are. If its connection outlived that, it
-/// would never ask to join, and `ctl member add` would not find it.
+/// A node that the configuration lists is accepted until the core has said who the members are. If its connection
+/// outlived that, it would never ask to join, and `ctl member add` would not find it.
 #[test]
 fn a_node_that_turns_out_to_be_no_member_loses_its_connections() {
     let configs = configs(2);
@@ -574,7 +574,8 @@ fn a_peer_that_does_not_read_gets_a_new_connection_and_an_empty_queue() {
     let two = Node::start(&configs, 2);
     let until = Instant::now() + SOON;
     let first = loop {
-        // The lane for appends may open after the control lane. It drops messages until then, and the core is told again.
+        // The lane for appends may open after the control lane. It drops messages until then, and the core is told
+        // again.
         if one.events.try_iter().any(|event| event == Event::Up(NodeId(2))) {
             one.send(2, 2);
         }

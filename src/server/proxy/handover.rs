@@ -2,9 +2,10 @@
 //!
 //! 1. The new program is tried in a child process. It reads its configuration, reaches a node unless they are all down,
 //!    and prints what must stay the same.
-//! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers (`core::Proxy::save`).
-//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes standard output: a
-//!    proxy does not use that, and it can be taken without unsafe code.
+//! 2. The listeners pause, and the core brings its sessions to rest, as far as the cluster answers
+//!    (`core::Proxy::save`).
+//! 3. The sessions and all sockets are sent into a Unix socket, where they outlive `exec`. Its other end becomes
+//!    standard output: a proxy does not use that, and it can be taken without unsafe code.
 //!
 //! After a failure before `exec`, the old program continues, and no client has lost anything.
 
@@ -205,7 +206,10 @@ impl Handover {
     }
 
     async fn try_program(&self, status: &Status) -> Result<(), String> {
-        let ours = self.terms.as_ref().ok_or("a listener uses TLS, whose connections cannot be handed over: restart the proxy instead")?;
+        let ours = self.terms.as_ref().ok_or(
+            "a listener uses TLS, whose connections cannot be handed over: restart \
+            the proxy instead",
+        )?;
         let args = Vec::from_iter(std::env::args_os());
         let mut trial = tokio::process::Command::new(&args[0]);
         let learned =

@@ -1,4 +1,5 @@
-//! The nodes that a proxy has learned from its cluster: it keeps links to them, and remembers them in a file for its next start.
+//! The nodes that a proxy has learned from its cluster: it keeps links to them, and remembers them in a file for its
+//! next start.
 //!
 //! The file is used only with the list of nodes that it was written with. An edited list may mean another cluster.
 
@@ -117,8 +118,8 @@ impl MembersFile {
         while news.changed().await.is_ok() {
             let (file, learned) = (self.clone(), news.borrow_and_update().clone());
             if let Ok(Err(error)) = spawn_blocking(move || file.write(learned)).await {
-                warn!(log, "cannot remember the members for the next start: add them to `nodes`, or set members_file to a \
-                    path that this user can write"; "file" => %self.path.display(), "why" => %error);
+                warn!(log, "cannot remember the members for the next start: add them to `nodes`, or set members_file \
+                    to a path that this user can write"; "file" => %self.path.display(), "why" => %error);
             }
         }
     }

@@ -1,9 +1,9 @@
 //! `packmaster proxy`: the process around a proxy's `core`. `deploy/guides/applications.md` describes it for operators.
 //!
-//! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a link to each node,
-//! `monitor` answers status requests, and `status` sends them. `handover` replaces the running program.
-//! `join` sets a proxy up from a token. Nothing else writes a file, except the log, its certificate, and the list of
-//! `members` that the proxy has learned.
+//! Listeners, clients' connections and the run loop are those of `node`. `server` connects the parts, `dial` keeps a
+//! link to each node, `monitor` answers status requests, and `status` sends them. `handover` replaces the running
+//! program. `join` sets a proxy up from a token. Nothing else writes a file, except the log, its certificate, and the
+//! list of `members` that the proxy has learned.
 
 mod dial;
 mod handover;
@@ -41,8 +41,8 @@ pub struct Args {
     /// Where Durus clients connect: /PATH, @NAME or HOST:PORT; can be repeated
     #[arg(long, value_name = "ADDRESS", num_args = 1..)]
     listen: Vec<String>,
-    /// Set this proxy up with a token of `packmaster invite --proxy`, a file that has one, or - for standard input. Clients
-    /// then connect to 127.0.0.1:2972, or beside a node to port 2990, unless there is --listen
+    /// Set this proxy up with a token of `packmaster invite --proxy`, a file that has one, or - for standard input.
+    /// Clients then connect to 127.0.0.1:2972, or beside a node to port 2990, unless there is --listen
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["nodes", "tls", "config"])]
     join: Option<String>,
     /// With --join: the directory for its key and configuration [default: CLUSTER-NAME.proxy]
@@ -69,7 +69,8 @@ pub struct Args {
 enum Verb {
     /// Show the proxies of this host
     #[command(
-        after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.\nExample: packmaster proxy status /tmp/proxy.sock"
+        after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.\nExample: packmaster proxy status \
+            /tmp/proxy.sock"
     )]
     Status {
         /// Only the proxy that listens here
@@ -80,7 +81,8 @@ enum Verb {
     },
     /// Let the proxies of this host run the installed program with the present configuration, and keep their clients
     #[command(
-        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is not any more.\nExample: packmaster proxy reload"
+        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is \
+            not any more.\nExample: packmaster proxy reload"
     )]
     Reload {
         /// Only the proxy that listens here

@@ -1,4 +1,5 @@
-//! Answers questions about a running proxy: on an abstract Unix socket for `proxy status`, and on the HTTP port if there is one.
+//! Answers questions about a running proxy: on an abstract Unix socket for `proxy status`, and on the HTTP port if
+//! there is one.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;

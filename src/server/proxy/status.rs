@@ -141,7 +141,10 @@ fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
     if found.is_empty() && errors.is_empty() {
         let place = address
             .map_or("runs on this host".to_owned(), |it| format!("of this host listens on {it}"));
-        errors.push(format!("no proxy {place}. One with a socket of systemd starts with its first client. To start one, see: packmaster proxy --help"));
+        errors.push(format!(
+            "no proxy {place}. One with a socket of systemd starts with its first client. To start \
+            one, see: packmaster proxy --help"
+        ));
     }
     found.sort_by_key(|(it, _)| it.pid);
     (found, errors)
@@ -177,8 +180,8 @@ fn text(report: &Report) -> String {
             format!("Ready: {clients} through {node}. Other nodes that could take over: {spare}.")
         }
         Some(_) if followed.is_some_and(|node| node.state == "ready") && status.clients > 0 => {
-            "Not ready: a node answers, but the requests of clients do not get through. If the cluster is healthy, check the MTU \
-             of the network between this host and the nodes."
+            "Not ready: a node answers, but the requests of clients do not get through. If the cluster is healthy, \
+             check the MTU of the network between this host and the nodes."
                 .to_owned()
         }
         Some(_) => "Not ready: the proxy reaches no master, so its clients wait.".to_owned(),

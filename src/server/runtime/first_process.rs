@@ -1,7 +1,8 @@
 //! Signals for a node that is the first process of a container.
 //!
-//! Until its core is ready, a node has nothing to hand over, and relies on SIGTERM and SIGINT to end it. That time can be long: it may
-//! verify a large file, or wait to be added. But the kernel drops a signal for process 1 that has no handler.
+//! Until its core is ready, a node has nothing to hand over, and relies on SIGTERM and SIGINT to end it. That time can
+//! be long: it may verify a large file, or wait to be added. But the kernel drops a signal for process 1 that has no
+//! handler.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

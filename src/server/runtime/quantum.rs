@@ -1,8 +1,9 @@
 //! Decides when a job's thread yields its processor.
 //!
-//! Even a thread of low priority keeps its processor for milliseconds once it has it, so a job yields between its steps.
-//! But Linux may charge a whole time slice for each yield, of which a step uses a small part. Where all processors are
-//! busy, the job would lose most of its already small share. So after a long wait, it runs several steps in a row.
+//! Even a thread of low priority keeps its processor for milliseconds once it has it, so a job yields between its
+//! steps. But Linux may charge a whole time slice for each yield, of which a step uses a small part. Where all
+//! processors are busy, the job would lose most of its already small share. So after a long wait, it runs several steps
+//! in a row.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,9 @@
 //! Threads that read objects for clients from the disk, with lower priority than commits.
 //!
 //! A commit waits for one sync of the data disk, but a load of many cold objects for hundreds of reads. If both use the
-//! same disk and processors, unlimited reads leave only a quarter of the commits (the bench `cold`). So while commits are
-//! being synced, a read waits for the end of the present sync, and only one read runs at a time. Without commits the
-//! reads are almost unlimited.
+//! same disk and processors, unlimited reads leave only a quarter of the commits (the bench `cold`). So while commits
+//! are being synced, a read waits for the end of the present sync, and only one read runs at a time. Without commits
+//! the reads are almost unlimited.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

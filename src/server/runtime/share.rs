@@ -1,7 +1,8 @@
 //! Gives a job a minimum share of a processor.
 //!
-//! A job runs at low priority. Where all processors are busy, Linux then gives it about one percent of one, and a pack or
-//! a rebase takes a hundred times as long. So a job that has been starved for a second gets a turn at normal priority.
+//! A job runs at low priority. Where all processors are busy, Linux then gives it about one percent of one, and a pack
+//! or a rebase takes a hundred times as long. So a job that has been starved for a second gets a turn at normal
+//! priority.
 
 use std::time::{Duration, Instant};
 

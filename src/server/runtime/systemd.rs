@@ -1,12 +1,14 @@
 //! What a node or proxy reports to systemd (sd_notify(3)). Without systemd nothing here has an effect.
 //!
-//! *Ready* means that the process has done all that it can do alone: its file is verified and its ports are open, or it waits for
-//! something that only others can provide. It does not mean that the cluster works. If it did, `systemctl start` would not return
-//! on the first host before the others had started, nor on a new host before `ctl member add`.
+//! *Ready* means that the process has done all that it can do alone: its file is verified and its ports are open, or it
+//! waits for something that only others can provide. It does not mean that the cluster works. If it did,
+//! `systemctl start` would not return on the first host before the others had started, nor on a new host before
+//! `ctl member add`.
 //!
 //! Whether the node serves clients is in the status text, which `show_readiness` keeps current.
 //!
-//! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any time.
+//! The watchdog runs only while the run loop does, and only that loop feeds it. So reading a large file may take any
+//! time.
 
 use std::io;
 use std::sync::Mutex;
@@ -30,7 +32,8 @@ const _: () = assert!(READINESS_EVERY.as_millis() + (CUT_OFF_MS as u128) < 2000)
 /// The status text while the run loop runs. None before and after, when readiness must not replace it.
 static RUNNING: Mutex<Option<String>> = Mutex::new(None);
 
-/// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a request to the core.
+/// Shows the answer of the page `/ready` in the status text, until the sender of `ends` is dropped. `ask` sends a
+/// request to the core.
 pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot::Receiver<()>) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;

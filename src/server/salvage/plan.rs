@@ -1,7 +1,8 @@
-//! Decides which version of each object the new file gets, and lists the objects for which that may not be the newest one.
+//! Decides which version of each object the new file gets, and lists the objects for which that may not be the newest
+//! one.
 //!
-//! Nothing is lost if every object that the root reaches has a sound version after all bytes that could hide another one. Then these
-//! versions alone say what the root reaches, and whatever is damaged is garbage.
+//! Nothing is lost if every object that the root reaches has a sound version after all bytes that could hide another
+//! one. Then these versions alone say what the root reaches, and whatever is damaged is garbage.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -94,7 +94,8 @@ pub fn classes_of_references(record: &[u8]) -> Vec<(Oid, String)> {
     reader.references().map(|(oid, class)| (Oid(oid), reader.text(class))).collect()
 }
 
-/// A pack-record of an object of this class without any content. Durus loads it, and it keeps the oid from being given out again.
+/// A pack-record of an object of this class without any content. Durus loads it, and it keeps the oid from being given
+/// out again.
 pub fn empty(oid: Oid, class: Option<&str>) -> Vec<u8> {
     let named =
         class.filter(|class| !class.contains('\n')).and_then(|class| class.rsplit_once('.'));

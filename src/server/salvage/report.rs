@@ -145,7 +145,8 @@ impl Report {
 
     fn losses(&self) -> String {
         let mut text = format!(
-            "\nObjects whose newest version is damaged or cannot be verified: {}\nObjects of which the damage may hide a newer version: {}\n",
+            "\nObjects whose newest version is damaged or cannot be verified: {}\nObjects of which the damage may hide \
+             a newer version: {}\n",
             self.affected, self.may_be_affected
         );
         let mut table = comfy_table::Table::new();
@@ -165,7 +166,8 @@ impl Report {
         if self.unreachable_objects > 0 {
             let _ = write!(
                 text,
-                "\nThe root does not reach {} of the kept objects, perhaps because a lost version referred to them. The next pack removes them.",
+                "\nThe root does not reach {} of the kept objects, perhaps because a lost version referred to them. \
+                 The next pack removes them.",
                 self.unreachable_objects
             );
         }

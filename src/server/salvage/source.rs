@@ -15,7 +15,8 @@ const BLANK_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
 /// After a failed read, pieces of this length are tried.
 const SECTOR: usize = 512;
 
-/// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was proved is what is copied.
+/// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was proved is
+/// what is copied.
 pub struct Source {
     name: String,
     /// The pieces in ascending order. Each piece is used from the end of the previous piece on.

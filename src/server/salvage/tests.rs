@@ -155,8 +155,8 @@ fn affected(report: &Report) -> Vec<(u64, ObjectOutcome)> {
     certain.map(|object| (object.oid, object.fate)).collect()
 }
 
-/// The root refers to the pages 1 to 3, and later to 4. Commit 0 is garbage, 1 has the newest version of page 1, and 2 the only one of
-/// page 4. `fill` bytes follow each text.
+/// The root refers to the pages 1 to 3, and later to 4. Commit 0 is garbage, 1 has the newest version of page 1, and 2
+/// the only one of page 4. `fill` bytes follow each text.
 fn site(fill: usize) -> History {
     let filled = |oid, text: &str| page(oid, &[text.as_bytes(), &vec![b'-'; fill]].concat(), &[]);
     let base =

@@ -137,9 +137,10 @@ fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     Authority::create(dir, cluster)?;
     let (name, option) = (dir.display(), option(dir));
     Ok(format!(
-        "{name} has the authority of cluster {cluster}. Whoever reads {name}/ca.key can enter the cluster: keep it on a \
-         safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster \
-         cert{option} admin NAME --role viewer|operator|admin"
+        "{name} has the authority of cluster {cluster}. Whoever reads {name}/ca.key can enter the cluster: keep it on \
+         a safe machine.\n\
+         Next, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster cert{option} \
+         admin NAME --role viewer|operator|admin"
     ))
 }
 
@@ -164,12 +165,13 @@ fn told(
     let next = match identity.role {
         Role::Node if is_first => {
             format!(
-                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {shown}/. root@HOST:/etc/packmaster/tls\n  \
-                 ssh root@HOST chown -R packmaster: /etc/packmaster/tls"
+                "Copy it to the host of {name}, and give it to the node's user:\n  scp -r {shown}/. \
+                 root@HOST:/etc/packmaster/tls\n  ssh root@HOST chown -R packmaster: /etc/packmaster/tls"
             )
         }
         Role::Node => format!(
-            "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* HOST:/etc/packmaster/tls/"
+            "Copy the files to the host of {name}, which uses them within seconds: scp {shown}/* \
+             HOST:/etc/packmaster/tls/"
         ),
         Role::Proxy => {
             format!("Copy it to the host of the proxy, and start that with --tls {shown}")
@@ -188,7 +190,8 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     let identity = &owner.identity;
     if identity.cluster != authority.cluster() {
         return Err(SecurityError::Name(format!(
-            "this is the certificate of {identity}, but {} has the authority of cluster {}: name the right one with --dir",
+            "this is the certificate of {identity}, but {} has the authority of cluster {}: name the right one with \
+             --dir",
             dir.display(),
             authority.cluster()
         )));
@@ -227,8 +230,10 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
         _ => format!("{count} certificates are revoked."),
     };
     Ok(format!(
-        "{identity}: {all}\nNow copy the list to every node, which then ends open connections within a minute:\n  scp {} \
-         HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
+        "{identity}: {all}\n\
+         Now copy the list to every node, which then ends open connections within a minute:\n  scp {} \
+         HOST:/etc/packmaster/tls/\n\
+         For a new certificate: packmaster cert{option} renew {}",
         quoted(&list.to_string_lossy()),
         quoted(of)
     ))

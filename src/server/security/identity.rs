@@ -90,8 +90,8 @@ impl Identity {
         let uri = spiffe_uri(&parse(certificate)?)?;
         Identity::of_uri(&uri).ok_or_else(|| {
             SecurityError::Name(format!(
-                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, proxy, client, viewer, \
-                 operator or admin"
+                "the certificate is for {uri:?}, which is not spiffe://CLUSTER/ROLE/NAME with the role node, proxy, \
+                 client, viewer, operator or admin"
             ))
         })
     }

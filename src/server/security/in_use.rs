@@ -1,5 +1,5 @@
-//! The certificate that a running node uses. Its files are read again while connections are open: new handshakes use the
-//! new files, and open connections are checked again.
+//! The certificate that a running node uses. Its files are read again while connections are open: new handshakes use
+//! the new files, and open connections are checked again.
 //!
 //! A connection ends when its certificate would no longer be accepted. There is one exception: the expiry of a member's
 //! certificate does not end its connections. Otherwise a cluster whose certificates were all issued on one day would

@@ -48,7 +48,10 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, 
             .flat_map(parse)
             .any(|known| known.subject().as_raw() == issuer.as_raw())
         {
-            unused.push(format!("{name} is not from a known authority: it counts only for chains that contain that one"));
+            unused.push(format!(
+                "{name} is not from a known authority: it counts only for chains that contain that \
+                one"
+            ));
         }
         let extension = |oid| {
             parsed

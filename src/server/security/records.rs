@@ -1,4 +1,5 @@
-//! TLS after the handshake. There is no socket in here, so that the core's thread can read and write its sockets as without TLS.
+//! TLS after the handshake. There is no socket in here, so that the core's thread can read and write its sockets as
+//! without TLS.
 //!
 //! When a key has reached its usage limit, rustls sends a key update as a part of the same stream. The answer to that
 //! is sent with the next data in the other direction. Between nodes no such data exists, and the answer is not needed.

@@ -162,8 +162,8 @@ impl ServerCertVerifier for NodesOf {
         let mut chain = vec![certificate.clone()];
         chain.extend_from_slice(intermediates);
         self.trust.check_node(&chain, now)?;
-        // rustls checks revocation lists for a server only together with its host's name. A node also connects to others,
-        // so its certificate passes the check of a client.
+        // rustls checks revocation lists for a server only together with its host's name. A node also connects to
+        // others, so its certificate passes the check of a client.
         if self.trust.has_lists {
             self.trust.check(&chain, now)?;
         }

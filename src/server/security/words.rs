@@ -34,7 +34,8 @@ pub fn of_own(error: &Error) -> String {
         Error::InconsistentKeys(_) => "this key does not belong to the certificate".to_owned(),
         Error::InvalidCertRevocationList(why) => of_list(why),
         Error::General(why) if why.contains("private key") => {
-            "the algorithm of this key is not supported: use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits".to_owned()
+            "the algorithm of this key is not supported: use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to \
+             4096 bits".to_owned()
         }
         other => other.to_string(),
     }
@@ -64,7 +65,8 @@ fn of_certificate(why: &CertificateError) -> String {
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
         }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not made by a trusted authority, or its file lacks an intermediate one".to_owned(),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not made by a trusted authority, or \
+            its file lacks an intermediate one".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not allowed for this purpose: a node needs the extended key usages serverAuth and clientAuth, an \
              administrator clientAuth"
@@ -72,8 +74,8 @@ fn of_certificate(why: &CertificateError) -> String {
         }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. }
         | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            "is signed with an algorithm that is not supported: use ECDSA (P-256 or P-384) with SHA-256 or SHA-384, Ed25519, or \
-             RSA with at least 2048 bits and SHA-256 or longer"
+            "is signed with an algorithm that is not supported: use ECDSA (P-256 or P-384) with SHA-256 or SHA-384, \
+             Ed25519, or RSA with at least 2048 bits and SHA-256 or longer"
                 .to_owned()
         }
         CertificateError::BadEncoding => "is not a well-formed X.509 certificate".to_owned(),

@@ -1,6 +1,7 @@
 //! The page /metrics. `deploy/guides/reference.md` lists every name, and a test compares it with this code.
 //!
-//! [`Measures`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at each scrape.
+//! [`Measures`] count events as they happen. Everything else is known anyway, and goes into an [`Exposition`] at each
+//! scrape.
 
 mod measures;
 pub mod process;

@@ -1,7 +1,7 @@
 //! Timestamps the core's milestones, and turns them into measures, log lines and spans.
 //!
-//! This runs on the core's thread after every step. It reads no clock of its own, and formats nothing for a commit unless somebody has
-//! asked for details or traces.
+//! This runs on the core's thread after every step. It reads no clock of its own, and formats nothing for a commit
+//! unless somebody has asked for details or traces.
 
 mod commits;
 mod decisions;

@@ -1,8 +1,8 @@
 //! The HTML status page.
 //!
-//! The node renders all of it, so it works without JavaScript; `page.js` only fetches it again. It needs no other server, since nothing
-//! else may be available when somebody looks at it. It has no inline styles or scripts, which the Content-Security-Policy forbids: whatever
-//! has a computed size is SVG. Colour is never the only sign of anything.
+//! The node renders all of it, so it works without JavaScript; `page.js` only fetches it again. It needs no other
+//! server, since nothing else may be available when somebody looks at it. It has no inline styles or scripts, which the
+//! Content-Security-Policy forbids: whatever has a computed size is SVG. Colour is never the only sign of anything.
 
 mod charts;
 mod events;
@@ -38,14 +38,16 @@ impl Page {
         let content = html! {
             header {
                 h1 { span.brand { "packmaster" } " " (status.cluster) }
-                p { "as " b { (status.answered_by) } " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
+                p { "as " b { (status.answered_by) }
+                    " sees it · last answer " time #answered { (clock(self.wall_us)) " UTC" } }
             }
             main {
                 div { (verdict(status)) (advice(status)) }
                 (nodes::section(status))
                 div.columns {
                     (charts::section(self, &events))
-                    div { (proxies(status)) (backups(status)) (packs::section(self)) (events::section(&events, self.wall_us)) }
+                    div { (proxies(status)) (backups(status)) (packs::section(self)) (events::section(&events,
+                        self.wall_us)) }
                 }
             }
             footer {
@@ -96,23 +98,27 @@ fn verdict(status: &Status) -> Markup {
     let fate = &status.if_master_died;
     html! {
         section.card.verdict.(status.verdict.as_str()) aria-label="Verdict" {
-            h2 aria-live="polite" { (word) @if status.paused { ", failover paused" } @if status.pack.is_some() { ", packing" } }
+            h2 aria-live="polite" { (word) @if status.paused { ", failover paused" }
+                @if status.pack.is_some() { ", packing" } }
             p { (summary) }
             dl.facts {
                 (fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (fact("If it fails", fate.winner.as_deref().filter(|_| !status.paused).unwrap_or("nobody").to_owned() + " takes over"))
+                    (fact("If it fails", fate.winner.as_deref().filter(|_|
+                        !status.paused).unwrap_or("nobody").to_owned() + " takes over"))
                 }
                 (fact("Durability", &status.durability))
                 (fact("Epoch", status.epoch))
                 @if let Some(generation) = &status.generation { (fact("Generation", generation.number)) }
                 (fact("Raft leader", status.raft_leader.as_deref().unwrap_or("none")))
-                @if status.has_durability(Durability::Local) { (fact("Transactions at risk", fate.transactions_at_risk)) }
+                @if status.has_durability(Durability::Local) {
+                    (fact("Transactions at risk", fate.transactions_at_risk)) }
             }
             @if !status.has_durability(Durability::Majority) { p.note { (status.durability_now.permits) } }
             @for loss in &status.durability_now.losses {
                 p {
-                    b { "Lost: " } "up to " (loss.transactions) " acknowledged transactions of epoch " (loss.epoch) ", kept on "
+                    b { "Lost: " } "up to " (loss.transactions) " acknowledged transactions of epoch " (loss.epoch)
+                        ", kept on "
                     (loss.node) " in " code { (loss.kept) }
                 }
             }

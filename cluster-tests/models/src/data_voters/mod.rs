@@ -2,33 +2,37 @@
 //!
 //! Raft decides who is master; this model asks whether any such decision can lose what was acknowledged. The rules:
 //!
-//! * Of `n` voters w(n) = n/2 + 1 acknowledgements commit, and r(n) = n + 1 - w(n) reports elect: any two such sets meet.
-//! * The **settled** voters are those of the newest mastership that has opened. Every election reads r of them, whoever was
-//!   elected since, and checks that when Raft applies it.
-//! * An election may choose *any* voters. A master whose voters are not the settled ones acknowledges nothing before Raft has
-//!   its `Opened`, which is proposed when w of its voters have its epoch start. A change that never opens is as if it had
-//!   never been.
+//! * Of `n` voters w(n) = n/2 + 1 acknowledgements commit, and r(n) = n + 1 - w(n) reports elect: any two such sets
+//!   meet.
+//! * The **settled** voters are those of the newest mastership that has opened. Every election reads r of them, whoever
+//!   was elected since, and checks that when Raft applies it.
+//! * An election may choose *any* voters. A master whose voters are not the settled ones acknowledges nothing before
+//!   Raft has its `Opened`, which is proposed when w of its voters have its epoch start. A change that never opens is
+//!   as if it had never been.
 //!
-//! So successive voter sets need not differ by one, nor even share a member, and a change need not wait for the previous
-//! one to open: a replacement is one election. (`election` shows that both limits are needed without the wait for
-//! `Opened`.) Two data nodes with a witness are the scope with two voters: there w = 2 and r = 1.
+//! So successive voter sets need not differ by one, nor even share a member, and a change need not wait for the
+//! previous one to open: a replacement is one election. (`election` shows that both limits are needed without the wait
+//! for `Opened`.) Two data nodes with a witness are the scope with two voters: there w = 2 and r = 1.
 //!
 //! What is reduced, and why nothing is lost by it:
 //!
 //! * Raft is a list of decisions that everybody agrees on. Members without data, such as the witness, only vote there.
-//! * `election` has shown how one file and its acknowledgements come to agree: an append is durable before it is acknowledged,
-//!   promise and position are one step, epochs commit by their own transactions. Here a slave's append, sync and
-//!   acknowledgement are one step; only a master has something that is not synced, and only in scopes with crashes.
+//! * `election` has shown how one file and its acknowledgements come to agree: an append is durable before it is
+//!   acknowledged, promise and position are one step, epochs commit by their own transactions. Here a slave's append,
+//!   sync and acknowledgement are one step; only a master has something that is not synced, and only in scopes with
+//!   crashes.
 //! * The winner writes its epoch start in the step that elects it. Nobody could see a difference in between, and a
 //!   winner that dies in between leaves nothing but promises, which only restrict.
-//! * Acknowledgements arrive at once, and masters acknowledge to their clients as early as they may. Both could be later: then
-//!   less is acknowledged, and the same must hold. The master remembers acknowledgements of nodes that have lost their data
-//!   since: that is an acknowledgement under way.
-//! * An election takes just as many reports as it needs. Of more, those without the greatest position only add promises.
-//! * A node that has lost its promise is silent until Raft has applied its barrier: nothing happens to it in between, so both
-//!   are one step.
-//! * A new incarnation is another node, which begins with the file of the old one, or without. The old one is silent from the
-//!   moment of its loss; that Raft learns of it later changes nothing. It stays a voter until an election leaves it out.
+//! * Acknowledgements arrive at once, and masters acknowledge to their clients as early as they may. Both could be
+//!   later: then less is acknowledged, and the same must hold. The master remembers acknowledgements of nodes that have
+//!   lost their data since: that is an acknowledgement under way.
+//! * An election takes just as many reports as it needs. Of more, those without the greatest position only add
+//!   promises.
+//! * A node that has lost its promise is silent until Raft has applied its barrier: nothing happens to it in between,
+//!   so both are one step.
+//! * A new incarnation is another node, which begins with the file of the old one, or without. The old one is silent
+//!   from the moment of its loss; that Raft learns of it later changes nothing. It stays a voter until an election
+//!   leaves it out.
 //! * Nodes are interchangeable: states are sorted.
 //!
 //! **Rules found to be unnecessary** for the safety of acknowledged data: that the winner has reported, or is undamaged

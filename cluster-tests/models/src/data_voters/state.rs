@@ -34,7 +34,8 @@ pub struct Node {
     pub master: u8,
     /// The epochs in which this node is a data voter, one bit each.
     pub votes: u8,
-    /// By epoch: how much of its history this node has acknowledged to its master. The master's own entry is what its disk has.
+    /// By epoch: how much of its history this node has acknowledged to its master. The master's own entry is what its
+    /// disk has.
     pub acks: [u8; EPOCHS_MAX + 1],
     pub disk: Disk,
     /// Position reported to the election under way, plus one; 0: none.
@@ -88,8 +89,8 @@ pub enum Step {
     Fence,
     /// A node promises the fenced epoch, stops being master, and reports its position.
     Report(u8),
-    /// Raft agrees on a master and its voters, by the reports of these nodes. The master fetches what it lacks and writes its
-    /// epoch start.
+    /// Raft agrees on a master and its voters, by the reports of these nodes. The master fetches what it lacks and
+    /// writes its epoch start.
     Elect { winner: u8, reports: u8, voters: u8 },
     /// Raft agrees that the mastership of this epoch has opened.
     Open(u8),

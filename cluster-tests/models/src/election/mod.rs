@@ -8,8 +8,8 @@
 //!   "delivered at any time, again". An append is any part of what the epoch's master has ever written; an
 //!   acknowledgement is the longest that its sender has sent (shorter ones say less). A message that can have no
 //!   effect any more is forgotten.
-//! * The disk keeps the order of its tasks, so a promise makes durable what was written before it, and a crash before it
-//!   is a crash before the fence was heard of. A cut is one durable step: nothing is taken while it is under way.
+//! * The disk keeps the order of its tasks, so a promise makes durable what was written before it, and a crash before
+//!   it is a crash before the fence was heard of. A cut is one durable step: nothing is taken while it is under way.
 //! * A slave's own knowledge of what is committed is checked when it gets it, and not kept: with it the slave can only
 //!   refuse a cut, and no such cut is ever asked for (`CommittedNeverTruncated`).
 //! * Nodes are interchangeable: states are sorted. Whom an election prefers among those it may elect is left open.

@@ -56,7 +56,8 @@ pub enum Rule {
     FloorHeld,
     /// The elected process's report suffices alone only while that process lives, not after a restart.
     BootCounts,
-    /// A damaged node counts again when it has all that it may have acknowledged, not just what is said to be committed.
+    /// A damaged node counts again when it has all that it may have acknowledged, not just what is said to be
+    /// committed.
     RecoveredWhole,
     /// A node whose disk is not the one on record is ignored: both its position and its acknowledgements.
     WipedNotCounted,

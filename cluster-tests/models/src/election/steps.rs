@@ -242,7 +242,8 @@ impl Election {
         }
     }
 
-    /// Acknowledges the durable data to the epoch's master. It counts only if, by its chain, it is in the master's file.
+    /// Acknowledges the durable data to the epoch's master. It counts only if, by its chain, it is in the master's
+    /// file.
     fn acknowledge(&self, w: &mut World, node: u8, epoch: u8) {
         let slave = w.nodes[usize::from(node)];
         let mutant = [Rule::PromiseStopsAppends, Rule::PromiseDurable];

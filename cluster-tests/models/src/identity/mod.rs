@@ -13,12 +13,12 @@
 //!
 //! What is reduced, and why nothing is lost by it:
 //!
-//! * Messages are steps that happen any time later, or never. Who takes no part in a step is down or cut off, so no state says
-//!   who runs or hears whom. Processes remember nothing, but for the founder, who knows whom it has asked.
-//! * Raft is a list of members that changes while a majority of its voters can speak. That a new voter waits for its data, and
-//!   the order of changes, are in `data_voters` and `raft_voters`.
-//! * A node number stands for the disk it was given to. A disk that loses its identity counts as another, and what nobody
-//!   can refer to any more is forgotten.
+//! * Messages are steps that happen any time later, or never. Who takes no part in a step is down or cut off, so no
+//!   state says who runs or hears whom. Processes remember nothing, but for the founder, who knows whom it has asked.
+//! * Raft is a list of members that changes while a majority of its voters can speak. That a new voter waits for its
+//!   data, and the order of changes, are in `data_voters` and `raft_voters`.
+//! * A node number stands for the disk it was given to. A disk that loses its identity counts as another, and what
+//!   nobody can refer to any more is forgotten.
 //! * An earlier image of a disk is trusted unless another node remembers more. It is assumed to be undetectable then.
 //!
 //! `nothing_is_for_ever` also shows that from every state, steps without further faults lead to one cluster with all

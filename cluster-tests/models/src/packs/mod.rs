@@ -5,9 +5,10 @@
 //! change of the Raft leader. The data is a single object. It is garbage at first, but a client still holds it and may
 //! link it again, unless the master knows that it is dead.
 //!
-//! * A command is refused if it was decided in another epoch; the model keeps that rule, and nothing it shows needs it off.
-//! * A mark with what it looks behind is one step (`switch` takes it apart), and so is an election: it cancels the pack, and
-//!   leaves the pack to begin again. The new master is another process or another node: it knows no mark.
+//! * A command is refused if it was decided in another epoch; the model keeps that rule, and nothing it shows needs it
+//!   off.
+//! * A mark with what it looks behind is one step (`switch` takes it apart), and so is an election: it cancels the
+//!   pack, and leaves the pack to begin again. The new master is another process or another node: it knows no mark.
 //! * A base is represented by its inputs: the pack whose mark the seal is of, and whether its builder's disk is broken.
 //! * The master is node 0. It may hand over where it has not built, but not where it did not make the seal itself.
 

@@ -42,7 +42,8 @@
 //!
 //! Changes of the members are left out.
 //!
-//! Larger scopes, a minute of processor time each: `cargo test -p packmaster-models --test membership_models -- --ignored`.
+//! Larger scopes, a minute of processor time each: `cargo test -p packmaster-models --test membership_models --
+//! --ignored`.
 
 mod state;
 mod steps;

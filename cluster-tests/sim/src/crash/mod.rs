@@ -5,16 +5,16 @@
 //! first run counts the changes: writes, truncations, syncs, creations, renames, removals, links, and syncs of the
 //! directory. Then the operation runs once for each change, with a crash just before it, and once with a crash after
 //! the last change. Each of these *points* is combined with every *fate* of the data that was not synced
-//! (`disk::crash::CrashOutcome`). After each crash the production code starts on what is left, and the operation's check
-//! verifies the result. Two more properties are checked for every operation:
+//! (`disk::crash::CrashOutcome`). After each crash the production code starts on what is left, and the operation's
+//! check verifies the result. Two more properties are checked for every operation:
 //!
 //! * What recovery reports is durable. The power fails directly after it, and the next start must not report less.
 //! * Recovery may be interrupted. After a crash before each change that recovery makes, again with every fate, the next
 //!   recovery must succeed.
 //!
-//! An enumeration that does not notice a missing sync would be worthless. So the disk in `disk::watched` can skip syncs and
-//! claim that they were done. `tests/crash_enumeration.rs` skips each sync of each operation once, and the enumeration
-//! must then fail.
+//! An enumeration that does not notice a missing sync would be worthless. So the disk in `disk::watched` can skip syncs
+//! and claim that they were done. `tests/crash_enumeration.rs` skips each sync of each operation once, and the
+//! enumeration must then fail.
 //!
 //! A crash in the middle of a write needs no point of its own. At the next point the write is complete but not synced,
 //! and some fates tear it.

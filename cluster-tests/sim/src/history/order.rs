@@ -305,7 +305,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks the base against the earlier state. The changes count as those of the next transaction, which has no objects.
+    /// Checks the base against the earlier state. The changes count as those of the next transaction, which has no
+    /// objects.
     fn restore(
         &mut self,
         base: &'a BTreeMap<Oid, Object>,

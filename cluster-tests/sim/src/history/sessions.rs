@@ -1,11 +1,11 @@
 //! Rules about what one session saw: only committed states, never an older one, one state between two syncs, and a
 //! notice of every change.
 //!
-//! A client keeps what it has loaded, computed or stored until it is told of a change. At every sync, all that it keeps counts as
-//! if it were loaded again. So at any time the session must see a single state of the order. That state includes the
-//! newest transaction of which the client has something. It precedes the first change to anything that the client has.
-//! And it is not before the session's **floor**, which is raised by what the session has already seen, and by what any
-//! client had been acknowledged before the last sync.
+//! A client keeps what it has loaded, computed or stored until it is told of a change. At every sync, all that it keeps
+//! counts as if it were loaded again. So at any time the session must see a single state of the order. That state
+//! includes the newest transaction of which the client has something. It precedes the first change to anything that the
+//! client has. And it is not before the session's **floor**, which is raised by what the session has already seen, and
+//! by what any client had been acknowledged before the last sync.
 
 use std::collections::BTreeMap;
 
@@ -171,7 +171,8 @@ impl View<'_> {
         }
     }
 
-    /// Finds the earliest state that fits the cache, if there is one. After a restore, a version can be that of several seqs.
+    /// Finds the earliest state that fits the cache, if there is one. After a restore, a version can be that of several
+    /// seqs.
     fn find_state(&mut self) {
         loop {
             (self.newest, self.below) = (0, (u64::MAX, 0));
@@ -212,7 +213,8 @@ impl View<'_> {
             {
                 let name = &self.session.name;
                 let what = format!(
-                    "{name}, after a sync, sees seq {sees} but was not told that a pack removed oid {oid} at seq {switch}"
+                    "{name}, after a sync, sees seq {sees} but was not told that a pack removed oid {oid} at seq \
+                     {switch}"
                 );
                 return broken(Rule::ToldOfTaken, what);
             }

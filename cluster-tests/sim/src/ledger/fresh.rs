@@ -108,7 +108,8 @@ impl Ledger {
                 };
                 assert!(
                     self.most_are(reply.epoch, confirms),
-                    "violated FreshRead: node {} answers a sync in epoch {}, but no majority has confirmed since it arrived",
+                    "violated FreshRead: node {} answers a sync in epoch {}, but no majority has confirmed since it \
+                     arrived",
                     from + 1,
                     reply.epoch
                 );
@@ -141,7 +142,8 @@ impl Ledger {
             self.committed.get(&newest).is_none_or(|hash| *hash == self.txs[&chain].data_hash);
         assert!(
             committed || view.hurt || view.fate != DiskCondition::Sound,
-            "violated FreshRead: node {} answers a sync, but the transaction at seq {newest} of its file is not the committed one",
+            "violated FreshRead: node {} answers a sync, but the transaction at seq {newest} of its file is not the \
+             committed one",
             node + 1
         );
     }

@@ -54,7 +54,8 @@ impl Ledger {
         let sent = self.sent.get(&beat.promised);
         let Some(sent) = sent.filter(|sent| sent.base[..] == position.base_hash[..]) else {
             panic!(
-                "violated InStep: node {} says that it is in step in epoch {}, but the master has sent nothing of that file",
+                "violated InStep: node {} says that it is in step in epoch {}, but the master has sent nothing of that \
+                 file",
                 from + 1,
                 beat.promised
             );
@@ -62,7 +63,8 @@ impl Ledger {
         let last = sent.chains.last_key_value().map_or(0, |(seq, _)| *seq);
         assert!(
             sent.unreadable || beat.written_seq <= last,
-            "violated InStep: node {} says that it is in step in epoch {} with seq {}, but its master has sent only seq {last}",
+            "violated InStep: node {} says that it is in step in epoch {} with seq {}, but its master has sent only \
+             seq {last}",
             from + 1,
             beat.promised,
             beat.written_seq

@@ -31,7 +31,8 @@ impl Ledger {
         }
         assert!(
             !self.has_forgotten_votes(from) || !counts(message),
-            "violated AmnesiacSilent: node {} has lost its Raft log and not all of it is restored, but the node says {message:?}",
+            "violated AmnesiacSilent: node {} has lost its Raft log and not all of it is restored, but the node says \
+             {message:?}",
             from + 1
         );
         match &message.kind {
@@ -89,7 +90,8 @@ impl Ledger {
         let (whole, last) = (last.is_none_or(|tx| tx.0 <= tip.seq), last.map_or(0, |tx| tx.0));
         assert!(
             whole || view.hurt || view.fate != DiskCondition::Sound,
-            "violated WholePosition: node {} reports seq {} to the election of epoch {}, but its file ends at seq {last}",
+            "violated WholePosition: node {} reports seq {} to the election of epoch {}, but its file ends at seq \
+             {last}",
             from + 1,
             tip.seq,
             report.epoch
@@ -98,8 +100,8 @@ impl Ledger {
         self.reported.entry(reporter).or_default().insert(position.base_hash.to_vec());
     }
 
-    /// Checks that a node with a sound disk does not believe that the disk was reset, whether because of a true or forged
-    /// message, or because of damage that it is repairing.
+    /// Checks that a node with a sound disk does not believe that the disk was reset, whether because of a true or
+    /// forged message, or because of damage that it is repairing.
     fn is_not_accused(&self, from: usize, beat: &Beat) {
         let view = &self.disks[from];
         let Some(quarantine) = &beat.quarantined else { return };
@@ -214,7 +216,8 @@ impl Ledger {
         let masters = || self.masters.values().filter(|(_, boot)| *boot == elect.lives);
         assert!(
             elect.lives == 0 || masters().any(|(id, _)| reported.contains(id) && is_of(id)),
-            "violated ElectedLives: epoch {} is elected by the word of process {:016x}, which has not reported or was not master",
+            "violated ElectedLives: epoch {} is elected by the word of process {:016x}, which has not reported or was \
+             not master",
             elect.epoch,
             elect.lives
         );
@@ -231,7 +234,8 @@ impl Ledger {
         let is_first = self.masters.range(..elect.epoch).next().is_none();
         assert!(
             is_first || files.first().is_none_or(|of| of.iter().any(|file| is_common(&file))),
-            "violated OneFile: the election of epoch {} counts nodes {reported:?}, which have different files: {files:x?}",
+            "violated OneFile: the election of epoch {} counts nodes {reported:?}, which have different files: \
+             {files:x?}",
             elect.epoch
         );
     }
@@ -360,7 +364,8 @@ impl Ledger {
                 |other: usize| other == node || self.disks[other].acknowledged >= (epoch, seq);
             assert!(
                 !is_counted || self.most_are(epoch, counts),
-                "violated AmnesiacSilent: node {} calls seq {seq} committed, but its majority has a node that still recovers",
+                "violated AmnesiacSilent: node {} calls seq {seq} committed, but its majority has a node that still \
+                 recovers",
                 node + 1
             );
         }
@@ -406,7 +411,8 @@ impl Ledger {
         let rest = view.files.values().find(is_it).map_or(0, |file| file.len - file.parsed_to);
         assert!(
             rest == 0 || view.hurt || view.fate != DiskCondition::Sound,
-            "violated WholeTransactions: node {} acknowledges, but its file ends with {rest} bytes that are no transaction",
+            "violated WholeTransactions: node {} acknowledges, but its file ends with {rest} bytes that are no \
+             transaction",
             from + 1
         );
     }
@@ -424,7 +430,8 @@ impl Ledger {
         };
         assert!(
             self.most_are(reply.epoch, |node| is_there(&&self.disks[node])),
-            "violated ServesOnlyWhenOpen: node {} answers in epoch {}, but no majority of disks has a transaction of it",
+            "violated ServesOnlyWhenOpen: node {} answers in epoch {}, but no majority of disks has a transaction of \
+             it",
             from + 1,
             reply.epoch
         );
@@ -448,7 +455,8 @@ impl Ledger {
         let lacks_state = restores.is_some_and(|seq| seq <= file.cut || view.has_misread);
         assert!(
             file.generation + 1 != generation || file.at(cut) != Some(previous) || lacks_state,
-            "violated NoNeedlessCopy: node {} fetches the base of generation {generation}, but its own file has the cut",
+            "violated NoNeedlessCopy: node {} fetches the base of generation {generation}, but its own file has the \
+             cut",
             from + 1
         );
     }

@@ -81,8 +81,8 @@ impl Ledger {
             let first = *self.raft.committed.entry(index).or_insert((term, hash, node));
             assert!(
                 (first.0, first.1) == (term, hash),
-                "violated RaftLogAgreed: node {} has another command committed at index {index} (term {term}) than node {} \
-                 (term {})",
+                "violated RaftLogAgreed: node {} has another command committed at index {index} (term {term}) than \
+                 node {} (term {})",
                 node + 1,
                 first.2 + 1,
                 first.0

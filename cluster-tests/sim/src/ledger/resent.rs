@@ -72,8 +72,8 @@ impl Ledger {
             self.masters.range(before.epoch..).any(|(_, master)| master.1 == request.boot);
         assert!(
             before.is_missing || before.permits > 0 || was_master,
-            "violated SentWhenMissing: node {} sends a large commit again in epoch {}, but no master has missed the one that it \
-             sent in epoch {}",
+            "violated SentWhenMissing: node {} sends a large commit again in epoch {}, but no master has missed the \
+             one that it sent in epoch {}",
             from + 1,
             request.epoch,
             before.epoch

@@ -78,8 +78,8 @@ impl Ledger {
         {
             assert!(
                 beat.raft_applied >= wanted,
-                "violated ProvedFirst: node {} takes part since its start and has applied {} entries of Raft's log, but had \
-                 heard of {wanted}",
+                "violated ProvedFirst: node {} takes part since its start and has applied {} entries of Raft's log, \
+                 but had heard of {wanted}",
                 from + 1,
                 beat.raft_applied
             );
@@ -123,7 +123,8 @@ impl Ledger {
             let since = *self.started[from].knows_wiped.entry(whom).or_insert(lived_us);
             assert!(
                 view.silent_ms + 1 >= lived_us.saturating_sub(since + round_us) / 1000,
-                "violated WipedUnheard: node {} says that it heard node {} {} ms ago, but knows that its disk was replaced",
+                "violated WipedUnheard: node {} says that it heard node {} {} ms ago, but knows that its disk was \
+                 replaced",
                 from + 1,
                 whom + 1,
                 view.silent_ms

@@ -1,7 +1,7 @@
 //! Follows the data voters through the elections, and checks QuorumsOverlap and NothingBeforeOpened.
 //!
-//! Commands are seen when they are proposed, and some of them are never applied. So an epoch can have several possible sets of voters.
-//! What is certain is which epochs have committed something.
+//! Commands are seen when they are proposed, and some of them are never applied. So an epoch can have several possible
+//! sets of voters. What is certain is which epochs have committed something.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,8 @@ impl Voters {
         self.proposed.range(epoch..).flat_map(|(_, sets)| sets)
     }
 
-    /// The sets that may be the settled one when `epoch` is elected: that of the last commit, or one that has opened since.
+    /// The sets that may be the settled one when `epoch` is elected: that of the last commit, or one that has opened
+    /// since.
     fn settled_before(&self, epoch: u64) -> Vec<&Set> {
         let last = self.committed.range(..epoch).next_back().copied().unwrap_or(0);
         let epochs = self.opened.range(last..epoch).copied().chain([last]);
@@ -65,7 +66,8 @@ impl Voters {
         };
         assert!(
             settled.iter().any(meets_every_majority),
-            "violated QuorumsOverlap: epoch {} is elected by {reported:?}, but the voters are one of {settled:?} (counted from 0)",
+            "violated QuorumsOverlap: epoch {} is elected by {reported:?}, but the voters are one of {settled:?} \
+             (counted from 0)",
             elect.epoch
         );
         self.proposed.entry(elect.epoch).or_default().push(nodes(&elect.voters));
@@ -79,7 +81,8 @@ impl Voters {
         assert!(
             self.opened.contains(&epoch)
                 || self.of(epoch).iter().any(|voters| settled.contains(&voters)),
-            "violated NothingBeforeOpened: epoch {epoch} commits with the new voters {:?} (counted from 0) before it has opened in Raft",
+            "violated NothingBeforeOpened: epoch {epoch} commits with the new voters {:?} (counted from 0) before it \
+             has opened in Raft",
             self.of(epoch)
         );
     }

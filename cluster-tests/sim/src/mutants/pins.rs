@@ -1,7 +1,8 @@
 //! For each mutant, the seed that kills it and the property that it violates then. `pins.txt` has them, a line each.
 //!
-//! A change of the core or of the simulator can change what a seed does. `cargo run -p packmaster-sim --example mutants`
-//! then finds new seeds for the mutants that need one, and writes the file.
+//! A change of the core or of the simulator can change what a seed does.
+//! `cargo run -p packmaster-sim --example mutants` then finds new seeds for the mutants that need one, and writes the
+//! file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

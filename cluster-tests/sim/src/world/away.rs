@@ -17,7 +17,8 @@ use crate::disk::LostFile;
 use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 
-/// Time within which a step must be complete, in microseconds. A node that has lost its data counts again within a minute.
+/// Time within which a step must be complete, in microseconds. A node that has lost its data counts again within a
+/// minute.
 const STEP_WITHIN_US: u64 = 120_000_000;
 /// Longer than any run, in microseconds.
 const FOR_GOOD_US: u64 = 3_600_000_000;
@@ -42,8 +43,8 @@ fn name(node: usize) -> String {
 }
 
 impl World {
-    /// One member is off or cut off while two others get new disks or lose their Raft logs. With spares it is a learner, and a second
-    /// spare takes the place of a voter meanwhile.
+    /// One member is off or cut off while two others get new disks or lose their Raft logs. With spares it is a
+    /// learner, and a second spare takes the place of a voter meanwhile.
     pub(super) fn change_disks_behind_a_member(&mut self) {
         let nodes = self.options.nodes;
         self.wait_until("the first commit", |world| world.ledger.has_begun());

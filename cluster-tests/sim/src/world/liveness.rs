@@ -120,7 +120,8 @@ impl World {
                 })
                 .collect();
             panic!(
-                "violated Liveness: {} s after the faults ended, a client of some node has not committed: {waiting:?};{}",
+                "violated Liveness: {} s after the faults ended, a client of some node has not committed: \
+                 {waiting:?};{}",
                 within / 1_000_000,
                 self.ledger.describe()
             );

@@ -17,8 +17,8 @@ use serde_json::Value;
 
 use super::{Event, World};
 
-/// Time within which the members must settle when no more are added or removed, in microseconds. A node that has lost its data
-/// counts again within a minute.
+/// Time within which the members must settle when no more are added or removed, in microseconds. A node that has lost
+/// its data counts again within a minute.
 const SETTLE_WITHIN_US: u64 = 120_000_000;
 
 impl World {
@@ -132,7 +132,8 @@ impl World {
                 world.start_without_identity();
                 let by = world.rng.index(world.hosts.len());
                 if world.now > patience {
-                    // A paused cluster is not healthy, and the request that was to end a pause may have been lost or refused.
+                    // A paused cluster is not healthy, and the request that was to end a pause may have been lost or
+                    // refused.
                     world.ask(by, Verb::SetPause(SetPause::default()));
                     // Membership changes wait for a pack, which may never finish in small steps under a steady load.
                     world.ask(by, Verb::Pack(Pack { verb: PackVerb::Cancel.into() }));

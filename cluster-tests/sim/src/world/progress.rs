@@ -1,5 +1,5 @@
-//! The end of a run without faults: data stops while heartbeats pass (`obstacles`), or is only slow. A client of each node
-//! stores commits that are longer than a packet.
+//! The end of a run without faults: data stops while heartbeats pass (`obstacles`), or is only slow. A client of each
+//! node stores commits that are longer than a packet.
 
 use std::ops::Range;
 

@@ -45,7 +45,8 @@ impl World {
             if !self.until(end, is_done) {
                 let OpenRequest { node, asked_us, .. } = self.open_requests[&request];
                 panic!(
-                    "violated RequestsAnswered: node {} has not answered request {request} after {} ms, in a healthy cluster",
+                    "violated RequestsAnswered: node {} has not answered request {request} after {} ms, in a healthy \
+                     cluster",
                     node + 1,
                     (self.now - asked_us) / 1000
                 );

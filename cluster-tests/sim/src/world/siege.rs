@@ -90,8 +90,8 @@ impl World {
             }
             assert!(
                 often && restarts < RESTARTS_MAX,
-                "violated OpensInTimeOfBytes: n{} was restarted {restarts} times, and there is no open master {} ms after the \
-                 first restart; its data takes {} ms to send;{}",
+                "violated OpensInTimeOfBytes: n{} was restarted {restarts} times, and there is no open master {} ms \
+                 after the first restart; its data takes {} ms to send;{}",
                 master + 1,
                 (self.now - began) / 1000,
                 TAKES_US / 1000,

@@ -269,7 +269,8 @@ impl World {
         let says_why = is_served && summary.contains("damaged")
             || WAYS_ON.iter().any(|way| next.contains(way));
         if !says_why {
-            // The cluster may have healed, and be in an ordinary election or rebase. The rest of the run must show that.
+            // The cluster may have healed, and be in an ordinary election or rebase. The rest of the run must show
+            // that.
             assert!(
                 self.until(self.now + SAYS_WITHIN_US, has_master),
                 "violated SaysWhy: the cluster does not heal, and the status shows no way on: {summary} {next}"

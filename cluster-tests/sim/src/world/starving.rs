@@ -10,8 +10,8 @@ const FAST_CLIENTS: u64 = 4;
 const ATTEMPTS_MAX: u64 = 16;
 /// Time for these attempts, in microseconds.
 const ATTEMPTS_US: u64 = 60_000_000;
-/// Time in which others must commit although a client hangs, in microseconds: more than the longest reservation, and less
-/// than they may wait for the master.
+/// Time in which others must commit although a client hangs, in microseconds: more than the longest reservation, and
+/// less than they may wait for the master.
 const HANGS_US: u64 = 5_000_000;
 
 impl World {

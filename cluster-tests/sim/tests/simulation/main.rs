@@ -1,13 +1,13 @@
 //! Simulated clusters under faults, for many seeds. The seed determines everything: nodes, clients, length, and faults.
 //!
-//! The ordinary run has a few seeds of each kind. The long run (`-- --ignored long_run_`) has more, and demands that they
-//! reach the rare branches that each test names.
+//! The ordinary run has a few seeds of each kind. The long run (`-- --ignored long_run_`) has more, and demands that
+//! they reach the rare branches that each test names.
 //!
 //! Environment variables:
 //!
 //! * `SIM_SEED=123 cargo test --workspace --test simulation one_seed -- --ignored --nocapture` runs one seed again and
-//!   prints its report. `SIM_ECHO=1` prints every event. `SIM_NODES=5` sets the number of nodes. `SIM_HUNT=NAME` uses the options
-//!   with which the tests look for that mutant, but breaks no rule.
+//!   prints its report. `SIM_ECHO=1` prints every event. `SIM_NODES=5` sets the number of nodes. `SIM_HUNT=NAME` uses
+//!   the options with which the tests look for that mutant, but breaks no rule.
 //! * `SIM_FIRST=10000 SIM_COUNT=5000` selects the seeds of a test with many. With `SIM_GO_ON=1` it
 //!   prints which seeds fail and continues. `SIM_THREADS` sets the number of threads.
 //!
@@ -160,8 +160,8 @@ fn every_fault_and_rare_branch_occurs() {
     Length::Long.demand(&total, &[&SOMETIMES[..], &FAULTS].concat());
 }
 
-/// Nodes join and leave in random order, under the usual faults, and with durability `majority`. When the faults end, the members must settle.
-/// `SIM_FIRST` and `SIM_COUNT` select the seeds.
+/// Nodes join and leave in random order, under the usual faults, and with durability `majority`. When the faults end,
+/// the members must settle. `SIM_FIRST` and `SIM_COUNT` select the seeds.
 fn members_join_and_leave_under_faults(length: Length) {
     let options = Options { spares: 2, siege_permille: 0, ..Options::default() };
     let wanted =
@@ -225,7 +225,8 @@ fn proxies_in_every_kind_of_run(length: Length) {
     length.demand(&total, &["client of a forgotten proxy"]);
 }
 
-/// Members that are away, replaced disks, witnesses, damage on all nodes and rollbacks, under proxies and each durability.
+/// Members that are away, replaced disks, witnesses, damage on all nodes and rollbacks, under proxies and each
+/// durability.
 fn scenarios_in_every_kind_of_run(length: Length) {
     length.run(10, 60, Options::of_scenario);
 }
@@ -362,7 +363,8 @@ fn telling_clients_of_removed_objects_delays_no_other_client(length: Length) {
 fn durability_local_loses_what_only_a_dead_master_had(length: Length) {
     let options = Options {
         clients: 10,
-        // Faults are far enough apart for a master to be open when it is cut off. Then about every third seed has such a loss.
+        // Faults are far enough apart for a master to be open when it is cut off. Then about every third seed has such
+        // a loss.
         every_us: Some(700_000),
         favour: vec![
             (weight::SETTING, 400),

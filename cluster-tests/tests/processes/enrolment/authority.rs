@@ -46,7 +46,8 @@ fn long_run_certificates_renew_themselves_unless_revoked() {
     hosts.type_in(1, "packmaster ctl member remove n3 --force --reason test --wait");
     assert!(third.wait_ended().success());
     // It comes back with an empty directory, but with its certificate.
-    hosts.type_in(2, "find site-n3.packmaster -mindepth 1 -maxdepth 1 ! -name tls ! -name packmaster.toml -exec rm -r {} +");
+    hosts.type_in(2, "find site-n3.packmaster -mindepth 1 -maxdepth 1 ! -name tls ! -name packmaster.toml -exec rm -r \
+        {} +");
     hosts.start(2, "packmaster join").wait_for_text("was revoked");
     assert_eq!(hosts.wait_healthy(0, 2).next.concat().matches("n3").count(), 0);
 }

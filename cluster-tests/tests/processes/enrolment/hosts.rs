@@ -1,4 +1,5 @@
-//! Four hosts, each with a network namespace and a directory, on which tests type commands. The last is the application's.
+//! Four hosts, each with a network namespace and a directory, on which tests type commands. The last is the
+//! application's.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -217,7 +217,11 @@ fn join_waits_for_an_inviter_that_is_starting() {
 #[test]
 fn serve_neither_forks_a_node_nor_takes_another_file_with_the_same_name() {
     let Some(mut hosts) = Hosts::new() else { return };
-    hosts.type_in(0, "mkdir x y; for d in x y; do python -c \"from durus.connection import Connection; Connection('$d/db.durus')\"; done");
+    hosts.type_in(
+        0,
+        "mkdir x y; for d in x y; do python -c \"from durus.connection import Connection; \
+        Connection('$d/db.durus')\"; done",
+    );
     let node = hosts.start(0, "packmaster serve --file x/db.durus --data data");
     node.wait_for_text("serving as master");
     node.stop();
@@ -241,7 +245,8 @@ fn a_directory_that_appears_under_an_empty_node_is_left_as_it_is() {
     let before = hosts.type_in(0, &format!("cd unmounted; {sums}"));
     // As a mount does, in one step.
     let pid = empty.pid();
-    hosts.type_in(0, &format!("kill -STOP {pid}; mv site.packmaster covered; mv unmounted site.packmaster; kill -CONT {pid}"));
+    hosts.type_in(0, &format!("kill -STOP {pid}; mv site.packmaster covered; mv unmounted site.packmaster; kill -CONT \
+        {pid}"));
     assert!(
         !empty.wait_ended().success()
             && empty.text().contains("another node's directory has appeared")

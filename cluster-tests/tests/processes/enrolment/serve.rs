@@ -89,7 +89,8 @@ fn a_node_of_config_single_becomes_one_of_serve() {
 fn the_options_of_a_stock_server_work() {
     let Some(mut hosts) = Hosts::new() else { return };
     hosts.type_in(0, WRITE);
-    let line = "packmaster serve --file=site.durus --address \"$PWD/s\" --umask 077 --logfile log --logginglevel 20 --gcbytes 5000000 --repair";
+    let line = "packmaster serve --file=site.durus --address \"$PWD/s\" --umask 077 --logfile log --logginglevel 20 \
+        --gcbytes 5000000 --repair";
     let mut node = hosts.start(0, line);
     wait_for("the setting", || {
         hosts.attempt(0, "packmaster ctl config show --json | grep 5000000")
@@ -190,7 +191,13 @@ fn a_restored_cluster_has_the_old_settings_and_the_archive_only_if_it_takes_it_o
             "__import__('durus.client_storage').client_storage.ClientStorage()",
         ),
     );
-    hosts.type_in(0, &format!("packmaster ctl config set keep.age 77h; packmaster ctl config set archive.url '{archive}'"));
+    hosts.type_in(
+        0,
+        &format!(
+            "packmaster ctl config set keep.age 77h; packmaster ctl config set archive.url \
+        '{archive}'"
+        ),
+    );
     shows(&hosts, 0, "status", "at most");
     hosts.type_in(0, "packmaster ctl pack --wait; packmaster ctl config set archive.keep 9days");
     wait_for("the new setting in the archive", || {

@@ -61,7 +61,11 @@ fn wrong_used_expired_and_withdrawn_tokens_are_refused() {
     let refusal = hosts.attempt(APP, &format!("{exports}; packmaster invite")).unwrap_err();
     assert!(refusal.contains("needs the role admin"), "{refusal}");
 
-    let told = hosts.type_in(0, "packmaster status --json; packmaster ctl history; packmaster invite --list; cat site.packmaster/tls/*.json");
+    let told = hosts.type_in(
+        0,
+        "packmaster status --json; packmaster ctl history; packmaster invite --list; cat \
+        site.packmaster/tls/*.json",
+    );
     let arguments = fs::read_to_string(format!("/proc/{}/cmdline", second.pid())).unwrap();
     assert!(![told, arguments, first.text(), second.text()].concat().contains("pm1_"));
     hosts.type_in(0, "! grep -r 'PRIVATE KEY' site.packmaster/authority --exclude=ca.key");

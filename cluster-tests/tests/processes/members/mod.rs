@@ -59,7 +59,8 @@ fn put_back(cluster: &Cluster, i: usize, from: &Path) {
     fs::rename(from, &cluster.nodes[i].data).unwrap();
 }
 
-/// The slave's disk is lost, and the status says what to type. Later its old disk returns, which needs the same command.
+/// The slave's disk is lost, and the status says what to type. Later its old disk returns, which needs the same
+/// command.
 #[test]
 fn a_new_disk_takes_the_place_of_a_lost_one() {
     let mut cluster = Cluster::start();
@@ -249,7 +250,8 @@ fn remove(cluster: &mut Cluster, i: usize) {
     assert!(cluster.wait_ended(i, BACK_WITHIN_S).success(), "a removed node ends without an error");
 }
 
-/// Every host is replaced, one after the other, while stock clients commit and pack. At the end, no first member is left.
+/// Every host is replaced, one after the other, while stock clients commit and pack. At the end, no first member is
+/// left.
 #[test]
 #[ignore = "the long run"]
 fn long_run_three_nodes_become_five_and_three_others_stay() {
@@ -262,7 +264,8 @@ fn long_run_three_nodes_become_five_and_three_others_stay() {
     add(&mut fixture.cluster, 4);
     wait_members(&fixture.cluster, &["n1", "n2", "n3", "n4", "n5"]);
     fixture.add_client(&place([4, 5, 3, 2], false));
-    // Five nodes survive the loss of two, and a restarted one knows the new members although its configuration does not.
+    // Five nodes survive the loss of two, and a restarted one knows the new members although its configuration does
+    // not.
     let master = fixture.cluster.master();
     let others: Vec<usize> = (0..5).filter(|i| *i != master).take(2).collect();
     for &i in &others {
@@ -298,8 +301,8 @@ fn long_run_three_nodes_become_five_and_three_others_stay() {
     fixture.finish();
 }
 
-/// The configuration of the first node lists only itself. (Regression: after the loss of its disk, it began a second cluster, and
-/// acknowledged commits in it.)
+/// The configuration of the first node lists only itself. (Regression: after the loss of its disk, it began a second
+/// cluster, and acknowledged commits in it.)
 #[test]
 fn one_node_grows_loses_its_disk_and_stays_alone_again() {
     let mut cluster = Builder::default().nodes(1).spares(2).start();
@@ -399,8 +402,8 @@ fn a_certificate_proves_who_has_moved() {
     cluster.finish();
 }
 
-/// All nodes get new addresses at once, so no majority can agree on them before the nodes find each other. The second time, the replicated
-/// state has addresses that are not those of the first configuration.
+/// All nodes get new addresses at once, so no majority can agree on them before the nodes find each other. The second
+/// time, the replicated state has addresses that are not those of the first configuration.
 #[test]
 fn all_nodes_move_at_once_and_again() {
     let mut cluster = Cluster::start();

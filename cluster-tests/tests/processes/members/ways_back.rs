@@ -1,5 +1,6 @@
-//! Every state of a node or a cluster has a way out: an automatic one, or a command that the status names. Each test makes one state while
-//! stock clients commit, types what the status says, and checks the clients' history. TESTING.md lists the tests of the other states.
+//! Every state of a node or a cluster has a way out: an automatic one, or a command that the status names. Each test
+//! makes one state while stock clients commit, types what the status says, and checks the clients' history. TESTING.md
+//! lists the tests of the other states.
 
 use cluster_tests::damage;
 
@@ -14,8 +15,8 @@ pub fn under_load(name: &str, builder: Builder, data_nodes: usize, packs: bool) 
     Fixture::start(name, builder, &(0..data_nodes).map(place).collect::<Vec<_>>(), 53)
 }
 
-/// Types the commands for new disks that the status of node `asked` suggests, until the cluster survives a failure again. Returns how
-/// many were needed.
+/// Types the commands for new disks that the status of node `asked` suggests, until the cluster survives a failure
+/// again. Returns how many were needed.
 pub fn follow_advice(cluster: &Cluster, asked: usize) -> usize {
     let mut typed = 0;
     cluster.wait_for("a whole cluster", BACK_WITHIN_S, |cluster| {
@@ -69,7 +70,8 @@ fn lose(cluster: &Cluster, i: usize, names: &[&str]) {
 const IDENTITY: [&str; 2] = ["identity.toml", "identity-copy.toml"];
 const RAFT_LOG: [&str; 2] = ["raft-a.log", "raft-b.log"];
 
-/// Every combination of a lost identity, Raft log, promise and data. Only a disk that has nothing but data, or nothing, needs a command.
+/// Every combination of a lost identity, Raft log, promise and data. Only a disk that has nothing but data, or nothing,
+/// needs a command.
 #[test]
 #[ignore = "the long run"]
 fn long_run_any_of_its_files_are_lost() {

@@ -127,7 +127,8 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
     let early = cluster.ctl(&["promote", &cluster.nodes[slave].name, "--accept-loss"]);
     assert!(early.stderr.contains("nothing needs to be given up"), "{early:?}");
     cluster.kill(master);
-    // The node has to start again by itself below. Before that, its program is replaced, as by the upgrade of a package.
+    // The node has to start again by itself below. Before that, its program is replaced, as by the upgrade of a
+    // package.
     let program = cluster.dir().join("packmaster");
     let install = format!("install {} {}", packmaster().display(), program.display());
     cluster.type_line(&install).done();

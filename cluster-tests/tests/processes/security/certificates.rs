@@ -14,7 +14,8 @@ use crate::advice::line;
 /// `sign DIRECTORY ISSUER DAYS EXTENSIONS [OPTION]` makes a directory as `packmaster cert` does.
 const OPENSSL: &str = r#"
 set -e; umask 077; curve=P-256
-new() { mkdir $1; openssl req -newkey ec -pkeyopt ec_paramgen_curve:$curve -nodes -subj /CN=$1 -keyout $1/key.pem $2 $3 $4 -out $1/cert.pem; }
+new() { mkdir $1; openssl req -newkey ec -pkeyopt ec_paramgen_curve:$curve -nodes -subj /CN=$1 \
+    -keyout $1/key.pem $2 $3 $4 -out $1/cert.pem; }
 sign() {
     new $1; mv $1/cert.pem request; printf "$4" >extensions; cp root/cert.pem $1/ca.pem
     openssl x509 -req -in request -CA $2/cert.pem -CAkey $2/key.pem -days $3 -extfile extensions $5 -out $1/cert.pem

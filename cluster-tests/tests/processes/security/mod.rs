@@ -1,4 +1,5 @@
-//! Who may speak on the peer port: clusters with TLS and stock clients, and everybody who must be refused, with the reason.
+//! Who may speak on the peer port: clusters with TLS and stock clients, and everybody who must be refused, with the
+//! reason.
 
 mod attacks;
 mod certificates;
@@ -244,7 +245,8 @@ fn certificates_of_openssl_alone_are_accepted() {
 /// Revokes the certificate of ann with openssl.
 const REVOKE: &str = r#"
 touch index.txt && echo 01 >crlnumber
-printf '[ca]\ndefault_ca=it\n[it]\ndatabase=index.txt\ncrlnumber=crlnumber\ndefault_md=sha256\ndefault_crl_days=30\n' >ca.conf
+printf '[ca]\ndefault_ca=it\n[it]\ndatabase=index.txt\ncrlnumber=crlnumber\n' >ca.conf
+printf 'default_md=sha256\ndefault_crl_days=30\n' >>ca.conf
 authority="openssl ca -config ca.conf -cert ca.pem -keyfile ca.key"
 $authority -revoke ann/cert.pem && $authority -gencrl -out crl.pem
 for node in n1 n2 n3; do cp crl.pem $node/; done"#;

@@ -44,7 +44,8 @@ pub(super) fn revoke(
                 Ok(Some(list)) => {
                     let list = quoted(&list.to_string_lossy());
                     return Some(format!(
-                        "Its certificate is revoked. Copy the list to every node:\n  scp {list} HOST:/etc/packmaster/tls/"
+                        "Its certificate is revoked. Copy the list to every node:\n  scp {list} \
+                         HOST:/etc/packmaster/tls/"
                     ));
                 }
                 Err(error) => failure = format!(" ({error})"),
@@ -52,7 +53,8 @@ pub(super) fn revoke(
         }
     }
     Some(format!(
-        "Its certificate is still valid{failure}. When it has left, revoke it where the authority's directory certs is:\n  packmaster cert revoke {}",
+        "Its certificate is still valid{failure}. When it has left, revoke it where the authority's directory certs \
+         is:\n  packmaster cert revoke {}",
         quoted(name)
     ))
 }
@@ -63,7 +65,8 @@ fn of_own_authority(member: &str, before: &Status, authority: &AuthorityStatus) 
     let mut text = if running_holders(before).any(|node| node.name != member) {
         "Its certificate is revoked automatically.".to_owned()
     } else {
-        "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster status`.".to_owned()
+        "No other running member has the CA key, so its certificate is not revoked yet: see `packmaster \
+         status`.".to_owned()
     };
     if authority.holders.iter().any(|name| name == member) {
         text += &format!(

@@ -1,7 +1,7 @@
 //! Finds what is left of a cluster: the given places, and every member that one of them knows.
 //!
-//! Whatever accepts a connection is running, whether or not it then answers: it may be the master. Only an address that accepts
-//! none counts as a lost node.
+//! Whatever accepts a connection is running, whether or not it then answers: it may be the master. Only an address that
+//! accepts none counts as a lost node.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -74,7 +74,8 @@ impl SearchResult {
         if found.remains.survivors.is_empty() {
             let troubles: Vec<_> = absent.iter().map(|(at, why)| format!("{at}: {why}")).collect();
             return Err(Failure::Unreachable(format!(
-                "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of stopped ones.",
+                "no node could be reached ({})\nGive the peer addresses of running nodes, or the data directories of \
+                 stopped ones.",
                 troubles.join("; ")
             )));
         }
@@ -85,7 +86,8 @@ impl SearchResult {
     /// Reads a data directory, and keeps its node from starting meanwhile.
     fn read_stopped(&mut self, place: &str) -> Result<(), Failure> {
         let dir = Path::new(place);
-        // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the directory.
+        // A lock that is created here would belong to the wrong user. Without one, no node has ever run in the
+        // directory.
         if dir.join("lock").exists() {
             self.locks.push(PosixDisk::new(dir).lock().map_err(|error| {
             Failure::Refused(format!(
@@ -150,9 +152,11 @@ fn refusal(unread: &[SilentNode]) -> Failure {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         let _ = write!(text, "\n  {name}{at}: {why}");
     }
-    text += "\nThey may have a master, and a rescue would begin a second cluster beside it. Remove the cause, and repeat this command:\
-             \n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS), and nodes without TLS none;\
-             \n  a node of another version needs the ctl of that version, and one that is starting needs time;\
-             \n  a process that hangs, or is no longer a node of this cluster, must be stopped on its host.";
+    text += "\n\
+             They may have a master, and a rescue would begin a second cluster beside it. Remove the cause, and repeat \
+             this command:\n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS), \
+             and nodes without TLS none;\n  a node of another version needs the ctl of that version, and one that is \
+             starting needs time;\n  a process that hangs, or is no longer a node of this cluster, must be stopped on \
+             its host.";
     Failure::Refused(text)
 }

@@ -219,7 +219,8 @@ impl PreparedRestore {
     pub fn with_way_out(&self, failure: Failure) -> Failure {
         match failure {
             Failure::Refused(why) if self.is_damaged => refused(format!(
-                "{why}\nIf the damage prevents a restore, run `packmaster ctl salvage` first, or create a new cluster with \
+                "{why}\n\
+                 If the damage prevents a restore, run `packmaster ctl salvage` first, or create a new cluster with \
                  `packmaster serve --restore ARCHIVE` or `packmaster serve --file BACKUP`."
             )),
             failure => failure,
@@ -268,7 +269,8 @@ impl PreparedRestore {
                 .to_owned(),
         };
         if self.upload.is_some() && self.owner.is_none() && !self.is_damaged {
-            text += "\nNo node has that state: it is older than their files, or of another database. More may be given up.";
+            text += "\nNo node has that state: it is older than their files, or of another database. More may be given \
+                up.";
         }
         text += &self.changes_text();
         text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));

@@ -45,8 +45,8 @@ pub(super) fn damage(plan: &Plan, status: &Status) -> Option<String> {
 pub(super) fn dangling(plan: &Plan) -> Option<String> {
     let (count, (from, to)) = plan.dangling?;
     Some(format!(
-        "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow such a \
-         reference get an error."
+        "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow \
+         such a reference get an error."
     ))
 }
 
@@ -63,8 +63,8 @@ pub(super) fn space(plan: &Plan, status: &Status) -> Vec<String> {
             return None;
         };
         Some(format!(
-            "{name} has only {} of free disk space, so it cannot keep the present state for a day, and releases it {when}. To \
-             be able to take the restore back, free space or run `packmaster ctl backup` first.",
+            "{name} has only {} of free disk space, so it cannot keep the present state for a day, and releases it \
+             {when}. To be able to take the restore back, free space or run `packmaster ctl backup` first.",
             HumanBytes(free)
         ))
     };

@@ -47,7 +47,8 @@ impl Members {
     pub fn find(client: &Client) -> Result<Members, Failure> {
         let first = client.status().map_err(|failure| match failure {
             Failure::Unreachable(why) => Failure::Unreachable(format!(
-                "{why}\nIf a node does not start because of the damage, give its data directory: packmaster ctl salvage DIR"
+                "{why}\nIf a node does not start because of the damage, give its data directory: packmaster ctl \
+                 salvage DIR"
             )),
             other => other,
         })?;
@@ -89,8 +90,8 @@ impl Members {
                 Err(NoStatus::Absent(why)) => missing.push((row.name.clone(), why)),
                 Err(NoStatus::Running(why)) => {
                     return Err(refused(format!(
-                        "{} runs, but cannot be asked: {why}. This command must reach the peer port of each running member, with \
-                         TLS by an administrator's certificate (--tls). Stop a node that hangs",
+                        "{} runs, but cannot be asked: {why}. This command must reach the peer port of each running \
+                         member, with TLS by an administrator's certificate (--tls). Stop a node that hangs",
                         row.name
                     )));
                 }
@@ -119,8 +120,8 @@ impl Members {
             are_majority(|row| row.raft_voter) || are_majority(|row| row.is_data_voter());
         is_stuck.then(|| {
             format!(
-                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give the data \
-                 directory of the one that has most: packmaster ctl salvage DIR",
+                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give \
+                 the data directory of the one that has most: packmaster ctl salvage DIR",
                 missing.join(" and ")
             )
         })
@@ -231,6 +232,7 @@ impl Member {
 
 fn interrupted(failure: Failure) -> Failure {
     Failure::Unknown(format!(
-        "{failure}\nThe salvage is not complete, and commits may wait. No data is removed. When all nodes run, repeat: packmaster ctl salvage"
+        "{failure}\nThe salvage is not complete, and commits may wait. No data is removed. When all nodes run, repeat: \
+         packmaster ctl salvage"
     ))
 }

@@ -1,9 +1,10 @@
 //! Decides whether reverting a transaction leaves Durus's `BTree`s valid. Durus's other containers are one object each.
 //!
-//! The nodes of a tree depend on each other: the keys of a parent bound the keys below it. Keys cannot be compared here,
-//! so this uses the shape alone. A change elsewhere in a tree can widen the range of a subtree, but never narrows it
-//! without changing one of its nodes. So the earlier version of a node fits if nothing below it has changed since, and if
-//! it is still in its tree. A merge copies a node's keys to its neighbour, and drops the node without changing it.
+//! The nodes of a tree depend on each other: the keys of a parent bound the keys below it. Keys cannot be compared
+//! here, so this uses the shape alone. A change elsewhere in a tree can widen the range of a subtree, but never narrows
+//! it without changing one of its nodes. So the earlier version of a node fits if nothing below it has changed since,
+//! and if it is still in its tree. A merge copies a node's keys to its neighbour, and drops the node without changing
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

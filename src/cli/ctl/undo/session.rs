@@ -46,7 +46,8 @@ impl Session {
     ) -> Result<(), Failure> {
         let conflict = || {
             refused(
-                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove it. Repeat this to see which",
+                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove \
+                 it. Repeat this to see which",
             )
         };
         let changed = self.send(b"C").and_then(|()| self.oids());
@@ -71,7 +72,8 @@ impl Session {
             Ok([b'O']) => Ok(()),
             Ok(_) => Err(conflict()),
             Err(error) => Err(Failure::Unknown(format!(
-                "{error}\nIt is unknown whether it was taken back. Repeat this: if it was, its objects have been changed since."
+                "{error}\nIt is unknown whether it was taken back. Repeat this: if it was, its objects have been \
+                 changed since."
             ))),
         }
     }

@@ -1,6 +1,7 @@
 //! Simulates cores with in-memory disks, a network and a clock. Messages and syncs take fixed times, so runs are equal.
 //!
-//! The simulator of `cluster-tests` is not used here, since it is made of random faults and checkers, and is not a part of the binary.
+//! The simulator of `cluster-tests` is not used here, since it is made of random faults and checkers, and is not a part
+//! of the binary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

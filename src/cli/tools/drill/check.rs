@@ -1,7 +1,8 @@
 //! Compares what the clients have recorded with what the database contains. Nothing here uses code of the server.
 //!
-//! Each commit of `client.py` appends its unique tag to two *books*, after it has read their lengths and last entries. So the
-//! books show which commits are stored, and in which order, and every answer to a client must agree with that order.
+//! Each commit of `client.py` appends its unique tag to two *books*, after it has read their lengths and last entries.
+//! So the books show which commits are stored, and in which order, and every answer to a client must agree with that
+//! order.
 //!
 //! The checker of `cluster-tests` takes the order from the files of all generations, but a drill destroys those files.
 

@@ -104,7 +104,8 @@ impl Shell {
         self.note(format!("{line} &"));
         let log = self.home.join(log);
         let output = File::options().create(true).append(true).open(&log)?;
-        // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only the server.
+        // Standard input ends even if the drill is killed. Then the subshell kills its process group, which has only
+        // the server.
         let script = format!("exec 3<&0; (read -r _ <&3; kill -KILL 0) & exec {line}");
         let mut command = Command::new("sh");
         command.args(["-c", &script]).process_group(0);

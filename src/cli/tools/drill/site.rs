@@ -1,5 +1,5 @@
-//! The hosts of a drill. Each is a directory (db1, db2, ...) with a configuration, certificates, data and a log, and three
-//! ports of 127.0.0.1.
+//! The hosts of a drill. Each is a directory (db1, db2, ...) with a configuration, certificates, data and a log, and
+//! three ports of 127.0.0.1.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -16,7 +16,8 @@ use crate::tools::playground::Stop;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
 pub const CLUSTER: &str = "drill";
-/// Three hosts, one that replaces a lost one, and two more. A later host and the proxy get ports of hosts that are gone.
+/// Three hosts, one that replaces a lost one, and two more. A later host and the proxy get ports of hosts that are
+/// gone.
 const HOSTS: u16 = 6;
 const PORTS_PER_HOST: u16 = 3;
 /// Interval between two `ctl status`.
@@ -208,7 +209,8 @@ impl Site {
         let NodePlan { durus, peer, http, .. } = &plan;
         let port = durus.rsplit(':').next().unwrap_or_default();
         let line = format!(
-            "packmaster serve {options} --file {dir}/{CLUSTER}.durus --data {dir}/data --port {port} --peer {peer} --http {http}"
+            "packmaster serve {options} --file {dir}/{CLUSTER}.durus --data {dir}/data --port {port} --peer {peer} \
+             --http {http}"
         );
         *served = Some(self.shell.start(&line, &format!("{dir}/node.log"))?);
         Ok(self.hosts[0].ctl_option())

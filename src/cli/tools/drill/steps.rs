@@ -135,7 +135,8 @@ impl Drill {
         Ok(())
     }
 
-    /// Copies files into the directory `tls` of each host, and makes the nodes read them. NODE stands for the node's name.
+    /// Copies files into the directory `tls` of each host, and makes the nodes read them. NODE stands for the node's
+    /// name.
     fn hand_out(&mut self, files: &str) -> Result<()> {
         for host in self.site.all() {
             let files = files.replace("NODE", &self.site.name(host));
@@ -207,8 +208,8 @@ fn replace_node(drill: &mut Drill) -> Result<String> {
     }
     drill.site.export_nodes();
     Ok(format!(
-        "The master {name} was killed, and its host never came back. Another node took over by itself. A new host with another \
-         address took the place of the lost one, and fetched all data."
+        "The master {name} was killed, and its host never came back. Another node took over by itself. A new host with \
+         another address took the place of the lost one, and fetched all data."
     ))
 }
 
@@ -249,8 +250,8 @@ fn rotate_certificates(drill: &mut Drill) -> Result<String> {
             wait.pause(&ended.stderr)?;
         }
     }
-    Ok("The certificates of all nodes were renewed. Then the authority that signs them was replaced, as after the theft of \
-        its key. No node was restarted, and each now refuses an administrator's old certificate."
+    Ok("The certificates of all nodes were renewed. Then the authority that signs them was replaced, as after the \
+        theft of its key. No node was restarted, and each now refuses an administrator's old certificate."
         .to_owned())
 }
 
@@ -288,8 +289,8 @@ fn lose_disk(drill: &mut Drill) -> Result<String> {
     drill.site.start(lost)?;
     drill.let_in("replace", lost, (lost + 1) % drill.site.hosts.len())?;
     Ok(format!(
-        "The master {} was killed, and all its files were deleted. Another node took over by itself. The node was started on an \
-         empty disk, and fetched all data.",
+        "The master {} was killed, and all its files were deleted. Another node took over by itself. The node was \
+         started on an empty disk, and fetched all data.",
         drill.site.name(lost)
     ))
 }
@@ -340,8 +341,8 @@ fn upgrade(drill: &mut Drill) -> Result<String> {
              `--from OLD_BINARY` tests a real one."
         ),
         Some(_) if old == NEW => format!(
-            "The nodes were restarted one after the other with this program in place of the one from `--from`. Both have the \
-             same version, {NEW}."
+            "The nodes were restarted one after the other with this program in place of the one from `--from`. Both \
+             have the same version, {NEW}."
         ),
         Some(_) => format!("The nodes were upgraded from {old} to {NEW}, one after the other."),
     })
@@ -376,8 +377,9 @@ fn rescue(drill: &mut Drill) -> Result<String> {
     }
     let name = drill.site.name(last);
     Ok(format!(
-        "{name} was killed, and {behind:.1} s later the other two nodes were destroyed with their disks. A new cluster was begun \
-         from the disk of {name}, which lacks the commits of that time. The command warned of a possible loss, and had to be confirmed."
+        "{name} was killed, and {behind:.1} s later the other two nodes were destroyed with their disks. A new cluster \
+         was begun from the disk of {name}, which lacks the commits of that time. The command warned of a possible \
+         loss, and had to be confirmed."
     ))
 }
 
@@ -399,8 +401,9 @@ fn restore(drill: &mut Drill) -> Result<String> {
     drill.site.wait_until_healthy()?;
     drill.archive.begin(&mut drill.site)?;
     Ok(format!(
-        "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new cluster was \
-         started from the backup alone, which lacks the commits of that time. That cluster got a new archive."
+        "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new \
+         cluster was started from the backup alone, which lacks the commits of that time. That cluster got a new \
+         archive."
     ))
 }
 

@@ -1,7 +1,8 @@
 //! `playground --chaos`: one fault after the other, chosen by a seed, while the `writers` commit.
 //!
-//! A round has one fault. When the cluster is healthy again, every node is asked for all commits that were ever acknowledged.
-//! The rounds run in a thread of their own, which sends `Event`s to the playground, since that owns the processes and the screen.
+//! A round has one fault. When the cluster is healthy again, every node is asked for all commits that were ever
+//! acknowledged. The rounds run in a thread of their own, which sends `Event`s to the playground, since that owns the
+//! processes and the screen.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -118,8 +119,10 @@ impl Chaos {
     fn run(&self) -> Result<()> {
         let Options { seed, rounds, .. } = self.options;
         let heading = format!(
-            "Chaos with --seed {seed}. {} clients commit all the time. After each fault, every node is searched for every commit \
-             that\nwas ever acknowledged. PAUSE is the longest time in the round without any commit.\n\n\
+            "Chaos with --seed {seed}. {} clients commit all the time. After each fault, every node is searched for \
+             every commit that\n\
+             was ever acknowledged. PAUSE is the longest time in the round without any commit.\n\
+             \n\
              ROUND  {:44}  MASTER  {:>7}  {:>12}  {:>8}",
             self.nodes.len(),
             "FAULT",
@@ -146,7 +149,8 @@ impl Chaos {
             let pause = self.writers.take_longest_pause().as_secs_f64();
             self.print(
                 format!("{done:5}  {what:44}  {master:6}  {pause:5.2} s  {acknowledged:12}  {found:8}"),
-                json!({"round": done, "fault": draw.fault, "what": what, "master": master, "epoch": epoch, "pause_seconds": pause,
+                json!({"round": done, "fault": draw.fault, "what": what, "master": master, "epoch": epoch,
+                    "pause_seconds": pause,
                     "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
             );
             if check_tally(tally).is_err() {
@@ -155,7 +159,8 @@ impl Chaos {
         }
         let Tally { acknowledged, found, stored_twice } = tally;
         self.print(
-            format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} twice. Rounds: {done}."),
+            format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} twice. Rounds: \
+                {done}."),
             json!({"rounds": done, "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
         );
         check_tally(tally)

@@ -114,8 +114,9 @@ impl Plan {
             for address in [&node.durus, &node.peer, &node.http] {
                 TcpListener::bind(address).with_context(|| {
                     format!(
-                        "port {address} of {} cannot be used; `ss -ltnp` shows which program has it. Choose other ports with --port-base",
-node.name
+                        "port {address} of {} cannot be used; `ss -ltnp` shows which program has it. Choose other \
+                         ports with --port-base",
+                        node.name
                     )
                 })?;
             }

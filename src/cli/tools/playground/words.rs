@@ -38,7 +38,8 @@ pub fn chaos_welcome(nodes: &[Node], status: &Status) -> String {
     let told: Vec<(&NodePlan, u32)> = nodes.iter().map(|node| (&node.plan, node.pid())).collect();
     let node = node_option(&told);
     format!(
-        "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all nodes.\n",
+        "{}\nWatch it with: packmaster ctl {node}status --watch\nCtrl-C counts the commits a last time, and stops all \
+         nodes.\n",
         list(&told, status)
     )
 }

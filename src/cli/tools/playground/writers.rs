@@ -1,8 +1,8 @@
 //! The clients of `--chaos`, one for each node, and the count of their commits.
 //!
-//! Each writer appends its numbers 1, 2, 3, ... to a list of its own in the database, one in each commit. It loads the list
-//! every time, so a commit that the cluster has lost stays lost. The lists are `root["chaos"]`: Python can read them, and
-//! packs keep them.
+//! Each writer appends its numbers 1, 2, 3, ... to a list of its own in the database, one in each commit. It loads the
+//! list every time, so a commit that the cluster has lost stays lost. The lists are `root["chaos"]`: Python can read
+//! them, and packs keep them.
 
 use std::collections::HashSet;
 use std::io;

@@ -32,7 +32,8 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         };
         let line = json!({
             "outcome": if stale.is_some() { "stale" } else { "in step" }, "stale": stale.is_some(),
-            "node": said.map(|said| &said.node).filter(|node| !node.is_empty()), "way": way, "kept": kept, "transactions": report.transactions,
+            "node": said.map(|said| &said.node).filter(|node| !node.is_empty()), "way": way, "kept": kept,
+            "transactions": report.transactions,
             "moved_bytes": report.moved, "file_bytes": report.len, "unfinished_bytes": report.unfinished,
             "seq": newest.map(|(seq, _)| seq), "time": time, "cut": report.cut, "seconds": took.as_secs_f64(),
         });

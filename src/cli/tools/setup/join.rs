@@ -24,13 +24,14 @@ use crate::client::units::{self, Unit};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The token says whether this host becomes a node, a proxy or an administrator's. A node gets a certificate, fetches the \
-database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and starts the node again \
-later. Repeat it with another address to move the node.
+database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and starts the \
+node again later. Repeat it with another address to move the node.
 Examples: packmaster join TOKEN --service
           packmaster join --advertise 10.0.0.7 --service
           ssh db1 packmaster invite | packmaster join -")]
 pub struct Args {
-    /// What `packmaster invite` has printed, a file that has it, or - for standard input. A node that has joined needs none
+    /// What `packmaster invite` has printed, a file that has it, or - for standard input. A node that has joined needs
+    /// none
     #[arg(env = token::VARIABLE, hide_env_values = true)]
     token: Option<String>,
     /// Read the token from this file
@@ -45,8 +46,8 @@ pub struct Args {
     /// Host to listen on for Durus clients, which need no certificate [default: 127.0.0.1]
     #[arg(long)]
     host: Option<String>,
-    /// Port for Durus clients; that for nodes is 1000 higher, and that for the status pages 2000 [default: 2972, or the next
-    /// free one]
+    /// Port for Durus clients; that for nodes is 1000 higher, and that for the status pages 2000 [default: 2972, or the
+    /// next free one]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - HTTP_PLUS)))]
     port: Option<u16>,
     /// Address for other nodes, proxies and `packmaster ctl` [default: the advertised host, port + 1000]

@@ -39,7 +39,8 @@ const REMOVAL_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The node stops, and does not start again by mistake. Its directory stays. The file has every acknowledged commit, and is packed.
+The node stops, and does not start again by mistake. Its directory stays. The file has every acknowledged commit, and \
+is packed.
 Example: packmaster leave site-stock.durus")]
 pub struct Args {
     /// The new file [default: CLUSTER-stock.durus, beside the directory of the node]
@@ -93,7 +94,8 @@ fn leave(args: &Args) -> Result<()> {
     let members = Vec::from_iter(state.iter().flat_map(|state| state.members()));
     ensure!(
         matches!(members[..], [only] if only.answers_to(&raw.node)),
-        "{} is not known to be the only member, so others may have newer commits. Start it, and repeat this; or leave from another host",
+        "{} is not known to be the only member, so others may have newer commits. Start it, and repeat this; or leave \
+         from another host",
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;

@@ -1,5 +1,5 @@
-//! `packmaster serve --restore`: takes a state from an archive as the file that a new cluster begins with. The archive is
-//! only read, unless the new cluster is told to take it over.
+//! `packmaster serve --restore`: takes a state from an archive as the file that a new cluster begins with. The archive
+//! is only read, unless the new cluster is told to take it over.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,10 +16,11 @@ use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_replacing, open_read_only};
 
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to", "take_over_archive"]).multiple(true).requires("restore"))]
+#[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
+    "take_over_archive"]).multiple(true).requires("restore"))]
 pub(super) struct Restore {
-    /// Begin a new cluster with the newest state of this archive, or with that of --at-time. It is written to --file, which is
-    /// named after the archive by default
+    /// Begin a new cluster with the newest state of this archive, or with that of --at-time. It is written to --file,
+    /// which is named after the archive by default
     #[arg(long, value_name = "DIR-OR-URL", conflicts_with_all = ["readonly", "stop"])]
     restore: Option<String>,
     #[command(flatten)]
@@ -59,7 +60,8 @@ impl Restore {
         .replace(" --take-over-archive", "");
         ensure!(
             self.restore.is_none(),
-            "nothing is restored, since {} has a node already. For another one, name another --file. To start that one: {again}",
+            "nothing is restored, since {} has a node already. For another one, name another --file. To start that \
+             one: {again}",
             data.display()
         );
         Ok(())
@@ -112,7 +114,8 @@ impl Restore {
             let duration = |us| humantime::format_duration(Duration::from_micros(us));
             let recipients = Some(&*in_use.archive_recipients).filter(|keys| !keys.is_empty());
             outln!(
-                "It uses the newest settings of the archive:\n  archive.every {}\n  archive.keep {}{}\n  archive.recipient {}",
+                "It uses the newest settings of the archive:\n  archive.every {}\n  archive.keep {}{}\n  \
+                 archive.recipient {}",
                 duration(in_use.archive_every_ms * 1000),
                 duration(in_use.archive_keep_us),
                 if in_use.archive_keep_us == 0 { " (nothing is removed)" } else { "" },

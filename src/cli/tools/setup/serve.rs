@@ -35,12 +35,13 @@ const OTHER_PORTS: u16 = 20;
 #[command(
     infer_long_args = true,
     mut_arg("file", |file| file.required(false).required_unless_present_any(["stop", "restore"])),
-    mut_arg("peer", |peer| peer.help("Address for other nodes, proxies and `packmaster ctl` [default: 127.0.0.1, port + 1000]")),
+    mut_arg("peer", |peer| peer.help("Address for other nodes, proxies and `packmaster ctl` [default: 127.0.0.1, port \
+        + 1000]")),
     // `durus -s` takes abbreviated options, and these would have become ambiguous.
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
-The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` writes a \
-current one. The same command starts the node again, and Ctrl-C stops it.
+The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
+writes a current one. The same command starts the node again, and Ctrl-C stops it.
 Examples: packmaster serve --file site.durus --port 2972
           packmaster serve --file site.durus --service
           packmaster serve --restore s3://bucket/site --at-time 2h"
@@ -49,7 +50,8 @@ pub struct Args {
     #[command(flatten)]
     single: Single,
     /// The name or address at which other hosts reach this one [default: chosen at the first `packmaster invite`]
-    #[arg(long, value_name = "HOST", value_parser = address::advertised_host, conflicts_with_all = ["readonly", "stop"])]
+    #[arg(long, value_name = "HOST", value_parser = address::advertised_host,
+        conflicts_with_all = ["readonly", "stop"])]
     advertise: Option<String>,
     /// Install and start a systemd service, and return when the node is in sync
     #[arg(long, conflicts_with_all = ["readonly", "stop"])]

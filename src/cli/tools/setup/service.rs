@@ -30,9 +30,10 @@ const STARTED_WITH: &str = "service.sha1";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-As root it installs a unit of the system, which runs as the owner of the directory; otherwise a unit of this user. If the node \
-or proxy still runs in a terminal, the service takes over when you press Ctrl-C there. Repeat the command after you have changed \
-the program, the configuration, the archive's directory or the environment file: it then restarts the service.
+As root it installs a unit of the system, which runs as the owner of the directory; otherwise a unit of this user. If \
+the node or proxy still runs in a terminal, the service takes over when you press Ctrl-C there. Repeat the command \
+after you have changed the program, the configuration, the archive's directory or the environment file: it then \
+restarts the service.
 Examples: sudo \"$(command -v packmaster)\" service site.packmaster
           packmaster service --remove site.packmaster")]
 pub struct Args {

@@ -32,8 +32,8 @@ pub fn repair(args: &Args) -> Result<()> {
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
         bail!(
-            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all nodes \
-             have the same damage, stop this one, and add --from BACKUP. Without a backup: packmaster ctl salvage"
+            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all \
+             nodes have the same damage, stop this one, and add --from BACKUP. Without a backup: packmaster ctl salvage"
         );
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
@@ -53,7 +53,8 @@ pub fn repair(args: &Args) -> Result<()> {
             quoted(&shown.to_string())
         ),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
-            "{error}\n{} has no bytes that match the hashes there: try another copy. Without one, `packmaster shelf salvage` \
+            "{error}\n\
+             {} has no bytes that match the hashes there: try another copy. Without one, `packmaster shelf salvage` \
              lists what is lost",
             copy.display()
         ),

@@ -257,7 +257,8 @@ fn tell_damage(
         writeln!(
             out,
             "next: packmaster shelf repair {name} --from COPY  # a copy from another node, a replica or a backup. (A \
-             file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf salvage {name}"
+             file without a hash chain cannot be repaired: use the copy itself.) Without a copy: packmaster shelf \
+             salvage {name}"
         )?
     }
     Ok(())

@@ -138,7 +138,8 @@ pub fn history(args: &Args) -> Result<()> {
         let (class, bytes) = (class_of(&version.record)?, version.record.len());
         if args.output == Output::Json {
             let (seq, epoch, time) = (version.seq, version.epoch, &version.time);
-            let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time, "bytes": bytes});
+            let row = json!({"oid": args.oid, "class": class, "seq": seq, "epoch": epoch, "time": time,
+                "bytes": bytes});
             writeln!(out, "{row}")?;
         } else {
             writeln!(out, "{class}, {bytes} bytes, stored {}", version.by())?;

@@ -97,8 +97,8 @@ pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> 
     }
     let name = member.name.clone();
     let why = format!(
-        "{name}'s file was damaged or lost, and there is no master with an undamaged one: shows what it has found, and whether \
-         the other nodes can restore it"
+        "{name}'s file was damaged or lost, and there is no master with an undamaged one: shows what it has found, and \
+         whether the other nodes can restore it"
     );
     Some(Advice::ReadLog { name, why })
 }

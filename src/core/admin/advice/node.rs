@@ -18,8 +18,8 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
     }
     if view.believe_to_be_alone.contains(&NodeId(member.id)) {
         let why = "has a data directory that knows nothing of the other nodes, and cannot recover by itself. Stop the \
-            node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and run \
-            `packmaster ctl status` again";
+            node. If its disk is not mounted, mount it. Otherwise move the directory away. Then start the node, and \
+            run `packmaster ctl status` again";
         return Some(Advice::LookAtDirectory { at, why: why.to_owned() });
     }
     match view.other_disks.get(&NodeId(member.id)) {

@@ -61,8 +61,8 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
         links_of(id).flatten().filter(|other| **other != id).map(|other| view.name(*other));
     let (name, others) = (view.name(id), Vec::from_iter(others).join(" or "));
     let why = format!(
-        "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port in both \
-         directions, and that the network carries packets as large as the MTU of the hosts"
+        "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port \
+         in both directions, and that the network carries packets as large as the MTU of the hosts"
     );
     // The log of another node may be out of reach.
     Some(Advice::ReadLog { name: view.name(view.own), why })
@@ -72,8 +72,8 @@ fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
     let name = view.name(view.own);
     let why = format!(
-        "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Remove that cause, or raise \
-         pack.rate so that the pack is shorter, or run `packmaster ctl pause` until it has ended"
+        "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Remove that cause, or \
+         raise pack.rate so that the pack is shorter, or run `packmaster ctl pause` until it has ended"
     );
     Some(Advice::ReadLog { name, why })
 }

@@ -91,8 +91,8 @@ impl Advice {
         match self {
             Advice::FreeSpaceToStart { at, why } => {
                 format!(
-                    "{at} has stopped: {why}. Unless a supervisor such as systemd has done so, start it again; it then waits for free \
-                     space: {}",
+                    "{at} has stopped: {why}. Unless a supervisor such as systemd has done so, start it again; it then \
+                     waits for free space: {}",
                     at.start()
                 )
             }
@@ -114,17 +114,23 @@ impl Advice {
                 )
             }
             Advice::AskIt { at } if at.process.is_some() => format!(
-                "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the network"
+                "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the \
+                 network"
             ),
             Advice::AskIt { at } => {
-                format!("{at} does not answer, and has not answered since the node that was asked started: check whether it runs")
+                format!(
+                    "{at} does not answer, and has not answered since the node that was asked started: check \
+                    whether it runs"
+                )
             }
-            Advice::AskHowFar { at } if at.is_enrolled() => format!("{at} is starting: shows how far it is"),
+            Advice::AskHowFar { at } if at.is_enrolled() => {
+                format!("{at} is starting: shows how far it is")
+            }
             Advice::AskHowFar { at } => format!("{} is starting: shows how far it is", at.name),
             Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::PutDirectoryBack { at } => format!(
-                "{at} has lost votes or promises; stop it, wait until its process has ended, restore its data directory \
-                 exactly as it last was, and start it: {}",
+                "{at} has lost votes or promises; stop it, wait until its process has ended, restore its data \
+                 directory exactly as it last was, and start it: {}",
                 at.start()
             ),
             Advice::ReplaceDisk { at } => format!(
@@ -136,32 +142,45 @@ impl Advice {
                 at.name, at.peer
             ),
             Advice::AddMember { peer, .. } => {
-                format!("a node at {peer} asks to join under this name; without --role, it gets the role in its configuration, or voter")
+                format!(
+                    "a node at {peer} asks to join under this name; without --role, it gets the role in its \
+                    configuration, or voter"
+                )
             }
             Advice::VerifyFile { at, why } => format!("{at}: {why}"),
             Advice::KeepRunning { at, why } => format!(
                 "{at}: do not stop it; free enough space for a copy of its data file, and the node restores it: {why}"
             ),
             Advice::LookAtDirectory { at, why } => format!("{at} {why}"),
-            Advice::LookAtDisk { at, why } => format!("{at} is failing: {why}. If there is space, look for a slow disk in dmesg; `ctl drain` moves the clients away"),
+            Advice::LookAtDisk { at, why } => format!(
+                "{at} is failing: {why}. If there is space, look for a slow disk \
+                in dmesg; `ctl drain` moves the clients away"
+            ),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(
-                "where the authority's directory certs is; then copy the files in certs/node-{} to {directory} on {}: its \
-                 certificate {why}. --days sets another lifetime. If the node does not run, start it afterwards",
+                "where the authority's directory certs is; then copy the files in certs/node-{} to {directory} on {}: \
+                 its certificate {why}. --days sets another lifetime. If the node does not run, start it afterwards",
                 at.name, at.host
             ),
             Advice::RenewProxyCertificate { name, days_left } => format!(
-                "where the authority's directory certs is; then copy the files in certs/proxy-{name} to that proxy: its certificate {}",
+                "where the authority's directory certs is; then copy the files in certs/proxy-{name} to that proxy: \
+                 its certificate {}",
                 expiry_text(*days_left, None)
             ),
-            Advice::RenewAuthority { at, why } => format!("{at}: its certificate {why}. Renew that authority, or change to a new one: see guides/security.md"),
+            Advice::RenewAuthority { at, why } => format!(
+                "{at}: its certificate {why}. Renew that authority, or \
+                change to a new one: see guides/security.md"
+            ),
             Advice::InviteAgain { at, why } => format!(
-                "the certificate of {} {why}. Run this command on another member's host. Then run the printed command on {}{}",
+                "the certificate of {} {why}. Run this command on another member's host. Then run the printed command \
+                 on {}{}",
                 at.name,
                 at.host,
                 match (&at.process, at.data_dir()) {
-                    (Some(process), Some(dir)) if !process.unit.is_empty() => format!(" with --data {dir} --service"),
-                    (_, Some(dir)) => format!(" with --data {dir}, after you have stopped the node"),
+                    (Some(process), Some(dir)) if !process.unit.is_empty() =>
+                        format!(" with --data {dir} --service"),
+                    (_, Some(dir)) =>
+                        format!(" with --data {dir}, after you have stopped the node"),
                     _ => ", with --service if the node is a service".to_owned(),
                 }
             ),
@@ -174,33 +193,42 @@ impl Advice {
             Advice::FreeSpaceToPack { at, why } => format!("{at} {why}"),
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
             Advice::AcceptLoss { name } => {
-                format!("only if the last master's disk is gone for good: shows where {name} would continue")
+                format!(
+                    "only if the last master's disk is gone for good: shows where {name} would continue"
+                )
             }
-            Advice::Rescue { .. } => "only if the missing disks are gone for good: shows what is left, and changes nothing".to_owned(),
+            Advice::Rescue { .. } => {
+                "only if the missing disks are gone for good: shows what is left, and changes \
+                nothing"
+                    .to_owned()
+            }
             Advice::ReadLog { why, .. } => why.clone(),
             Advice::CheckClock { at, ahead_s } => format!(
-                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but certificates and logs depend \
-                 on it: set it right"
+                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but \
+                 certificates and logs depend on it: set it right"
             ),
             Advice::PackAgain { why } => {
-                format!("the last pack has failed: {why}. No data is harmed. Remove the cause, and then pack again")
+                format!(
+                    "the last pack has failed: {why}. No data is harmed. Remove the cause, and then pack again"
+                )
             }
             Advice::MeasureDisk { at, ms } => format!(
-                "{at}'s disk is slow: a write waits about {ms} ms. If the columns bi or bo are high, find what else uses the disk, \
-                 or set pack.rate; otherwise look for errors in dmesg"
+                "{at}'s disk is slow: a write waits about {ms} ms. If the columns bi or bo are high, find what else \
+                 uses the disk, or set pack.rate; otherwise look for errors in dmesg"
             ),
             Advice::FindConflicts { percent } => format!(
                 "{percent} % of recent transactions ended in a conflict: shows the objects that clients compete for"
             ),
             Advice::RepairFromBackup { at } => format!(
-                "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the last pack \
-                 (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
+                "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the \
+                 last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the \
+                 node, and the others repair themselves: `{}`",
                 at.stop(),
                 at.start()
             ),
             Advice::PackPastDamage { at } => format!(
-                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before that: \
-                 only a running node knows what the damaged blocks held",
+                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before \
+                 that: only a running node knows what the damaged blocks held",
                 at.name
             ),
             Advice::Salvage { at } => format!(
@@ -210,7 +238,9 @@ impl Advice {
             ),
             Advice::ReadHistory => "shows what happened".to_owned(),
             Advice::Resume => "automatic failover is off".to_owned(),
-            Advice::ResumeNode { name } => format!("lets automatic elections replace or choose {name}"),
+            Advice::ResumeNode { name } => {
+                format!("lets automatic elections replace or choose {name}")
+            }
             Advice::UndoDrain { name } => format!("when the work on {name} is done"),
             Advice::CancelPack { name, phase } => {
                 format!("only if the pack is not to go on without {name}, where it has {phase}")

@@ -471,7 +471,8 @@ fn ask_pack(
                 return Err("no pack is in progress".into());
             }
             if seen.pack == 0 {
-                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, and cancel again".into());
+                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, and cancel \
+                    again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let (pack, generation) = (seen.pack, current.number.next().0);
@@ -604,8 +605,9 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
         CommandKind::PackCancel(cancel) => {
             format!("the pack into generation {} is cancelled", cancel.generation)
         }
-        CommandKind::RestoreStart(restore) => format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
-CommandKind::Pause(pause) => maintenance::paused(pause),
+        CommandKind::RestoreStart(restore) =>
+            format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
+        CommandKind::Pause(pause) => maintenance::paused(pause),
         CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
         CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
         CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
@@ -617,8 +619,8 @@ CommandKind::Pause(pause) => maintenance::paused(pause),
             "the node leaves, and stops when the others go on without it. `packmaster ctl member list` shows it".into()
         }
         CommandKind::MemberSet(set) => what_was_set(set),
-        CommandKind::DiskReplaced(_) => "the new disk is let in: the node fetches what it needs from the others, and counts from the \
-            next election on, which can take up to a minute. `packmaster ctl status --watch` shows it"
+        CommandKind::DiskReplaced(_) => "the new disk is let in: the node fetches what it needs from the others, and \
+            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows it"
             .into(),
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
@@ -626,8 +628,8 @@ CommandKind::Pause(pause) => maintenance::paused(pause),
             match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
                 Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
                 None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states stay as \
-                     they are, so keep their key: `packmaster archive list` shows which one each range needs"
+                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
+                     stay as they are, so keep their key: `packmaster archive list` shows which one each range needs"
                 ),
                 None => format!("{name} is {shown:?}"),
             }

@@ -1,11 +1,11 @@
 //! Checks that this node's files still exist under their names while it runs.
 //!
-//! Twice a second, the disk's thread checks the data files (`storage::file_check`), and the Raft log's thread checks its
-//! log. They recreate whatever was removed, renamed or replaced, from the open file or from memory. Between two checks,
-//! this node may acknowledge transactions that are only in an unlinked file, but no longer than that: if the data file
-//! cannot be recreated, nothing that is written from then on counts as durable until a later check has recreated it.
-//! The other nodes continue without this node, which reports the reason, and hands over if it is master. It does not
-//! stop by itself, since its open file may be the last copy.
+//! Twice a second, the disk's thread checks the data files (`storage::file_check`), and the Raft log's thread checks
+//! its log. They recreate whatever was removed, renamed or replaced, from the open file or from memory. Between two
+//! checks, this node may acknowledge transactions that are only in an unlinked file, but no longer than that: if the
+//! data file cannot be recreated, nothing that is written from then on counts as durable until a later check has
+//! recreated it. The other nodes continue without this node, which reports the reason, and hands over if it is master.
+//! It does not stop by itself, since its open file may be the last copy.
 
 use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
@@ -96,15 +96,16 @@ impl FileChecker {
     fn on_restored(&mut self, name: &str, cx: &mut Context) {
         self.restored += 1;
         cx.heartbeat_soon();
-        slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, and nothing \
-            is lost. Find the cause before it happens again"; "file" => name);
+        slog::crit!(cx.log, "a file of this running node was removed, renamed, replaced or damaged: it is put back, \
+            and nothing is lost. Find the cause before it happens again"; "file" => name);
     }
 
     fn note_failed(&mut self, failed: Vec<String>, cx: &mut Context) {
         let is_new = failed != self.failed;
         if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
             self.said = Retry::since(cx.now);
-            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet"; "why" => failed.join("; "));
+            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet";
+                "why" => failed.join("; "));
         }
         if is_new {
             self.failed = failed;
@@ -130,8 +131,8 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
         cx.heartbeat_soon();
     }
     if let Some(why) = nameless.as_ref().filter(|_| !was) {
-        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be restored: \
-            nothing that is written counts until it is. Do not stop this node: its open file may be the last \
+        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be \
+            restored: nothing that is written counts until it is. Do not stop this node: its open file may be the last \
             copy"; "file" => cx.file.shelf().name(), "why" => why);
     }
     if let Some((generation, tip)) = cx.file.note_nameless(nameless) {

@@ -61,8 +61,8 @@ impl Heartbeats {
     /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
     pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
         if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
-            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If the \
-                old disk is gone for good, let the new one in: packmaster ctl member replace"; "node" => from.0);
+            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
+                the old disk is gone for good, let the new one in: packmaster ctl member replace"; "node" => from.0);
         }
     }
 }
@@ -345,9 +345,9 @@ mod tests {
         beats.collect()
     }
 
-    /// The first heartbeats of a process may be sent before any connection exists, or before the core is told of one. A node was
-    /// killed within two seconds of its start, and no other node could say how to start it again. And the advice to stop a
-    /// node did not name its process.
+    /// The first heartbeats of a process may be sent before any connection exists, or before the core is told of one. A
+    /// node was killed within two seconds of its start, and no other node could say how to start it again. And the
+    /// advice to stop a node did not name its process.
     #[test]
     fn the_first_heartbeat_of_a_connection_describes_the_process() {
         let mut core = testing::first_of_three(Arc::new(MemDisk::default()), at(0));

@@ -9,8 +9,8 @@
 //!
 //! * Its position is true. The chain at the end of the prefix was compared, and all that follows was verified.
 //! * It serves and sends no damaged byte, since the index has the checksums of all blocks of the prefix.
-//! * Damage is found by a read, or by the scrub, which begins as soon as the prefix is known to be committed. Until then
-//!   the node can be elected. The damaged blocks are repaired from the other nodes, of which a majority had them.
+//! * Damage is found by a read, or by the scrub, which begins as soon as the prefix is known to be committed. Until
+//!   then the node can be elected. The damaged blocks are repaired from the other nodes, of which a majority had them.
 //!
 //! A start that verifies everything can do more than that repair: it fetches the file anew, or reconstructs it from the
 //! damaged files of all nodes. So if a repair does not succeed, the index is removed. If the file was not verified
@@ -190,7 +190,8 @@ impl Indexer {
             }
             Ok(_) => {}
             Err(error) => {
-                slog::warn!(cx.log, "cannot save the index of the data file: the next start takes longer"; "why" => %error);
+                slog::warn!(cx.log, "cannot save the index of the data file: the next start takes longer";
+                    "why" => %error);
                 cx.file.shelf_mut().expect_no_index();
             }
         }

@@ -154,8 +154,8 @@ fn check_file_end(
         && tip.offset >= noted
         && lacks_a_sector(&*file, &tip)?
     {
-        slog::warn!(log, "the end of the file is not noted as synced, and a part of it never reached the disk, as after \
-            a power failure"; "offset" => offset, "what" => why);
+        slog::warn!(log, "the end of the file is not noted as synced, and a part of it never reached the disk, as \
+            after a power failure"; "offset" => offset, "what" => why);
         return Ok(None);
     }
     // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too
@@ -266,8 +266,8 @@ fn open_with_bad_base(
     if noted < shelf.base_end() || noted > shelf.tip().offset {
         return Ok(None);
     }
-    slog::warn!(log, "the file's base is damaged, and what comes after it is whole: the damaged blocks are repaired from the \
-        other nodes, and requests that need them wait"; "file" => name, "proved" => %shelf.tip());
+    slog::warn!(log, "the file's base is damaged, and what comes after it is whole: the damaged blocks are repaired \
+        from the other nodes, and requests that need them wait"; "file" => name, "proved" => %shelf.tip());
     Ok(Some(shelf))
 }
 

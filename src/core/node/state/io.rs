@@ -51,7 +51,8 @@ pub enum Input {
         /// The peer's port refuses connections, so its process is gone.
         refused: bool,
     },
-    /// Like `PeerDown`, but the peer's port has accepted the connection, so a process runs there. TLS or the hello has failed.
+    /// Like `PeerDown`, but the peer's port has accepted the connection, so a process runs there. TLS or the hello has
+    /// failed.
     PeerUnusable {
         /// The member at the other end.
         peer: NodeId,
@@ -176,7 +177,8 @@ pub enum Input {
     LinkOpened {
         /// The shell's number for the connection.
         link: LinkId,
-        /// The other side: for a proxy, an address from its list; for a node, what the connection proves about the proxy.
+        /// The other side: for a proxy, an address from its list; for a node, what the connection proves about the
+        /// proxy.
         peer: String,
         /// The proxy and the node are on the same host.
         is_local: bool,
@@ -332,8 +334,8 @@ pub enum Poll {
 }
 
 impl Input {
-    /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a poll.
-    /// Every other input finds the handlers up to date, and has its effects at once.
+    /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a
+    /// poll. Every other input finds the handlers up to date, and has its effects at once.
     pub fn poll_before(&self, next: Option<&Input>) -> Poll {
         if self.is_traffic() && next.is_some_and(Input::is_traffic) {
             Poll::Later

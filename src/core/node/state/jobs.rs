@@ -115,7 +115,8 @@ pub fn check_job(
     if let Err(error @ JobError::Lost { .. }) = &result {
         local_file::note_finding(DamagedContent::Needed(error.to_string()), cx);
     }
-    // A read for another node starts no repair of an older file. Nodes with the same damage would ask each other without end.
+    // A read for another node starts no repair of an older file. Nodes with the same damage would ask each other
+    // without end.
     let is_lent = matches!(cx.jobs.running.get(&job), Some(JobPurpose::ServeBlocks));
     let damaged = result.as_ref().err().is_some_and(|error| {
         (!is_lent || local_file::is_of_current_file(error, cx)) && local_file::doubted(error, cx)

@@ -19,8 +19,8 @@ use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
 /// Why the process of a removed node exits.
-pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data directory still has its \
-    data. To join, it needs an empty directory, and an id that no node ever had";
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data \
+    directory still has its data. To join, it needs an empty directory, and an id that no node ever had";
 
 /// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {
@@ -125,8 +125,9 @@ pub fn admit(
     }
     let is_newer = voter::newer_disk(from, cx) == Some(from_disk)
         && !mutants::broken(Mutant::NewerDiskRefused);
-    // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The same
-    // holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the successor.
+    // If a node has another disk than before, its promises and votes are gone, so its messages must be ignored. The
+    // same holds for one that has joined a successor. Without a Raft log, this node knows no disks, and listens to the
+    // successor.
     let has_left = cx.members.in_successor.contains(&from);
     if known_disk.is_some_and(|known| (known != from_disk && !is_newer) || has_left)
         && !mutants::broken(Mutant::WipedBelieved)
@@ -155,8 +156,8 @@ pub fn on_members_changed(cx: &mut Context) {
     cx.heartbeat_soon();
 }
 
-/// Connects to all members. If this node is behind, that includes newer members that it has only heard of: one of them may be the
-/// Raft leader.
+/// Connects to all members. If this node is behind, that includes newer members that it has only heard of: one of them
+/// may be the Raft leader.
 fn connect(cx: &mut Context) {
     cx.members.hinted.retain(|id, _| cx.control.may_be_newer(*id));
     let origin = cx.control.origin().map(|id| id.to_vec().into()).unwrap_or_default();
@@ -306,8 +307,8 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
     cx.members.on_newcomer(member, cx.now);
 }
 
-/// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and when this
-/// node follows a leader that is a member, because then it learns of all others from the log.
+/// Tells the shell whom to connect to: at the start, since the configuration may list other members than there are; and
+/// when this node follows a leader that is a member, because then it learns of all others from the log.
 pub fn poll_connections(cx: &mut Context) {
     let is_member = |leader: NodeId| cx.control.member(leader).is_some();
     let has_hints = !cx.members.hinted.is_empty() && present_leader(cx).is_some_and(is_member);
@@ -319,7 +320,8 @@ pub fn poll_connections(cx: &mut Context) {
     }
 }
 
-/// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last leader for ever.
+/// The Raft leader, unless it is silent or follows another one. A learner never campaigns, so Raft remembers its last
+/// leader for ever.
 fn present_leader(cx: &Context) -> Option<NodeId> {
     let leads = |id: NodeId| cx.peers.health().beat(id).is_none_or(|beat| beat.raft_leader == id.0);
     cx.raft

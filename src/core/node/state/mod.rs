@@ -5,7 +5,8 @@
 //! fields of a part are private. An operation on one part is a method of that part. An operation that needs more is a
 //! function in the part's module, which takes the context last.
 
-/// Lets others read private fields, by methods of the same names: as a `copy`, by `ref`, or the content of an option `as_ref`.
+/// Lets others read private fields, by methods of the same names: as a `copy`, by `ref`, or the content of an option
+/// `as_ref`.
 macro_rules! getters {
     (copy $($field:ident: $type:ty),+) => {
         $(pub fn $field(&self) -> $type { self.$field })+

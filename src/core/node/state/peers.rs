@@ -32,7 +32,8 @@ pub struct Peers {
     disbelieved: Oddities,
     /// Registrations that arrived before this node opened as master.
     early_registers: BTreeMap<Holder, (NodeId, Register)>,
-    /// For each node that this one has answered as master: the newest transaction for which the answered clients may wait.
+    /// For each node that this one has answered as master: the newest transaction for which the answered clients may
+    /// wait.
     awaited: BTreeMap<NodeId, Seq>,
     /// The time of the first step. Before it the files are opened, and no other node can connect.
     listens_since: Option<Now>,
@@ -163,8 +164,8 @@ pub fn followed_master(cx: &Context) -> Option<(Epoch, NodeId)> {
     (cx.voter.promised() == epoch).then_some((epoch, master))
 }
 
-/// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names. So an
-/// implausible answer is ignored, and the request is repeated.
+/// Whether the numbers in the master's answer are plausible. A session waits for the transaction that the answer names.
+/// So an implausible answer is ignored, and the request is repeated.
 pub fn is_plausible_answer(from: NodeId, answer: &Answer, cx: &mut Context) -> bool {
     let written = cx.peers.health.beat(from).map_or(0, |beat| beat.written_seq);
     let known = written.max(cx.file.tip().seq.0);

@@ -30,7 +30,8 @@ pub struct Setup {
     pub cluster: String,
     /// The program's version, for status.
     pub version: String,
-    /// The highest level of commands that this node applies: `control::COMMAND_LEVEL`, or less for a simulated older version.
+    /// The highest level of commands that this node applies: `control::COMMAND_LEVEL`, or less for a simulated older
+    /// version.
     pub command_level: u32,
     /// Where and how this process runs, for advice to administrators.
     pub process: Process,

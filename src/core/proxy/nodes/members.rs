@@ -59,7 +59,8 @@ impl Nodes {
         }
     }
 
-    /// Adopts the members that the nodes have reported. Returns the links to former members; `choose` must be called next.
+    /// Adopts the members that the nodes have reported. Returns the links to former members; `choose` must be called
+    /// next.
     pub fn learn(&mut self, now: Now) -> Vec<LinkId> {
         let is_ours = |node: &&Node| {
             node.link.is_some() && !self.origin.is_empty() && node.pong.origin == self.origin

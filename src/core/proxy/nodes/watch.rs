@@ -1,7 +1,7 @@
 //! Notices within some tens of milliseconds that the followed node has stopped answering, while clients wait for it.
 //!
-//! The proxy probes its node as a slave probes its master (`failover::watch`), but allows a little more time. So needless
-//! node changes are rarer than needless elections. A node whose core is busy sends pulses in place of answers.
+//! The proxy probes its node as a slave probes its master (`failover::watch`), but allows a little more time. So
+//! needless node changes are rarer than needless elections. A node whose core is busy sends pulses in place of answers.
 
 use crate::delays::NODE_SILENT_MS;
 use crate::failover::silence::WorstDelay;
@@ -81,7 +81,8 @@ mod tests {
 
     const LINK: LinkId = LinkId(1);
 
-    /// After how many milliseconds a node is overdue that has answered once, and then only sends signs at this interval.
+    /// After how many milliseconds a node is overdue that has answered once, and then only sends signs at this
+    /// interval.
     fn overdue_after_ms(clients_wait: bool, round_trip_ms: u64, sign_every_ms: u64) -> Option<u64> {
         let at = |ms: u64| Now { mono_us: (1000 + ms) * 1000, wall_us: 0 };
         let mut watch = NodeWatch::default();

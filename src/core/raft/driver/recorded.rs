@@ -1,7 +1,7 @@
 //! The driver's state in a flight recording.
 //!
-//! raft-rs has private state while it waits for the disk. When it is at rest, its public fields say everything. So a replay starts a new
-//! `RawNode` from the log, and sets those.
+//! raft-rs has private state while it waits for the disk. When it is at rest, its public fields say everything. So a
+//! replay starts a new `RawNode` from the log, and sets those.
 
 use packmaster_proto::control::RaftRecord;
 use raft::{Progress, ProgressState, RawNode, StateRole};

@@ -142,7 +142,8 @@ fn spots(block: &Versions, grain: usize) -> Vec<Range<usize>> {
 }
 
 /// If one flipped bit is all that is wrong with the transaction at `at`: the offset of that byte, and its right value.
-/// `before` is the chain before the transaction. In a long transaction, only bits of the length and the chain are found.
+/// `before` is the chain before the transaction. In a long transaction, only bits of the length and the chain are
+/// found.
 pub(crate) fn flipped_bit(
     file: &dyn DiskFile,
     at: u64,

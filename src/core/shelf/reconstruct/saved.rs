@@ -1,8 +1,8 @@
 //! Saves the result of a merge for the node's next start.
 //!
-//! The file `restored` has big-endian numbers: the length of a name (8 bytes) and that name, which is that of the damaged
-//! file's first piece and identifies the file; the tip as epoch (8), seq (8), offset (8) and chain (20); for each
-//! block its offset (8), its length (8) and its bytes; and the CRC32C of all these (4).
+//! The file `restored` has big-endian numbers: the length of a name (8 bytes) and that name, which is that of the
+//! damaged file's first piece and identifies the file; the tip as epoch (8), seq (8), offset (8) and chain (20); for
+//! each block its offset (8), its length (8) and its bytes; and the CRC32C of all these (4).
 
 use std::sync::Arc;
 

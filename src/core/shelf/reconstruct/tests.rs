@@ -7,8 +7,8 @@ use crate::types::Epoch;
 const NAME: &str = "g00000001.durus";
 const PIECE: &str = "orphans/piece";
 
-/// An adopted file with a base of two blocks and a transaction of stock Durus, and then a commit of each of these bytes.
-/// Also returns the tips from the seal on.
+/// An adopted file with a base of two blocks and a transaction of stock Durus, and then a commit of each of these
+/// bytes. Also returns the tips from the seal on.
 fn file(commits: &[u8]) -> (Vec<u8>, Vec<Tip>) {
     let disk = MemDisk::new();
     let base = [(0, &[1; 3000][..], &[][..]), (1, &[2; 1500], &[])];

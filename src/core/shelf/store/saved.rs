@@ -20,7 +20,8 @@ impl Shelf {
         replay_log::read(|| self.index.expect_nothing());
     }
 
-    /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not have.
+    /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not
+    /// have.
     pub fn may_rely_on(&self, index: &IndexSummary) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));

@@ -301,8 +301,8 @@ fn a_cached_read_does_not_wait_for_the_disk() {
     if rustix::io::preadv2(&same, &mut parts, 0, ReadWriteFlags::NOWAIT) == Err(Errno::OPNOTSUPP) {
         return println!("this file system cannot tell");
     }
-    // The call starts a read of the disk, and succeeds if that ends before the thread looks again. A call that waited for
-    // the disk would always succeed.
+    // The call starts a read of the disk, and succeeds if that ends before the thread looks again. A call that waited
+    // for the disk would always succeed.
     let mut cold = (0..50).map(|_| {
         fadvise(&same, 0, None, Advice::DontNeed).unwrap();
         file.read_cached(50_000, &mut bytes)

@@ -39,7 +39,8 @@ use crate::disk::last::Last;
 use crate::node::datadir::believed_time::BelievedTime;
 use crate::system::lock;
 
-/// A file in the data directory with the URL of an archive that another cluster has written, and that this one may continue.
+/// A file in the data directory with the URL of an archive that another cluster has written, and that this one may
+/// continue.
 pub const TAKES_OVER: &str = "archive-taken-over";
 /// A file in the data directory with the time of the newest backup, in microseconds since 1970.
 const LAST_BACKUP: &str = "last-backup";
@@ -133,7 +134,8 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         believed_time.update(time, Instant::now());
         mount.begin_if_due(&orders.url, known.as_ref());
         if let Some(Err(error)) = known.as_ref().map(|known| on_disk.update(known)) {
-            warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be noticed";
+            warn!(log, "cannot store the state of the archive: after a restart of all nodes, its loss may not be \
+                noticed";
                 "why" => %error);
         }
         if let Some(ended) = term.take_if(|term| term.orders != orders) {
@@ -346,7 +348,8 @@ impl Uploads {
     fn on_failure(&mut self, term: &Assignment, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
-        warn!(term.log, "the archive has lost its history, so a new copy begins"; "url" => &term.orders.url, "why" => why);
+        warn!(term.log, "the archive has lost its history, so a new copy begins";
+            "url" => &term.orders.url, "why" => why);
         term.health.note_lost(why);
         self.current = None;
         Ok(false)

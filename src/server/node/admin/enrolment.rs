@@ -1,7 +1,7 @@
-//! Enrolment in a node that `serve` or `join` has created. It answers the `requests` of administrators and the `callers`
-//! of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted (`joining`).
-//! `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node back when the
-//! members refuse it or cannot find it.
+//! Enrolment in a node that `serve` or `join` has created. It answers the `requests` of administrators and the
+//! `callers` of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted
+//! (`joining`). `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node
+//! back when the members refuse it or cannot find it.
 
 mod background;
 mod callers;

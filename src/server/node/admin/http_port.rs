@@ -1,5 +1,5 @@
-//! The connections of the HTTP port: who may connect, TLS, and who is an administrator. `telemetry::access` decides what
-//! each reader gets.
+//! The connections of the HTTP port: who may connect, TLS, and who is an administrator. `telemetry::access` decides
+//! what each reader gets.
 //!
 //! Load balancers may keep their connections open, but a connection is closed after two minutes without an answer.
 

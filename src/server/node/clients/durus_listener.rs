@@ -1,8 +1,8 @@
 //! Admits Durus clients by the rules of their listener: its list of networks, then TLS, then the limits for the number
 //! of clients. Until its handshake completes, a connection does not count as a client and is unknown to the core.
 //!
-//! The core's thread does no cryptography for clients. A task relays between TLS and a pair of local sockets, whose other
-//! end `clients` treats like any connection. The relay's buffers are fixed, so all limits for slow clients apply.
+//! The core's thread does no cryptography for clients. A task relays between TLS and a pair of local sockets, whose
+//! other end `clients` treats like any connection. The relay's buffers are fixed, so all limits for slow clients apply.
 
 use std::io;
 use std::net::IpAddr;

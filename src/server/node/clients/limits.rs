@@ -87,8 +87,8 @@ impl Limits {
 }
 
 /// Raises the number of files that this process may open, so that it is enough for `clients_max`. If the system does
-/// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well, so
-/// that no number of connections can take the files that the process needs for its data.
+/// not allow so many, returns a lower number of clients and logs that. Other connections then get fewer places as well,
+/// so that no number of connections can take the files that the process needs for its data.
 pub fn provide_files(clients_max: usize, tls_listeners: usize, log: &Logger) -> usize {
     let Some((may, most)) = files_allowed() else {
         warn!(log, "cannot find out how many files this process may open: no /proc/self/limits");

@@ -1,7 +1,8 @@
 //! The connections between proxies and nodes after the exchange of hellos. Both sides use this code.
 //!
-//! The core's thread reads them, and writes what is short and need not wait. A task encrypts and writes the rest. Only one of the two
-//! writes at a time, so encrypted bytes leave in their order. `LinkClosed` follows every `LinkOpened` once, after all its messages.
+//! The core's thread reads them, and writes what is short and need not wait. A task encrypts and writes the rest. Only
+//! one of the two writes at a time, so encrypted bytes leave in their order. `LinkClosed` follows every `LinkOpened`
+//! once, after all its messages.
 //!
 //! While a node's core is busy with a long step, the task sends `Busy` to the proxies that follow the node. So they can
 //! distinguish a busy node from a stopped process.

@@ -1,9 +1,11 @@
-//! Keeps a single node from importing its file again when its data directory is only missing, as with a disk that is not mounted.
+//! Keeps a single node from importing its file again when its data directory is only missing, as with a disk that is
+//! not mounted.
 //!
-//! A node of a cluster learns from the others that its disk is new. A single node has only the imported file outside its directory.
-//! So it leaves a marker file beside that file: "this version of the file was imported into that directory". Each
-//! directory has its own marker, so several nodes can start from one file. A file that was written since, such as the
-//! next backup to restore, is imported again, with a warning. The imported file itself is never changed.
+//! A node of a cluster learns from the others that its disk is new. A single node has only the imported file outside
+//! its directory. So it leaves a marker file beside that file: "this version of the file was imported into that
+//! directory". Each directory has its own marker, so several nodes can start from one file. A file that was written
+//! since, such as the next backup to restore, is imported again, with a warning. The imported file itself is never
+//! changed.
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -55,7 +57,8 @@ impl Mark {
         Some(Mark { path: with_suffix(&file, &format!("{SUFFIX}{hash:08x}")), file, data })
     }
 
-    /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be mounted there.
+    /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be
+    /// mounted there.
     pub fn check(&self) -> Result<(), PrepareError> {
         if self.find() != MarkMatch::Same || has_data(&PosixDisk::read_only(&self.data))? {
             return Ok(());
@@ -75,7 +78,8 @@ impl Mark {
             written.err().map(|error| format!("no mark can be left beside it ({error})"));
         if !has_imported {
             if let Some(why) = unmarked {
-                warn!(log, "a start without the data directory would import the old file again: rename that file to prevent it";
+                warn!(log, "a start without the data directory would import the old file again: rename that file to \
+                    prevent it";
                     "import" => self.file.display(), "why" => why);
             }
             return None;
@@ -83,8 +87,8 @@ impl Mark {
         let changed = "it was imported into this directory before, and has changed since";
         let doubt = unmarked.or_else(|| (found == MarkMatch::Other).then(|| changed.to_owned()));
         if let Some(why) = &doubt {
-            warn!(log, "the data directory was empty, and the file was imported. If this node had data before, it serves OLD data now: \
-                        stop it, and mount its disk or put its directory back";
+            warn!(log, "the data directory was empty, and the file was imported. If this node had data before, it \
+                        serves OLD data now: stop it, and mount its disk or put its directory back";
                 "import" => self.file.display(), "data" => self.data.display(), "why" => why);
         }
         Some(Imported {

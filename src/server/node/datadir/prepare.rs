@@ -39,7 +39,8 @@ pub enum PrepareError {
     #[error("cannot begin a new cluster with this directory: {0}")]
     Rescue(#[from] RescueError),
     #[error(
-        "cannot import {}: {source}. If the other nodes have the data already, remove `import` from the configuration", path.display()
+        "cannot import {}: {source}. If the other nodes have the data already, remove `import` from the \
+         configuration", path.display()
     )]
     Import { path: PathBuf, source: io::Error },
     #[error("cannot import: {0}")]
@@ -50,8 +51,9 @@ pub enum PrepareError {
     )]
     ImportInUse { path: PathBuf },
     #[error(
-        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all commits since. \
-         Mount the disk, or put the directory back. To import the file again on purpose: rm {mark}", data.display(), path.display()
+        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all \
+         commits since. Mount the disk, or put the directory back. To import the file again on purpose: rm \
+         {mark}", data.display(), path.display()
     )]
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
@@ -160,8 +162,9 @@ pub fn prepare_locked(
     Ok(Prepared { disk, known, founders, lock, imported })
 }
 
-/// Returns the first members of the cluster, on which all later changes build. The configuration counts only until the node takes part
-/// for the first time: if it counted later, each side of a split cluster could take itself for the majority.
+/// Returns the first members of the cluster, on which all later changes build. The configuration counts only until the
+/// node takes part for the first time: if it counted later, each side of a split cluster could take itself for the
+/// majority.
 fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId>, PrepareError> {
     let configured: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     if disk.exists(MEMBERS)? && disk.exists("promise")? {
@@ -190,7 +193,8 @@ pub fn make_private(data: &Path) -> io::Result<()> {
     }
 }
 
-/// Imports the file unless a server has it open. Returns the number of copied bytes; None if there is already data. The core checks the content again.
+/// Imports the file unless a server has it open. Returns the number of copied bytes; None if there is already data. The
+/// core checks the content again.
 pub fn import(disk: &dyn Disk, path: &Path) -> Result<Option<u64>, PrepareError> {
     if import::has_data(disk)? {
         return Ok(None);
@@ -295,8 +299,8 @@ mod tests {
         assert_eq!(here.matches("PosixDisk::").count(), 1);
         assert!(here.contains("CheckedDisk::new(Arc::new(disk))"));
         // No other code can open a file of a data directory: the remaining places open a configuration, a log, a
-        // socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's sessions and members.
-        // `release` only closes files, and `private` creates copies outside of data directories.
+        // socket, an imported file, a certificate, a token, a key, an upload, an archive, or a proxy's sessions and
+        // members. `release` only closes files, and `private` creates copies outside of data directories.
         for word in ["fs::File", "File::open", "OpenOptions"] {
             for user in users(word) {
                 let may = [

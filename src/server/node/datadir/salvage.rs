@@ -1,11 +1,12 @@
-//! A node's part in `ctl salvage`: it reports the damage of its file, stores the decision, and carries it out at its next start.
+//! A node's part in `ctl salvage`: it reports the damage of its file, stores the decision, and carries it out at its
+//! next start.
 //!
 //! A salvage is a rescue (`rescue`) whose data file is built from the damaged one. The chosen node creates a new
 //! cluster with that file. Each other node sets aside its data and its state of the old cluster, and takes the disk id
 //! that the new cluster expects. So the old cluster ignores it; the new one admits it like a node that lost its log.
 //!
-//! The decision is in the file `salvage`, which is removed last. All steps can be repeated, so after a crash the next start
-//! continues. The damaged file is kept in `orphans/`.
+//! The decision is in the file `salvage`, which is removed last. All steps can be repeated, so after a crash the next
+//! start continues. The damaged file is kept in `orphans/`.
 
 use std::sync::Arc;
 
@@ -85,7 +86,8 @@ impl Checksums {
         if matches!(disk.exists(RECOVERING), Ok(true))
             && let Err(error) = whole::write(disk, &format!("orphans/{}", self.name), &self.bytes)
         {
-            warn!(log, "cannot keep the block checksums of the damaged file: a salvage could prove less"; "why" => %error);
+            warn!(log, "cannot keep the block checksums of the damaged file: a salvage could prove less";
+                "why" => %error);
         }
     }
 }
@@ -154,8 +156,8 @@ fn lead(
     let loss = plan.loss();
     if !Loss::parse(accepted).is_some_and(|accepted| loss.is_within(accepted)) {
         return Err(RescueError::Refused(format!(
-            "a loss of {accepted} was accepted for the salvage, but now it is {loss}: type `packmaster ctl salvage` with this \
-             node's data directory as its argument"
+            "a loss of {accepted} was accepted for the salvage, but now it is {loss}: type `packmaster ctl salvage` \
+             with this node's data directory as its argument"
         )));
     }
     let state = rescue::last_state(disk, "")?;

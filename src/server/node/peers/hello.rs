@@ -66,8 +66,8 @@ pub enum HelloError {
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
     #[error(
-        "one of the two has the data directory of another cluster of the same name. Stop the node that all others refuse, and start it \
-         with its own directory or an empty one"
+        "one of the two has the data directory of another cluster of the same name. Stop the node that all others \
+         refuse, and start it with its own directory or an empty one"
     )]
     OtherOrigin,
     #[error("it claims to be node {0}, which is this node")]

@@ -1,5 +1,5 @@
-//! The Unix socket for `packmaster ctl` on this host. The kernel says which user is at the other end, so nobody needs a certificate or
-//! gives a name.
+//! The Unix socket for `packmaster ctl` on this host. The kernel says which user is at the other end, so nobody needs a
+//! certificate or gives a name.
 //!
 //! Root and the user of the node have the role `admin`. Other users get their role from the groups in `[ctl]`.
 
@@ -80,7 +80,8 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
             return Err(BindError::Unix { key: KEY, name, source });
         }
         Err(error) => {
-            info!(log, "no socket for ctl on this host; the peer port also serves ctl"; "path" => &name, "why" => %error);
+            info!(log, "no socket for ctl on this host; the peer port also serves ctl";
+                "path" => &name, "why" => %error);
         }
     }
     if Home::of_node(config).is_some() {
@@ -186,7 +187,8 @@ enum AccessError {
     )]
     LowRole(String, &'static str, &'static str),
     #[error(
-        "without a certificate, this node accepts only users of its own host, and it cannot tell whose connection this is"
+        "without a certificate, this node accepts only users of its own host, and it cannot tell whose connection this \
+         is"
     )]
     NoUser,
 }

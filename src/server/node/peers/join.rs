@@ -1,8 +1,9 @@
 //! How a node whose configuration has `join` learns its id and the other members, before its core starts.
 //!
-//! Usually its own Raft log has them. Without one, it asks the addresses in `join`, with a hello under a provisional id. Every node
-//! refuses such a hello, notes that this node asks to join, and answers with the members. If they include this node's name, that member
-//! is this node. Otherwise it asks again until an administrator has added it. It never forms a cluster: only `packmaster cluster init` does.
+//! Usually its own Raft log has them. Without one, it asks the addresses in `join`, with a hello under a provisional
+//! id. Every node refuses such a hello, notes that this node asks to join, and answers with the members. If they
+//! include this node's name, that member is this node. Otherwise it asks again until an administrator has added it. It
+//! never forms a cluster: only `packmaster cluster init` does.
 //!
 //! The hello names the node's disk, and `ctl member add` binds that disk to the member. So the disk's uuid is stored
 //! before the first hello, although the identity, which also contains the node's id, can only be written afterwards.
@@ -39,7 +40,8 @@ use crate::node::datadir::prepare::{PrepareError, make_private};
 use crate::runtime::startup;
 use crate::security::{Guard, HandshakeError, SecurityError, explain};
 
-/// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the node's name.
+/// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the
+/// node's name.
 const ANNOUNCED: &str = "joining";
 const ASK_EVERY: Duration = Duration::from_millis(200);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -65,8 +67,9 @@ enum NoAnswer {
     NoCluster,
 }
 
-/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node. Returns the
-/// uuid that a data directory without an identity must get: `new_disk`, unless an earlier process has announced another one.
+/// Fills in `node` and `members`. Waits for as long as neither the data directory nor the cluster knows this node.
+/// Returns the uuid that a data directory without an identity must get: `new_disk`, unless an earlier process has
+/// announced another one.
 pub async fn complete(
     config: &mut Config,
     mut new_disk: [u8; 16],

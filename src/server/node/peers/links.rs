@@ -1,10 +1,10 @@
 //! The connections from this node to the others, one for each lane. They only carry our messages; the others' messages
 //! arrive on connections that those nodes open.
 //!
-//! A link is opened again when it closes, the control link at once, and then after increasing pauses. Messages wait for a link until an
-//! attempt to connect has failed. Then they are dropped, and so are all that had waited: senders must tolerate the loss
-//! of messages, as in any network. A queue is limited in bytes. If it is exceeded, the connection is closed and opened
-//! again with an empty queue.
+//! A link is opened again when it closes, the control link at once, and then after increasing pauses. Messages wait for
+//! a link until an attempt to connect has failed. Then they are dropped, and so are all that had waited: senders must
+//! tolerate the loss of messages, as in any network. A queue is limited in bytes. If it is exceeded, the connection is
+//! closed and opened again with an empty queue.
 //!
 //! When a lost lane is open again, the core gets another `PeerUp`, since messages on it may have been lost.
 //!

@@ -438,13 +438,14 @@ pub(in crate::node) fn identify(
 ) -> Result<Option<Identity>, (String, bool)> {
     match socket.identity() {
         Ok(None) if guard.is_strict() => Err((
-            "this node accepts only connections with TLS and a certificate: for ctl, name its directory with --tls DIR or \
-             in PACKMASTER_TLS. In a cluster made with `serve`, `packmaster invite --role operator` gives you one"
+            "this node accepts only connections with TLS and a certificate: for ctl, name its directory with --tls DIR \
+             or in PACKMASTER_TLS. In a cluster made with `serve`, `packmaster invite --role operator` gives you one"
                 .to_owned(),
             true,
         )),
         Ok(Some(shown)) if shown.role == Role::Client || shown.cluster != cluster => {
-            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster {cluster}"), false))
+            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster \
+                {cluster}"), false))
         }
         Ok(shown) => Ok(shown),
         Err(why) => Err((why.to_string(), false)),
@@ -527,7 +528,8 @@ pub(in crate::node) async fn answer_admin(
             }
             None => port.gateway.ask(request).await,
             Some(message) => {
-                info!(port.log, "refused a request for lack of permission"; "asked_by" => request.asked_by, "why" => &message);
+                info!(port.log, "refused a request for lack of permission";
+                    "asked_by" => request.asked_by, "why" => &message);
                 let (id, outcome) = (request.id, Outcome::Refused.into());
                 AdminReply { id, outcome, message, ..AdminReply::default() }
             }

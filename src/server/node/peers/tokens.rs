@@ -127,7 +127,8 @@ impl Tokens {
         HelloVerdict { proved, news, stranger: now.duration_since(since) >= START }
     }
 
-    /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to date.
+    /// Whether the refusals in `peer`'s name may only mean that `address` has a host name whose record is not up to
+    /// date.
     pub fn may_wait_for_dns(&self, peer: NodeId, address: &str) -> bool {
         let turned_away = lock(&self.0).get(&peer).and_then(|peer| peer.turned_away);
         address.parse::<SocketAddr>().is_err()

@@ -160,7 +160,8 @@ impl Measures {
             ($($name:literal, $help:literal => $metric:expr;)*) => { $(to.register($name, $help, $metric.clone());)* };
         }
         rows! {
-            "commit_duration_seconds", "Stored commits of the clients of this node and its proxies, from their data to the answer"
+            "commit_duration_seconds", "Stored commits of the clients of this node and its proxies, from their data to \
+                the answer"
                 => self.commit;
             "commit_part_duration_seconds", "Commits on the master, in three parts: queue, disk and quorum"
                 => self.by_part;

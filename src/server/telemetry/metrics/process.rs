@@ -66,7 +66,8 @@ pub fn limits(all: &[(&'static str, f64, u64)], out: &mut Exposition) {
 /// How many connections each port has denied since the process started.
 pub fn denied(all: &[(&'static str, u64)], out: &mut Exposition) {
     crate::metrics! { out;
-        "denied_connections_total", "Connections that were refused for their address, their certificate or their greeting.",
+        "denied_connections_total", "Connections that were refused for their address, their certificate or their \
+            greeting.",
             for &(port, count) in all => {"port": port} count;
     }
 }

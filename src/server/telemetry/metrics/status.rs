@@ -79,9 +79,12 @@ fn backups(backups: &Backups, out: &mut Exposition) {
             => archive.and_then(|archive| Some(parse_time(archive.reaches_back_to.as_deref())? / 1_000_000));
         "archive_verified_age_seconds", "Time since all of the archive was last read back and found whole."
             => archive.and_then(|archive| archive.verified_seconds_ago);
-        "archive_failing", "1: the last update, verification or pruning of the archive has failed." => archive.map(|archive| archive.error.is_some());
-        "archive_damaged", "1: objects of the archive are missing or damaged." => archive.map(|archive| archive.fault.is_some());
-        "archive_gap", "1: the archive lacks states between two others." => archive.map(|archive| archive.gap.is_some());
+        "archive_failing", "1: the last update, verification or pruning of the archive has failed." =>
+            archive.map(|archive| archive.error.is_some());
+        "archive_damaged", "1: objects of the archive are missing or damaged." =>
+            archive.map(|archive| archive.fault.is_some());
+        "archive_gap", "1: the archive lacks states between two others." =>
+            archive.map(|archive| archive.gap.is_some());
     }
 }
 

@@ -32,7 +32,8 @@ fn all_metrics() -> String {
     let own = &mut status.nodes[1];
     own.certificate =
         from_value(json!({"expires_seconds": 1, "days_left": 1, "file": ""})).unwrap();
-    let rebase = json!({"method": "", "generation": 2, "doing": "", "bytes": 1, "total_bytes": 1, "bytes_per_second": 1, "seconds_left": 1});
+    let rebase = json!({"method": "", "generation": 2, "doing": "", "bytes": 1, "total_bytes": 1, "bytes_per_second": 1,
+        "seconds_left": 1});
     own.rebases.now = from_value(rebase).unwrap();
     let monitor = monitor();
     monitor.measures.step("tick");

@@ -88,7 +88,8 @@ impl Commits {
         }
         to.measures.note_latency(micros(arrived, now));
         if to.control.may_debug() {
-            debug!(to.log, "commit: acknowledged"; "trace" => %id, "seq" => seq.0, "queue_us" => micros(arrived, appended),
+            debug!(to.log, "commit: acknowledged";
+                "trace" => %id, "seq" => seq.0, "queue_us" => micros(arrived, appended),
                 "disk_us" => micros(appended, durable), "quorum_us" => micros(durable, now));
         }
     }

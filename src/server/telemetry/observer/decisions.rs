@@ -83,7 +83,8 @@ fn log(decided: &Decided, election: Option<&Election>, to: &Outputs) {
     if decided.clients_waited_us != 0 {
         log = log.new(slog::o!("clients_waited_us" => decided.clients_waited_us));
     }
-    slog::info!(log, "decision: {}", decided.what; "number" => decided.number, "epoch" => decided.epoch.0, "why" => &decided.why,
+    slog::info!(log, "decision: {}", decided.what;
+        "number" => decided.number, "epoch" => decided.epoch.0, "why" => &decided.why,
         "asked_by" => &decided.asked_by);
 }
 

@@ -39,17 +39,21 @@ pub fn section(page: &Page, events: &[Event]) -> Markup {
     html! {
         section.card.charts aria-labelledby="charts" {
             div.title {
-                h2 #charts { @match minutes { 1 => { "Last minute" } 60 => { "Last hour" } _ => { "Last " (minutes) " minutes" } } }
+                h2 #charts { @match minutes { 1 => { "Last minute" } 60 => { "Last hour" } _ =>
+                    { "Last " (minutes) " minutes" } } }
                 nav aria-label="Length of the time axis" {
                     @for choice in MINUTES {
-                        a href={ "?minutes=" (choice) } aria-current=[(choice == minutes).then_some("true")] { (choice) " min" }
+                        a href={ "?minutes=" (choice) }
+                            aria-current=[(choice == minutes).then_some("true")] { (choice) " min" }
                     }
                 }
             }
             (rate(&axis))
             (latency(&axis))
-            div.title { h3 { "Lag" } span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
-            (axis.plot(&format!("Lag over time, at most {lag} transactions"), &[("lag", |point| Some(point.lag as f64))], Scale::count(lag)))
+            div.title { h3 { "Lag" }
+                span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
+            (axis.plot(&format!("Lag over time, at most {lag} transactions"),
+                &[("lag", |point| Some(point.lag as f64))], Scale::count(lag)))
             (axis.lanes())
         }
     }
@@ -62,7 +66,8 @@ fn rate(axis: &Axis<'_>) -> Markup {
     html! {
         div.title {
             h3 { "Commits a second" }
-            span.note { "in the whole cluster, now " b { (format!("{newest:.1}")) } ", at most " b { (format!("{most:.1}")) } }
+            span.note { "in the whole cluster, now " b { (format!("{newest:.1}")) }
+                ", at most " b { (format!("{most:.1}")) } }
         }
         (axis.plot(&label, &[("mean", Sample::commits_per_s)], Scale::count(most.ceil() as u64)))
     }
@@ -182,7 +187,8 @@ impl<'a> Axis<'a> {
                     @let (verdict, from_us) = (run[0].verdict, run[0].wall_us.saturating_sub(self.step_us));
                     @let width = self.x(run[run.len() - 1].wall_us) - self.x(from_us);
                     @let half = 2 + 3 * check_code(verdict);
-                    rect.(verdict.as_str()) x=(percent(self.x(from_us))) width=(percent(width)) y=(58 - half) height=(2 * half) {
+                    rect.(verdict.as_str()) x=(percent(self.x(from_us))) width=(percent(width)) y=(58 - half)
+                        height=(2 * half) {
                         title { (verdict.as_str()) " from about " (clock(from_us)) }
                     }
                 }
@@ -198,14 +204,16 @@ impl<'a> Axis<'a> {
             line.grid x2="100%" y1=(y) y2=(y) {}
             @for (at, event) in events.iter().enumerate() {
                 @let (x, width) = self.extent(event);
-                @let has_room = events.get(at + 1).is_none_or(|next| self.x(next.began_us) - self.x(event.began_us) >= LABEL_DISTANCE);
+                @let has_room = events.get(at + 1).is_none_or(|next| self.x(next.began_us) - self.x(event.began_us) >=
+                    LABEL_DISTANCE);
                 @let half = 6 + 3 * event.number.to_string().len();
                 g.(kind) {
                     title { (clock(event.began_us)) " " (event.title) ": " (event.cause) }
                     rect x=(x) width=(width) y=(y - 3) height="6" {}
                     circle cx=(x) cy=(y) r="4" {}
                     @if has_room {
-                        rect x=(x) y=(y - 9) width=(2 * half) height="18" rx="9" transform={ "translate(-" (half) ")" } {}
+                        rect x=(x) y=(y - 9) width=(2 * half) height="18" rx="9" transform={ "translate(-" (half) ")" }
+                            {}
                         text x=(x) y=(y + 4) text-anchor="middle" { (event.number) }
                     }
                 }

@@ -7,7 +7,8 @@ use packmaster_core::admin::words::NodeRole;
 
 use super::{count, fact, percent, span};
 
-/// The share of a bar that stands for the base. The rest is for the transactions since the last pack, to the same scale for all nodes.
+/// The share of a bar that stands for the base. The rest is for the transactions since the last pack, to the same scale
+/// for all nodes.
 const BASE: f64 = 0.3;
 
 pub fn section(status: &Status) -> Markup {
@@ -32,7 +33,8 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
             div.title {
                 h3 {
                     // Without a scheme, the link keeps http or https.
-                    @if is_own || node.addresses.is_host_only(&node.addresses.http) { (node.name) } @else { a href={ "//" (node.addresses.http) "/" } { (node.name) } }
+                    @if is_own || node.addresses.is_host_only(&node.addresses.http) { (node.name) }
+                        @else { a href={ "//" (node.addresses.http) "/" } { (node.name) } }
                     " " span.role { (node.role) }
                 }
                 span.note {
@@ -54,7 +56,8 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                     (fact("Address", node.addresses.for_people()))
                 }
             }
-            @if let Some(certificate) = node.certificate.as_ref().filter(|certificate| (0..30).contains(&certificate.days_left)) {
+            @if let Some(certificate) =
+                node.certificate.as_ref().filter(|certificate| (0..30).contains(&certificate.days_left)) {
                 p { "Its certificate expires in " (certificate.days_left) " days." }
             }
         }
@@ -84,7 +87,8 @@ fn position(node: &NodeStatus, status: &Status) -> Markup {
         }
         p.title.note {
             span { "transaction " b { (count(node.seq)) } }
-            span { @if is_old { "older generation, " } @if lacks == 0 { "lacks nothing" } @else { (count(lacks)) " behind" } }
+            span { @if is_old { "older generation, " } @if lacks == 0 { "lacks nothing" }
+                @else { (count(lacks)) " behind" } }
         }
     }
 }

@@ -18,7 +18,8 @@ pub fn section(page: &Page) -> Markup {
         section.card.packs aria-labelledby="packs" {
             div.title {
                 h2 #packs { "Garbage" }
-                span.note { "about " b { ((100.0 * share) as u64) " %" } ", " (bytes(garbage_bytes)) " of " (bytes(file_bytes)) }
+                span.note { "about " b { ((100.0 * share) as u64) " %" }
+                    ", " (bytes(garbage_bytes)) " of " (bytes(file_bytes)) }
             }
             (bar(share, setting(page, "pack.garbage_share").and_then(|value| value.parse().ok())))
             @if let Some(pack) = &status.pack {
@@ -26,7 +27,8 @@ pub fn section(page: &Page) -> Markup {
             } @else {
                 p.note { b { "Next pack: " } (next(page)) }
                 @for node in cramped {
-                    p.state.degraded { (node.name) " needs " (bytes(node.disk.pack_needs_bytes)) " of free space for it" }
+                    p.state.degraded { (node.name) " needs " (bytes(node.disk.pack_needs_bytes)) " of free space for it"
+                        }
                 }
             }
         }
@@ -50,7 +52,8 @@ fn progress(pack: &PackStatus) -> Markup {
         @for node in &pack.nodes {
             p.title.note {
                 span { b { (node.name) } " " (node.phase) }
-                span { (node.percent as u64) " %" @if let Some(left) = node.seconds_left { ", " (span(left as u64)) " left" } }
+                span { (node.percent as u64) " %"
+                    @if let Some(left) = node.seconds_left { ", " (span(left as u64)) " left" } }
             }
             (bar(node.percent / 100.0, None))
         }

@@ -97,7 +97,8 @@ impl World {
         self.wait_for(SILENT_US, |_| false);
         assert!(
             self.ledger.last_seq(node) == had,
-            "violated ProvedFirst: node {} follows the master, although the Raft leader is about to tell it what it has missed",
+            "violated ProvedFirst: node {} follows the master, although the Raft leader is about to tell it what it \
+             has missed",
             node + 1
         );
         self.count(WITHOUT_LOG);

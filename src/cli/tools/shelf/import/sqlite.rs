@@ -72,8 +72,9 @@ pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Resu
         );
     }
     bail!(
-        "it was changed during each of {ATTEMPTS_MAX} readings, and a lock on it could end its server. Stop the server, \
-         or import from it while it runs, with its address as the source: packmaster shelf import HOST:PORT FILE"
+        "it was changed during each of {ATTEMPTS_MAX} readings, and a lock on it could end its server. Stop the \
+         server, or import from it while it runs, with its address as the source: packmaster shelf import HOST:PORT \
+         FILE"
     )
 }
 

@@ -116,7 +116,8 @@ pub(super) fn node_paused(command: &NodePause, cx: &Context) -> String {
     let name = cx.control.name_of(NodeId(command.node));
     match command.pause.as_ref().filter(|pause| pause.paused).map(until) {
         Some(until) => format!(
-            "{name} is paused{until}: automatic elections leave its role as it is; `packmaster ctl resume {name}` ends that"
+            "{name} is paused{until}: automatic elections leave its role as it is; `packmaster ctl resume {name}` ends \
+             that"
         ),
         None => format!("{name} is no longer paused"),
     }

@@ -1,4 +1,5 @@
-//! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`, and `ctl promote --accept-loss`. The Raft leader answers them.
+//! Requests that change the members: `ctl member add`, `set`, `remove` and `replace`, and `ctl promote --accept-loss`.
+//! The Raft leader answers them.
 
 use packmaster_proto::admin::{AddMember, Promote, RemoveMember, ReplaceDisk, SetMember};
 use packmaster_proto::control::command::Kind as CommandKind;
@@ -34,8 +35,8 @@ pub(super) fn ask_replace_disk(
             peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some() || id == cx.setup.id;
         let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
         let why = format!(
-            "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty data \
-             directory, and repeat this command"
+            "no new disk of {name} waits to be let in: {name} {now}. To replace its disk, start {name} with an empty \
+             data directory, and repeat this command"
         );
         return Err(if runs {
             why.into()
@@ -47,26 +48,29 @@ pub(super) fn ask_replace_disk(
     };
     if !disk.can_replace {
         return Err(Rejection::soon(format!(
-            "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. Repeat this \
-             command in a few seconds"
+            "{name}'s disk still has a Raft log that the cluster does not know: {name} puts that aside by itself. \
+             Repeat this command in a few seconds"
         )));
     }
     if seen.other_disk[..] != disk.uuid {
         return Err(Rejection::soon(format!(
-            "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the request"
+            "the node that was asked does not see this disk of {name}: see `packmaster ctl status`, and repeat the \
+             request"
         )));
     }
     let behind: Vec<String> =
         members::others_behind(id, own, cx).into_iter().map(|id| cx.control.name_of(id)).collect();
     if cx.control.voters() == [id] {
         return Err(format!(
-            "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the command for a rescue"
+            "only the old disk of {name} has all commits. If it is gone for good, `packmaster ctl status` shows the \
+             command for a rescue"
         ).into());
     }
     if !behind.is_empty() && !replace.force {
         return Err(Rejection::soon(format!(
-            "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster \
-             ctl status` shows all others in step. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
+            "{} is not in step, so the old disk of {name} may have transactions that only one other node has. Wait \
+             until `packmaster ctl status` shows all others in step. If the old disk is gone for good, use --force \
+             --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
         )));
     }
@@ -78,8 +82,8 @@ pub(super) fn ask_replace_disk(
         try_change(
             kind,
             format!(
-                "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come back \
-                 without this command"
+                "{name}'s new disk would be let in, and fetch all data from the others. The old one could not come \
+                 back without this command"
             ),
             seen,
             cx,
@@ -104,7 +108,8 @@ pub(super) fn ask_accept_loss(
         |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
         let voter = cx.control.name_of(voter);
-        return Err(format!("{voter} runs and counts as a voter, so nothing needs to be given up: see `packmaster ctl status`").into());
+        return Err(format!("{voter} runs and counts as a voter, so nothing needs to be given up: see `packmaster ctl \
+            status`").into());
     }
     if seen.epoch != cx.control.epoch().0 {
         return Err(
@@ -117,7 +122,8 @@ pub(super) fn ask_accept_loss(
     };
     let Some(beat) = sound(id).filter(is_current) else {
         return Err(format!(
-            "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue show --help`"
+            "{name} does not answer, or has no undamaged file of the current generation: see `packmaster ctl rescue \
+             show --help`"
         ).into());
     };
     let has_more =
@@ -138,8 +144,8 @@ pub(super) fn ask_accept_loss(
         cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
     {
         return Err(format!(
-            "{} is silent, so it may only be cut off or suspended, and would go on acknowledging commits. Make sure that it has \
-             stopped, and repeat this with --force",
+            "{} is silent, so it may only be cut off or suspended, and would go on acknowledging commits. Make sure \
+             that it has stopped, and repeat this with --force",
             cx.control.name_of(silent)
         ).into());
     }
@@ -155,8 +161,9 @@ pub(super) fn ask_accept_loss(
         return Ok(Plan::For(kind));
     }
     let what = format!(
-        "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. Make sure that the \
-         last master has stopped: if it is only cut off, it still acknowledges commits. Then repeat this without --dry-run",
+        "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. \
+         Make sure that the last master has stopped: if it is only cut off, it still acknowledges commits. Then repeat \
+         this without --dry-run",
         beat.written_seq
     );
     try_out(kind, what, cx)
@@ -177,8 +184,8 @@ pub(super) fn ask_add_member(
     };
     let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
         return Err(Rejection::until_it_runs(format!(
-            "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and start it with an \
-             empty data directory. Then repeat this command"
+            "no node {name:?} asks to join. Put the peer address of a member into `join` in its configuration, and \
+             start it with an empty data directory. Then repeat this command"
         )));
     };
     if !add.peer.is_empty() && add.peer != member.peer {
@@ -252,8 +259,8 @@ pub(super) fn ask_set_member(
         cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
     {
         return Err(format!(
-            "{} does not answer, and with TLS would refuse a certificate with the new name until it has learned of it. Start it first, or use \
-             --force --reason TEXT",
+            "{} does not answer, and with TLS would refuse a certificate with the new name until it has learned of it. \
+             Start it first, or use --force --reason TEXT",
             away.name
         )
         .into());
@@ -261,8 +268,8 @@ pub(super) fn ask_set_member(
     let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
     if moves && (id == cx.setup.id || peers::is_heard(id, cx)) && !set.force {
         return Err(format!(
-            "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. If this is \
-             another name for the same place, use --force --reason TEXT",
+            "{name} still runs, and answers at {}. Two processes of one member would endanger the data: stop it first. \
+             If this is another name for the same place, use --force --reason TEXT",
             member.peer
         )
         .into());
@@ -347,14 +354,16 @@ fn try_change(
     try_out(kind, what, cx).map_err(|why| Rejection::by_state(why, seen, cx))
 }
 
-const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl member set --help`)";
+const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --peer, --durus or --http (`packmaster ctl \
+    member set --help`)";
 
 /// The answer for the administrator who has changed a member.
 pub(super) fn what_was_set(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(
-            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until it starts with \
-             the new one. Correct it in the other nodes' [[member]] lists as well: on a new disk, they have nothing else"
+            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until \
+             it starts with the new one. Correct it in the other nodes' [[member]] lists as well: on a new disk, they \
+             have nothing else"
         );
     }
     match set.change.as_ref().and_then(|change| change.role.as_deref()) {

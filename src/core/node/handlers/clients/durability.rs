@@ -19,8 +19,8 @@ impl Clients {
     pub fn hold_if_ahead(&mut self, cx: &mut Context) {
         let ahead = cx.file.shelf().indexed() > cx.file.committed();
         if self.serving && ahead && !mutants::broken(Mutant::LostStillServed) {
-            slog::warn!(cx.log, "mastership ended with transactions that were acknowledged here and are not known to be \
-                committed (durability local): this node's clients wait until that is decided";
+            slog::warn!(cx.log, "mastership ended with transactions that were acknowledged here and are not known to \
+                be committed (durability local): this node's clients wait until that is decided";
                 "acknowledged" => cx.acknowledged.upto().0, "committed" => cx.file.committed().0);
             self.held = true;
             self.serving = false;
@@ -61,8 +61,9 @@ impl Clients {
         if !self.held || point >= shown {
             return;
         }
-        slog::error!(cx.log, "transactions that were acknowledged here are lost: mastership moved before a majority had them, as \
-            durability local permits; this node's clients are disconnected"; "after" => point.0, "shown" => shown.0);
+        slog::error!(cx.log, "transactions that were acknowledged here are lost: mastership moved before a majority \
+            had them, as durability local permits; this node's clients are disconnected";
+                "after" => point.0, "shown" => shown.0);
         self.held = false;
         let mut actions = Vec::new();
         let reason = CloseReason::Lost { after: point };

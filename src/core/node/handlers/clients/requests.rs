@@ -2,11 +2,11 @@
 //! masters.
 //!
 //! In each new epoch the node registers with the new master, and then sends the unanswered requests again. A commit is
-//! sent again only after this node has applied the new epoch's start. By then it has every transaction of earlier epochs
-//! that will ever be committed. If the commit is among them, it is answered from there; if not, it was never committed and
-//! must be sent again. That only saves bandwidth: the new master has the same transactions before it opens, so it
-//! recognises a repeated commit by its id, or says that it cannot know (`durus::CommitChecker`). Answers of earlier epochs
-//! are ignored.
+//! sent again only after this node has applied the new epoch's start. By then it has every transaction of earlier
+//! epochs that will ever be committed. If the commit is among them, it is answered from there; if not, it was never
+//! committed and must be sent again. That only saves bandwidth: the new master has the same transactions before it
+//! opens, so it recognises a repeated commit by its id, or says that it cannot know (`durus::CommitChecker`). Answers
+//! of earlier epochs are ignored.
 
 use bytes::Bytes;
 use packmaster_proto::control::peer_message::Kind;

@@ -343,7 +343,8 @@ impl Generations {
             }
             Ok(_) => {}
             Err(error) => {
-                slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch begins again"; "error" => %error);
+                slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch begins again";
+                    "error" => %error);
                 self.create_partial(list, cx);
             }
         }
@@ -467,7 +468,8 @@ impl Generations {
             let ms = sources.refuse(from, now);
             plan.bad(from, block);
             self.rebase_stats.refused(len);
-            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: is its disk sound? It is not asked for a while";
+            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: is its disk sound? It is not asked for a \
+                while";
                 "peer" => from.0, "block" => block, "ms" => ms);
         } else {
             plan.proved(sources, from, block);

@@ -84,7 +84,8 @@ impl Generations {
                 reply.has_file = true;
                 reply.r#match = found.map(|found| wire::put_tip(&found.point));
                 let differs = found.and_then(|found| found.newer_mismatch);
-                // A point beyond the end of this file is no mismatch: the asking node only has more of the same history.
+                // A point beyond the end of this file is no mismatch: the asking node only has more of the same
+                // history.
                 let differs = differs.filter(|tip| tip.seq <= shelf.tip().seq);
                 reply.newer_mismatch = differs.as_ref().map(wire::put_tip);
                 reply.next = match found {
@@ -194,7 +195,8 @@ impl Generations {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    slog::warn!(cx.log, "a block of a base can't be read for a peer"; "peer" => to.0, "error" => %error);
+                    slog::warn!(cx.log, "a block of a base can't be read for a peer";
+                        "peer" => to.0, "error" => %error);
                 }
             }
             cx.send(to, Kind::FetchReply(reply));
@@ -206,7 +208,8 @@ impl Generations {
             Ok(_) => {}
             Err(error) => {
                 cx.file.drop_list(generation);
-                slog::warn!(cx.log, "the blocks of a base can't be listed"; "generation" => generation.0, "error" => %error);
+                slog::warn!(cx.log, "the blocks of a base can't be listed";
+                    "generation" => generation.0, "error" => %error);
             }
         }
     }

@@ -88,7 +88,8 @@ impl NewBase {
         NewBase::Building { job }
     }
 
-    /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that state.
+    /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that
+    /// state.
     pub fn restore(
         source: &RestoreSource,
         generation: Generation,

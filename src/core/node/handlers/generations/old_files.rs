@@ -1,5 +1,5 @@
-//! The data files other than the current one: older generations, which are kept as `policy::keep` decides, and leftovers
-//! of packs that were cancelled.
+//! The data files other than the current one: older generations, which are kept as `policy::keep` decides, and
+//! leftovers of packs that were cancelled.
 //!
 //! The directory itself shows which files exist, so leftovers are found even after a crash: their generation does not
 //! exist yet, or another base was agreed for it. They are not removed during a pack or a rebase, which could use them.

@@ -182,7 +182,8 @@ impl Generations {
             }
             Ok(_) => {}
             Err(error) => {
-                slog::warn!(cx.log, "an older generation can't be served"; "generation" => generation.0, "error" => %error);
+                slog::warn!(cx.log, "an older generation can't be served";
+                    "generation" => generation.0, "error" => %error);
                 self.unopened_old = Some(name);
             }
         }
@@ -295,8 +296,8 @@ impl Generations {
         match step(base, &record, cx) {
             BaseProgress::Pending(NewBase::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
-                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a bug; \
-                        the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
+                    slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
+                        bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
                     local_file::remove(vec![file], cx);
                     return self.fetch_base(record, cx);
                 }

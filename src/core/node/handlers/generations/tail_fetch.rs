@@ -155,7 +155,8 @@ impl Generations {
     /// has reported that position.
     pub fn fetch_floor(&mut self, floor: Position, holder: NodeId, cx: &mut Context) {
         if self.tail_fetch.is_none() {
-            slog::info!(cx.log, "fetching what the election's greatest position has"; "from" => holder.0, "to" => %floor.tip);
+            slog::info!(cx.log, "fetching what the election's greatest position has";
+                "from" => holder.0, "to" => %floor.tip);
             self.start_tail_fetch(
                 Goal::Floor(floor.tip),
                 floor.generation,

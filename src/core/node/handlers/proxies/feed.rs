@@ -1,8 +1,9 @@
-//! What a node sends to one proxy: the oids of each committed transaction, what packs have removed, and the records that it asks for.
+//! What a node sends to one proxy: the oids of each committed transaction, what packs have removed, and the records
+//! that it asks for.
 //!
-//! All of it is one ordered stream. So the node knows the proxy's position at the moment when a record arrives, and can say whether the
-//! record is still current there. Changes come from the memory of the commit checker, which every node has. If that does not reach back
-//! to the proxy's position, or the position is not proved, the feed has a gap.
+//! All of it is one ordered stream. So the node knows the proxy's position at the moment when a record arrives, and can
+//! say whether the record is still current there. Changes come from the memory of the commit checker, which every node
+//! has. If that does not reach back to the proxy's position, or the position is not proved, the feed has a gap.
 
 use std::collections::VecDeque;
 
@@ -128,7 +129,8 @@ impl Feed {
         }
     }
 
-    /// Sends at most one message with changes, and one piece, and answers at most one load. Returns whether more can be done at once.
+    /// Sends at most one message with changes, and one piece, and answers at most one load. Returns whether more can be
+    /// done at once.
     pub fn serve(&mut self, flip: Option<&Flip>, reads: &mut u64, cx: &mut Context) -> bool {
         let end = (newest(cx), cx.file.generation());
         // The proxy may come from a node that is ahead.

@@ -155,7 +155,8 @@ impl Follower {
             }
             Proof::Lost => {
                 slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: its clients are \
-                    disconnected. Were the disks put back to an earlier state?"; "proxy" => &self.name, "seq" => claim.seq.0);
+                    disconnected. Were the disks put back to an earlier state?";
+                        "proxy" => &self.name, "seq" => claim.seq.0);
             }
         }
         if let Some(reply) = self.registered.take() {

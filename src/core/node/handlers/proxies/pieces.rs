@@ -1,5 +1,5 @@
-//! The long records that are on their way to one proxy. They travel in pieces, one record after the other, and only a few pieces at a
-//! time. So changes, answers and short records do not wait behind them.
+//! The long records that are on their way to one proxy. They travel in pieces, one record after the other, and only a
+//! few pieces at a time. So changes, answers and short records do not wait behind them.
 
 use std::collections::VecDeque;
 

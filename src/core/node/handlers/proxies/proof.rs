@@ -1,11 +1,11 @@
 //! Decides whether a proxy's position belongs to this node's history.
 //!
-//! If all disks are put back from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know that. Only a proxy
-//! that has lived through it remembers the lost history. So a proxy names the chain at its position, and the node compares it with its
-//! own.
+//! If all disks are put back from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know
+//! that. Only a proxy that has lived through it remembers the lost history. So a proxy names the chain at its position,
+//! and the node compares it with its own.
 //!
-//! That is impossible if packs have removed the file with that chain, or if the proxy is of version 0.2.0. Then it is enough that this
-//! process has seen the proxy in its history before, since no process outlives the reset of its disk.
+//! That is impossible if packs have removed the file with that chain, or if the proxy is of version 0.2.0. Then it is
+//! enough that this process has seen the proxy in its history before, since no process outlives the reset of its disk.
 
 use packmaster_proto::proxy::Follow;
 use serde::{Deserialize, Serialize};
@@ -74,8 +74,8 @@ impl Claim {
     }
 }
 
-/// The chain that the committed transaction `seq` has in `generation`; zeros if it is before that generation's cut. None if no open
-/// file shows it.
+/// The chain that the committed transaction `seq` has in `generation`; zeros if it is before that generation's cut.
+/// None if no open file shows it.
 pub fn chain_at(generation: Generation, seq: Seq, cx: &Context) -> Option<Chain> {
     let mut shelf = cx.file.shelf();
     while shelf.generation() > generation {

@@ -1,7 +1,7 @@
 //! Sends another node the blocks in which this node's file differs from that node's damaged one.
 //!
-//! The blocks may be damaged themselves, or belong to transactions that are not committed. They are read unchecked, also
-//! from what a start has put aside. The other node uses only what its own hashes prove.
+//! The blocks may be damaged themselves, or belong to transactions that are not committed. They are read unchecked,
+//! also from what a start has put aside. The other node uses only what its own hashes prove.
 
 use std::collections::BTreeMap;
 

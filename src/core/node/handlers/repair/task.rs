@@ -537,7 +537,8 @@ impl BlockRepair {
             }
             return;
         }
-        slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: is its disk sound?"; "peer" => from.0);
+        slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: is its disk sound?";
+            "peer" => from.0);
         self.next_block_source(from, "its bytes do not match the hashes".into(), cx);
     }
 }

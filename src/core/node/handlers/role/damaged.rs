@@ -47,8 +47,8 @@ impl Role {
         let bound = cx.voter.recovering().map_or(Some(tip), |loss| loss.bound);
         let end = cx.voter.recovering().map_or(end, |loss| loss.end.max(end));
         let loss = LossBound { epoch, generation, end, bound };
-        slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and fetched \
-            again. Until then this node neither votes nor acknowledges"; "from" => %point);
+        slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and \
+            fetched again. Until then this node neither votes nor acknowledges"; "from" => %point);
         cx.voter.begin_recovery(loss);
         cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
         local_file::cut_back(point, "a damaged end of the file", cx);

@@ -22,7 +22,8 @@ pub struct Handover {
 }
 
 impl Role {
-    /// Begins to hold commits for `transfer_target`. The leader repeats this request; after a failed attempt there is a pause.
+    /// Begins to hold commits for `transfer_target`. The leader repeats this request; after a failed attempt there is a
+    /// pause.
     pub fn hold_commits(&mut self, transfer_target: NodeId, cx: &mut Context) {
         let now = cx.now;
         let Some(master) = self.master().filter(|master| master.open) else { return };

@@ -358,7 +358,8 @@ impl Role {
         let text = |error: wire::WireError| format!("append reply: {error}");
         if let Some(bad_after) = &reply.bad_after {
             let bad_after = wire::tip("bad after", Some(&**bad_after)).map_err(text)?;
-            slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file there";
+            slog::warn!(cx.log, "a slave has twice received bytes with a wrong chain: this node checks its own file \
+                there";
                 "node" => from.0, "after" => %bad_after);
             local_file::suspect_after(&bad_after, cx);
         }

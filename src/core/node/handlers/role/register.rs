@@ -190,8 +190,8 @@ impl Role {
                     self.take_registration(from, register, enrolled, cx);
                     return Ok(());
                 };
-                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were the disks put \
-                    back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
+                slog::warn!(cx.log, "forgetting a proxy of another history, if this node is still master. Were the \
+                    disks put back to an earlier state?"; "id" => format!("{proxy:016x}"), "why" => why);
                 CommandKind::ProxyForgotten(ProxyForgotten { proxy, enrolled })
             }
             _ => {

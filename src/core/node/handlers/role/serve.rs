@@ -1,7 +1,7 @@
 //! The open master answers requests that nodes send on behalf of their clients.
 //!
-//! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests may arrive twice:
-//! repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
+//! A node or proxy must register first (`register`), and then the master knows which oids its sessions hold. Requests
+//! may arrive twice: repeated commits are recognised by their commit ids, repeated requests for oids by their numbers.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The master's part in a change of the data voters (`control::members`). It never changes them itself: it reports which slaves it
-//! cannot count on, and with new voters it waits until Raft has settled them.
+//! The master's part in a change of the data voters (`control::members`). It never changes them itself: it reports
+//! which slaves it cannot count on, and with new voters it waits until Raft has settled them.
 
 use packmaster_proto::control::Beat;
 

@@ -128,7 +128,8 @@ fn on_raft_claim(
         if claim != Claim::RaftLogForgotten {
             report_implausible(from, &what, cx);
         } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
-            slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is repeated";
+            slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is \
+                repeated";
                 "peer" => cx.control.name_of(from), "what" => what);
             cx.heartbeat_soon();
         }
@@ -153,7 +154,8 @@ fn on_raft_claim(
 /// Reports an implausible value from a peer in the log and in the status. The caller ignores the message.
 pub fn report_implausible(from: NodeId, what: &str, cx: &mut Context) {
     if cx.peers.disbelieved_mut().note(from, OddityKind::Number, what, cx.now) {
-        slog::error!(cx.log, "a peer sends what can't be true; the message is ignored"; "node" => cx.control.name_of(from),
+        slog::error!(cx.log, "a peer sends what can't be true; the message is ignored";
+            "node" => cx.control.name_of(from),
             "what" => what);
         cx.heartbeat_soon();
     }
@@ -449,7 +451,8 @@ fn tell_of_configuration(cx: &mut Context) {
     let me = cx.control.member(cx.setup.id).expect("this node is a member");
     let differs = me.differs_from_configuration();
     if !differs.is_empty() {
-        slog::info!(cx.log, "`ctl member set` has changed this node after its configuration was edited, so the change counts";
+        slog::info!(cx.log, "`ctl member set` has changed this node after its configuration was edited, so the change \
+            counts";
             "changes" => differs);
     }
 }

@@ -234,8 +234,8 @@ pub fn suspect_more(generation: Generation, blocks: &BTreeSet<u64>, cx: &mut Con
         return;
     }
     cx.damage.found += new;
-    slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests that \
-        need them wait";
+    slog::warn!(cx.log, "blocks of the data file are damaged: they are repaired from the other nodes, and requests \
+        that need them wait";
         "generation" => generation.0, "offset" => blocks.first().copied().unwrap_or(0), "blocks" => new);
     blocks.iter().for_each(|block| cx.damage.add_suspect_block(generation, *block, cx.now));
     cx.heartbeat_soon();

@@ -90,7 +90,8 @@ pub struct Tasks {
     bytes: u64,
     /// When the last task ended. The next one has waited until then.
     ended: Now,
-    /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of them.
+    /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of
+    /// them.
     samples_ms: [u64; 5],
     /// When the newest of the sampled appends ended.
     sampled: Now,

@@ -5,11 +5,12 @@
 //! the accuser knows, later than the accuser's state (`control::replacements`):
 //!
 //! * The accused member ignores everything that the accuser says about it. This needs only what 0.2.0 sends as well.
-//! * The accuser finds the replacement in the member's heartbeats. It withdraws its claims, and listens to the new disk, which may be the
-//!   Raft leader or need its vote. That is safe: the model `raft_rejoin` lets a node hear both disks until it has the replacement.
+//! * The accuser finds the replacement in the member's heartbeats. It withdraws its claims, and listens to the new
+//!   disk, which may be the Raft leader or need its vote. That is safe: the model `raft_rejoin` lets a node hear both
+//!   disks until it has the replacement.
 //!
-//! A greater term or index proves nothing. A majority that was rolled back to its old disks soon has greater ones, and then the accuser
-//! is right.
+//! A greater term or index proves nothing. A majority that was rolled back to its old disks soon has greater ones, and
+//! then the accuser is right.
 
 use bytes::Bytes;
 use packmaster_proto::control::{Beat, PeerView, Replacements};

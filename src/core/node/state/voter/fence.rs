@@ -21,8 +21,8 @@ impl Voter {
     pub fn told_quarantine(&self) -> Option<Quarantine> {
         let unrestored = self.unrestored_at.map(|offset| {
             format!(
-                "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing is \
-                 deleted: the rest of the file is in orphans/"
+                "its file is damaged after offset {offset}, and no node that answers has these bytes intact. Nothing \
+                 is deleted: the rest of the file is in orphans/"
             )
         });
         let (cause, why) = match (self.quarantined(), self.recovering) {
@@ -30,8 +30,8 @@ impl Voter {
             (None, None) => return None,
             (None, Some(_)) if self.awaits_epoch.is_some() => (
                 QuarantineCause::AwaitsEpoch,
-                "recovering: everything that its file had lost is restored. It counts again from the next epoch on, which the \
-                 Raft leader begins within a minute",
+                "recovering: everything that its file had lost is restored. It counts again from the next epoch on, \
+                 which the Raft leader begins within a minute",
             ),
             (None, Some(_)) => (
                 QuarantineCause::Recovering,
@@ -80,8 +80,8 @@ pub fn other_file(cx: &Context) -> Option<String> {
     }
     let command = begin_anew(&cx.setup.process);
     Some(format!(
-        "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with base \
-         {}): it was packed, adopted or replaced while the node was stopped. To begin anew on this file, with all \
+        "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with \
+         base {}): it was packed, adopted or replaced while the node was stopped. To begin anew on this file, with all \
          that it holds: {command}",
         file.generation, file.base_hash, current.number, current.base_hash
     ))

@@ -9,8 +9,9 @@
 //!   (`CONFIRMED`), and this version confirms every marker that it writes. Only a rejoin removes a confirmed marker.
 //! * This node's Raft log has everything that any of the other voters has applied.
 //!
-//! An accuser forgets acknowledgements when it restarts, so the marker may still be right. Therefore the node counts as recovering
-//! until its file has as much as that of any voter that counts. No election can choose less meanwhile (`failover::election`).
+//! An accuser forgets acknowledgements when it restarts, so the marker may still be right. Therefore the node counts as
+//! recovering until its file has as much as that of any voter that counts. No election can choose less meanwhile
+//! (`failover::election`).
 
 use packmaster_proto::control::Beat;
 
@@ -42,7 +43,8 @@ pub fn end_quarantine_if_disproved(cx: &mut Context) {
     }
     slog::warn!(
         cx.log,
-        "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it lacks"
+        "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it \
+         lacks"
     );
     cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
     voter::take_part(Change::Acquitted, cx);

@@ -26,9 +26,9 @@ use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
-pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If it \
-    does not although they have one, move its data directory away, start the node with an empty one, and let it in with \
-    `packmaster ctl member replace`. If they have none, see `packmaster ctl status`";
+pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a \
+    Raft leader. If it does not although they have one, move its data directory away, start the node with an empty \
+    one, and let it in with `packmaster ctl member replace`. If they have none, see `packmaster ctl status`";
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
 #[derive(Serialize, Deserialize)]
@@ -42,7 +42,8 @@ pub struct Voter {
     fence_asked_by: Option<(Epoch, NodeId)>,
     trust: Trust,
     raft_log: RaftMemory,
-    /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does vote in Raft.
+    /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does
+    /// vote in Raft.
     lost_promise: Option<LostPromise>,
     /// The rollback check that runs after a start. Until it has ended, this node takes no part, since the others may
     /// know of promises that are missing on this disk.

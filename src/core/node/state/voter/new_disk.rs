@@ -1,21 +1,23 @@
 //! How a node starts when its disk has never taken part in a cluster.
 //!
-//! Its Raft log is empty, and it has no promise. That alone does not show that the cluster is new: an administrator may have
-//! replaced the disk of a member, or removed its directory. A vote of such a node could elect a Raft leader without committed
-//! commands, and several of them could form a second cluster beside the survivors. So a node with a new disk first takes no part:
+//! Its Raft log is empty, and it has no promise. That alone does not show that the cluster is new: an administrator may
+//! have replaced the disk of a member, or removed its directory. A vote of such a node could elect a Raft leader
+//! without committed commands, and several of them could form a second cluster beside the survivors. So a node with a
+//! new disk first takes no part:
 //!
-//! * If all members report that they have never voted nor acknowledged anything in Raft, and that their configurations list the same
-//!   members, the cluster is new. The node stores the promise of epoch 0, which ends this state durably, and takes part.
+//! * If all members report that they have never voted nor acknowledged anything in Raft, and that their configurations
+//!   list the same members, the cluster is new. The node stores the promise of epoch 0, which ends this state durably,
+//!   and takes part.
 //! * Otherwise there is a cluster, or was one. The node is treated like one that has lost its Raft log and its promise
-//!   (`rejoin`, `barrier`), and fetches its data from the others. If the cluster knows another disk under its id, it waits until an
-//!   administrator says that this one replaces it (`ctl member replace`).
+//!   (`rejoin`, `barrier`), and fetches its data from the others. If the cluster knows another disk under its id, it
+//!   waits until an administrator says that this one replaces it (`ctl member replace`).
 //!
 //! The configuration may be older than the cluster, and list only members that have lost their disks as well. So the
 //! node also waits briefly (`FOUND_AFTER_MS`), and forms no cluster if a member of an existing cluster connects.
 //!
-//! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other member
-//! answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or all members still
-//! report that they are new.
+//! In the first case a majority must have stored its promise before any of them can become Raft leader, since no other
+//! member answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or
+//! all members still report that they are new.
 
 use crate::node::state::{Change, Context, Purpose, RaftMemory, voter};
 use crate::storage::promise;
@@ -82,7 +84,8 @@ pub fn on_founded(cx: &mut Context) {
 pub fn on_cluster_found(name: &str, cx: &mut Context) {
     if cx.voter.raft_log == RaftMemory::New {
         cx.voter.change(Change::ClusterFound);
-        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be let in"; "found" => name);
+        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be let \
+            in"; "found" => name);
     }
 }
 

@@ -1,9 +1,10 @@
 //! How a node rejoins when its disk is an older copy of itself, or not the disk that the cluster knows under its id.
 //!
-//! Such a disk lacks votes, promises or acknowledgements that were given after the copy was made (`rollback_check`), and nothing on it
-//! can recover them. But its data is a prefix of the cluster's history, and the other nodes can continue without it. So
-//! once they have a Raft leader, this node marks its disk and restarts: the next process sets the Raft log aside, forgets
-//! the promise, and rejoins like a node that has lost both (`rejoin`, `barrier`). It keeps its file and fetches the rest.
+//! Such a disk lacks votes, promises or acknowledgements that were given after the copy was made (`rollback_check`),
+//! and nothing on it can recover them. But its data is a prefix of the cluster's history, and the other nodes can
+//! continue without it. So once they have a Raft leader, this node marks its disk and restarts: the next process sets
+//! the Raft log aside, forgets the promise, and rejoins like a node that has lost both (`rejoin`, `barrier`). It keeps
+//! its file and fetches the rest.
 //!
 //! The same happens to a node whose cluster has a successor, created by `ctl rescue` from another member's disk.
 //!
@@ -49,7 +50,8 @@ pub fn on_outdated_marked(cx: &mut Context) {
 
 /// Handles a member's heartbeat that is ignored (`admit`). Either the member's disk is new, or it belongs to a cluster
 /// that an administrator created from its data because this cluster was lost. Then this node must not revive the old
-/// cluster. If the old cluster still works, the rescue was a mistake, and it continues until it needs a new Raft leader.
+/// cluster. If the old cluster still works, the rescue was a mistake, and it continues until it needs a new Raft
+/// leader.
 pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     // Without a leader, the successor cannot admit any node.
     if !is_of_successor(beat, cx) || beat.raft_leader == 0 {
@@ -62,8 +64,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     let is_there = |id: NodeId| id == cx.setup.id || peers::is_heard(id, cx) && leads(id);
     // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
     if cx.raft.driver().leader().is_some_and(is_there) && can_elect_without(from, cx) {
-        let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must use only one of \
-            the two: stop the nodes of the other one";
+        let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must \
+            use only one of the two: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
     }
     let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
@@ -73,8 +75,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));
     let why = format!(
-        "its cluster was given up: {name} has begun a new one by `packmaster ctl rescue`. This node keeps its data. To let it \
-         join, type: packmaster ctl member replace {me}"
+        "its cluster was given up: {name} has begun a new one by `packmaster ctl rescue`. This node keeps its data. To \
+         let it join, type: packmaster ctl member replace {me}"
     );
     slog::crit!(cx.log, "this node belongs to a cluster that was given up"; "why" => &why);
     cx.voter.change(Change::GivenUp(why));

@@ -1,15 +1,16 @@
 //! How a node that has lost its Raft log takes part again, under its old id and without a change of members.
 //!
-//! The node has forgotten what it voted for and what it acknowledged in Raft. So it creates an empty log and marks that durably
-//! (`REJOINING`). While the mark exists, it ignores all Raft messages and sends none. It says so in its heartbeats. After that the
-//! Raft leader proposes `Rejoin`, and when that is applied, sends the state up to there. The node makes the state durable, removes
-//! the mark and takes part again.
+//! The node has forgotten what it voted for and what it acknowledged in Raft. So it creates an empty log and marks that
+//! durably (`REJOINING`). While the mark exists, it ignores all Raft messages and sends none. It says so in its
+//! heartbeats. After that the Raft leader proposes `Rejoin`, and when that is applied, sends the state up to there. The
+//! node makes the state durable, removes the mark and takes part again.
 //!
-//! Why this is safe: a majority without this node has committed `Rejoin`, and everything before it. So nothing that this node had
-//! acknowledged depends on it any more. A forgotten vote can only help a candidate that began before `Rejoin` existed. It lacks that
-//! entry, and some node of every majority refuses its vote for that, or has already moved to a later term, in which case `Rejoin`
-//! would not have been committed. This node's own new vote goes to no such candidate either, since its new log has the entry. The
-//! model `raft_rejoin` in cluster-tests shows that each of these rules is needed.
+//! Why this is safe: a majority without this node has committed `Rejoin`, and everything before it. So nothing that
+//! this node had acknowledged depends on it any more. A forgotten vote can only help a candidate that began before
+//! `Rejoin` existed. It lacks that entry, and some node of every majority refuses its vote for that, or has already
+//! moved to a later term, in which case `Rejoin` would not have been committed. This node's own new vote goes to no
+//! such candidate either, since its new log has the entry. The model `raft_rejoin` in cluster-tests shows that each of
+//! these rules is needed.
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;

@@ -24,9 +24,9 @@
 //! acknowledges nor confirms. The next heartbeat of the same peer settles the accusation, or it expires. So a forged
 //! heartbeat silences a node for at most a second.
 //!
-//! A claim is about one disk, and lapses when a committed command replaces that disk (`disks`). A claim about a disk that
-//! has rejoined needs no such rule: the node has promised the epoch of its barrier, which is at least every earlier
-//! one, and counts as recovering until the next.
+//! A claim is about one disk, and lapses when a committed command replaces that disk (`disks`). A claim about a disk
+//! that has rejoined needs no such rule: the node has promised the epoch of its barrier, which is at least every
+//! earlier one, and counts as recovering until the next.
 //!
 //! A node that knows that its file is damaged (`recovering`) is not accused of lacking what it acknowledged. It counts
 //! for nothing until it has recovered everything, including what the others have heard of it in the current epoch.
@@ -106,9 +106,10 @@ pub fn is_remembered_beyond(epoch: Epoch, durable: Seq, cx: &Context) -> bool {
         |(id, beat)| {
             beat.views.iter().filter(|view| view.node == me.0).any(|view| {
                 view.acked_epoch == epoch.0
-                && view.acked_seq > durable.0
-                // A peer that has heard of a transaction also has it, unless it is a witness. Other claims are wrong.
-&& (view.acked_seq <= beat.written_seq || cx.control.is_witness(id))
+                    && view.acked_seq > durable.0
+                    // A peer that has heard of a transaction also has it, unless it is a witness.
+                    // Other claims are wrong.
+                    && (view.acked_seq <= beat.written_seq || cx.control.is_witness(id))
             })
         },
     )
@@ -162,7 +163,8 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
             voter::find_leader_for(beat, cx);
             return View::Fine;
         }
-        // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the same claim.
+        // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the
+        // same claim.
         if cx.voter.rejoins() && beat.raft_leader != from.0 {
             return View::Unsettled;
         }

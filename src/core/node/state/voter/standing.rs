@@ -1,7 +1,8 @@
 //! Why a node may take no part, and all transitions between these states ([`Voter::change`]).
 //!
-//! A disk can lose its Raft log, its promise and its data separately, and each is recovered in its own way and time. The
-//! rollback check runs meanwhile, and may show that the rest cannot be trusted. So these are separate states, not one.
+//! A disk can lose its Raft log, its promise and its data separately, and each is recovered in its own way and time.
+//! The rollback check runs meanwhile, and may show that the rest cannot be trusted. So these are separate states, not
+//! one.
 
 use packmaster_proto::control::{Quarantine, QuarantineCause};
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct MountCheck {
-    /// The result of the last check. A running check holds a clone, on its own thread since a network file system may hang.
+    /// The result of the last check. A running check holds a clone, on its own thread since a network file system may
+    /// hang.
     is_unseen: Arc<AtomicBool>,
     began: Option<Instant>,
 }

@@ -99,7 +99,8 @@ impl ArchiveMaintenance<'_> {
         if may_verify {
             self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
         }
-        // The writer can only repair the newest folder. The review that it requests afterwards must not trigger it again.
+        // The writer can only repair the newest folder. The review that it requests afterwards must not trigger it
+        // again.
         let damaged = report.verification.map(|pass| pass.fault_folder).unwrap_or_default();
         term.is_damaged.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
         term.is_doubted.fetch_or(is_due, Ordering::Relaxed);
@@ -169,7 +170,8 @@ impl ArchiveMaintenance<'_> {
         let pruned = archive::prune(&self.store, time.ages_wall_us.saturating_sub(keep_us));
         match &pruned {
             Ok(Some((folders, first))) => {
-                info!(term.log, "removed old folders of the archive"; "folders" => folders, "begins_with" => words::point(*first));
+                info!(term.log, "removed old folders of the archive";
+                    "folders" => folders, "begins_with" => words::point(*first));
             }
             Ok(None) => {}
             Err(error) => {

@@ -43,8 +43,8 @@ pub(in crate::node) async fn run_background(
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
         {
             if report.original_used != reported.original_used && !report.original_used.is_empty() {
-                warn!(this.log, "somebody still uses the imported file: what is written there does NOT reach the cluster. Stop that \
-                    program. Renaming the file ends this warning"; "file" => &report.original_used);
+                warn!(this.log, "somebody still uses the imported file: what is written there does NOT reach the \
+                    cluster. Stop that program. Renaming the file ends this warning"; "file" => &report.original_used);
             }
             if report.key_error != reported.key_error && !report.key_error.is_empty() {
                 warn!(this.log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
@@ -171,7 +171,8 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
     Vec::from_iter(others.iter().map(ask)).into_iter().collect()
 }
 
-/// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft log.
+/// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft
+/// log.
 fn list_members(this: &Enrolment, status: &Status) -> Result<()> {
     let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
     if others.is_empty() || !status.own().is_some_and(|own| own.in_step) {

@@ -1,4 +1,5 @@
-//! Answers a request at the enrolment endpoint. The caller has passed the handshake with a valid certificate or with none.
+//! Answers a request at the enrolment endpoint. The caller has passed the handshake with a valid certificate or with
+//! none.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,7 +80,8 @@ async fn answer(
     if let Call::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
-        info!(this.log, "an invitation was used"; "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
+        info!(this.log, "an invitation was used";
+            "by" => %CertificateFields::parse(&reply.certificate)?.identity, "from" => %address);
         let status = status(gateway).await?;
         let nodes = addresses(&status);
         // Another member must be able to revoke this certificate, also if this node is lost right afterwards.

@@ -55,7 +55,8 @@ pub(in crate::node) fn ask_for_admission(config: &Config, log: &Logger) -> std::
     std::thread::Builder::new().name("joining".into()).spawn(keep_asking).map(drop)
 }
 
-/// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the majority.
+/// Asks for admission after a member has connected back to `peer`: an unreachable member would count against the
+/// majority.
 fn ask(home: &Home, peer: &str) -> Result<()> {
     let (note, tls) = (home.note()?, entry::certified(&home.files().load()?));
     let mut failure = None;

@@ -1,5 +1,5 @@
-//! Answers `packmaster invite` and `ctl authority`. A node without the CA key forwards the orders that need the key to a
-//! node that has it.
+//! Answers `packmaster invite` and `ctl authority`. A node without the CA key forwards the orders that need the key to
+//! a node that has it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ pub(in crate::node) async fn answer_administrator(
     let done = match gateway.enrolment() {
         Some(this) => carry_out(this, gateway, order).await,
         None => refuse(
-            "this node was configured by hand, and has no authority of its own: make certificates with `packmaster cert` \
-             (guides/install.md). Invitations are for clusters that `packmaster serve` has begun",
+            "this node was configured by hand, and has no authority of its own: make certificates with `packmaster \
+             cert` (guides/install.md). Invitations are for clusters that `packmaster serve` has begun",
         ),
     };
     let reply = AdminReply { id: request.id, ..AdminReply::default() };
@@ -174,7 +174,8 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
         && running_holders(status).all(|node| certified_name(node) == name)
     {
         return refuse(format!(
-            "{name} alone has the CA key, so nobody could invite it again. First: packmaster ctl authority --copy-to NODE"
+            "{name} alone has the CA key, so nobody could invite it again. First: packmaster ctl authority --copy-to \
+             NODE"
         ));
     }
     sharing::share(this, status, true)?;
@@ -251,7 +252,8 @@ async fn become_reachable(
     let host = match advertise {
         "" if is_usable => present.to_owned(),
         "" => address::reachable().map(|ip| ip.to_string()).map_or_else(
-            || refuse("this host has no address but loopback. To try several nodes on it: packmaster invite --advertise 127.0.0.1"), Ok)?,
+            || refuse("this host has no address but loopback. To try several nodes on it: packmaster invite \
+                --advertise 127.0.0.1"), Ok)?,
         given => address::advertised_host(given)?,
     };
     if status.nodes.len() > 1 {

@@ -34,8 +34,8 @@ const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
 /// A dying process closes its listening socket and its connections one after the other. A connection made in between is
-/// reset, and another attempt shows whether the port refuses. Usually the reset comes from closing the listening socket, so
-/// the first attempts follow at once: the shortest pause of a timer would be a large part of a failover.
+/// reset, and another attempt shows whether the port refuses. Usually the reset comes from closing the listening
+/// socket, so the first attempts follow at once: the shortest pause of a timer would be a large part of a failover.
 const RESETS_AT_ONCE: u32 = 2;
 const RESETS_MAX: u32 = RESETS_AT_ONCE + 3;
 const RESET_PAUSE: Duration = Duration::from_millis(2);

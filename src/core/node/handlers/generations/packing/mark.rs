@@ -100,7 +100,8 @@ impl Generations {
         match is_near(&marked, cx) && clean() {
             true => {
                 slog::info!(cx.log, "pack: marked"; "p" => marked.p.0, "f" => marked.f.0,
-                    "kept" => marked.kept.len(), "dead" => marked.dead.len(), "took_ms" => cx.now.since_ms(self.pack.began));
+                    "kept" => marked.kept.len(), "dead" => marked.dead.len(),
+                        "took_ms" => cx.now.since_ms(self.pack.began));
                 cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
                 let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
                 let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();

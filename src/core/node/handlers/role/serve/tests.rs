@@ -350,7 +350,8 @@ fn a_reservation_lasts_as_long_as_requested_up_to_a_limit() {
     }
 }
 
-/// Otherwise it would wait for the end of its own reservation, and then lose against the commits that have waited for it.
+/// Otherwise it would wait for the end of its own reservation, and then lose against the commits that have waited for
+/// it.
 #[test]
 fn a_reserved_commit_that_was_delayed_for_another_reason_goes_first() {
     let mut core = two_sessions();
@@ -627,8 +628,8 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
     assert_eq!(core.role.master().unwrap().registered[&Holder::Node(NodeId(2))].boot.0, 23);
 }
 
-/// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its client was told of a
-/// conflict.
+/// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its
+/// client was told of a conflict.
 #[test]
 fn what_a_proxy_has_sent_through_its_former_node_is_refused() {
     let mut core = open_master(0, at(0));

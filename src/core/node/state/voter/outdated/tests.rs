@@ -92,7 +92,8 @@ fn a_cluster_that_works_is_not_given_up() {
     assert!(node.0 == 2 && told.text.contains("ctl rescue"), "{}", told.text);
 }
 
-/// (Regression: its heartbeats counted. They name other disks than the old nodes have, so these quarantined themselves.)
+/// (Regression: its heartbeats counted. They name other disks than the old nodes have, so these quarantined
+/// themselves.)
 #[test]
 fn a_member_that_has_joined_the_successor_with_its_old_disk_is_ignored() {
     let (mut core, second) = (node_that_knows([2; 16]), NodeId(2));

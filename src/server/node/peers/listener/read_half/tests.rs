@@ -54,7 +54,8 @@ fn write_once(stream: &mut Stream, tls: &mut ClientConnection) {
 }
 
 fn is_partial(input: &Input) -> bool {
-    matches!(input, Input::Peer { message: PeerMessage { kind: Some(Kind::Keepalive(keepalive)) }, .. } if keepalive.is_partial)
+    matches!(input, Input::Peer { message: PeerMessage { kind: Some(Kind::Keepalive(keepalive)) }, .. }
+        if keepalive.is_partial)
 }
 
 fn heard(inputs: &[Input]) -> Vec<usize> {
