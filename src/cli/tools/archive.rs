@@ -21,11 +21,11 @@ use crate::tools::{error_text, print, progress};
 pub enum Verb {
     /// Show the ranges of time that can be restored
     #[command(after_help = "\
-This reads the names of the objects and little else, so it finds missing objects, but hardly damaged ones.
+This reads little more than the names of the objects, so it finds missing objects, but rarely damaged ones.
 Exit status: 0 nothing is missing; 1 something is, or the archive cannot be read.
 Example: packmaster archive list s3://bucket/site")]
     List(Args),
-    /// Read everything, and say whether each range can be restored
+    /// Read the whole archive, and report whether each range can be restored
     #[command(after_help = "\
 Exit status: 0 all ranges can be restored; 1 one cannot, or the archive cannot be read.
 Example: packmaster archive verify /mnt/nas/site")]
@@ -34,7 +34,7 @@ Example: packmaster archive verify /mnt/nas/site")]
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// A directory or s3://BUCKET/PREFIX, as for replicate --archive
+    /// The archive: a directory or s3://BUCKET/PREFIX, as in the setting archive.url or in replicate --archive
     #[arg(value_name = "DIR-OR-URL")]
     archive: String,
     #[command(flatten)]
@@ -110,7 +110,7 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
         }
         if let Some(current_us) = range.current_us.filter(|_| nth + 1 == found.ranges.len()) {
             lines.push(format!(
-                "    the database had no later commit at {}",
+                "    the database had no newer commit as of {}",
                 words::time(current_us)
             ));
         }
@@ -118,7 +118,7 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
         match &range.fault {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
             None if reads_all && range.needs_identity => {
-                lines.push("    its checksums are right. --identity also tries the key".to_owned())
+                lines.push("    its checksums are correct. Add --identity to test decryption too".to_owned())
             }
             None if reads_all => lines.push("    verified: can be restored".to_owned()),
             None => {}
@@ -128,8 +128,7 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
     lines.extend(found.remarks.iter().map(|remark| format!("note: {remark}")));
     if found.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
         lines.push(format!(
-            "The ranges above end before their faults. To write the newest folder again, run `replicate --archive {}` \
-             on its replica with --verify-all.",
+            "Each range above ends before its first fault. To write the newest folder again, run `replicate --archive {}` on its replica with --verify-all.",
             quoted(place)
         ));
     }
@@ -141,7 +140,7 @@ fn encryption_text(encryption: &Encryption) -> String {
         Encryption::To(keys) if keys.is_empty() => "not encrypted".to_owned(),
         Encryption::To(keys) => format!("encrypted; needs the secret key of {}", keys.join(" or ")),
         Encryption::Unknown(keys) if keys.is_empty() => {
-            "encrypted by an earlier version, which has not recorded the key".to_owned()
+            "encrypted by an earlier version, which did not record the key".to_owned()
         }
         Encryption::Unknown(keys) => {
             format!(

@@ -337,7 +337,7 @@ fn print(args: &Args, done: &Results, seconds: f64) {
         done.conflicts
     );
     outln!(
-        "latency in ms: median {:.3}, 90 % {:.3}, 99 % {:.3}, 99.9 % {:.3}, most {:.3}",
+        "latency in ms: median {:.3}, 90 % {:.3}, 99 % {:.3}, 99.9 % {:.3}, max {:.3}",
         at(0.5),
         at(0.9),
         at(0.99),

@@ -41,13 +41,13 @@ Examples: packmaster drill --short
           packmaster drill --python venv/bin/python --from /usr/bin/packmaster --report drill.txt
           packmaster drill --short --archive s3://bucket/drills")]
 pub struct Args {
-    /// The same steps with little data and no rest between them: about a minute in place of eight
+    /// The same steps with little data and no pauses between them: about one minute instead of eight
     #[arg(long)]
     short: bool,
     /// The Python for the clients; it must have Durus
     #[arg(long, default_value = "python3", value_name = "PATH")]
     python: PathBuf,
-    /// Begin with this packmaster, and upgrade to the present one in the step `upgrade`
+    /// Start with this packmaster binary, and upgrade to the running one in the step `upgrade`
     #[arg(long, value_name = "OLD_BINARY")]
     from: Option<PathBuf>,
     /// File for the report, with all commands [default: packmaster-drill-TIME.txt]
@@ -85,7 +85,7 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
     let mut home = Home::empty("drill", args.data.as_deref())?;
     let path = args.report.clone();
     let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
-    let unwritable = || format!("cannot write {} (--report names another file)", path.display());
+    let unwritable = || format!("cannot write {} (choose another file with --report)", path.display());
     let mut file = File::create(&path).with_context(unwritable)?;
 
     let durus_version = python.durus_version.clone();
@@ -97,7 +97,7 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
         this_program: std::env::current_exe().context("cannot find the path of this program")?,
         old_program,
     };
-    errln!("Drilling a cluster of its own in {}. Ctrl-C ends it.\n", home.path().display());
+    errln!("Running the drill on its own cluster in {}. Ctrl-C ends it.\n", home.path().display());
     let mut report = take_steps(drill, &stop, args.short, durus_version);
     if report.verdict == Verdict::Failed || args.data.is_some() {
         report.directory = Some(home.keep().display().to_string());
@@ -109,13 +109,13 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
     });
     write!(file, "{}\n{}", report.text(), report.commands()).with_context(unwritable)?;
     let verdict = format!("{:?}", report.verdict).to_uppercase();
-    errln!("{verdict}. The report, with all commands that were typed, is in {}", path.display());
+    errln!("{verdict}. The report, with all commands that were run, is in {}", path.display());
     Ok(report.verdict)
 }
 
 fn old_program(given: &Path) -> Result<PathBuf> {
     let unusable =
-        || format!("--from needs the path of a packmaster binary, but {} is none", given.display());
+        || format!("--from needs the path of a packmaster binary, but {} is not one", given.display());
     let path = fs::canonicalize(given).with_context(unusable)?;
     let version = Command::new(&path).arg("--version").output().with_context(unusable)?;
     ensure!(version.stdout.starts_with(b"packmaster "), unusable());

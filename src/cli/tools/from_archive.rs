@@ -35,13 +35,13 @@ pub(crate) fn take_state(
         Ok(_) => drop(replica),
         Err(RestoreError::Other(error)) => return Err(anyhow!("{error}")),
         Err(RestoreError::Lacks { whole: None, .. }) => bail!(
-            "nothing was restored. To see what can be:\nnext: packmaster archive list {}",
+            "nothing was restored. To see what can be restored:\nnext: packmaster archive list {}",
             quoted(archive)
         ),
         Err(RestoreError::Lacks { whole: Some(whole), .. }) => {
             let again = command_replacing(&["--at-seq", "--at-time", "--up-to"], &whole.options());
             bail!(
-                "nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {again}"
+                "nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {again}"
             )
         }
     }

@@ -12,7 +12,7 @@ use packmaster_server::errln;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: source <(packmaster completions bash)")]
 pub struct CompletionsArgs {
-    /// The shell that is to complete commands
+    /// The shell to print the script for
     shell: clap_complete::Shell,
 }
 

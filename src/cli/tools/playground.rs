@@ -69,17 +69,17 @@ pub struct Args {
     /// Protect the peer ports with TLS. `packmaster ctl` on this machine finds the certificate by itself
     #[arg(long)]
     tls: bool,
-    /// Restart a node that died after this time, or never
+    /// Time after which a dead node is restarted, or `never`
     #[arg(long, default_value = "5s", value_name = "5s|never", value_parser = restart_after)]
     restart_after: RestartAfter,
-    /// Kill, freeze, cut off and pack at random while clients commit, and count whether a commit is lost; then the exit
-    /// status is 1
+    /// Kill, freeze, cut off and pack at random while clients commit, and check that no commit is lost; if one is,
+    /// the exit status is 1
     #[arg(long, conflicts_with = "import")]
     chaos: bool,
     /// Repeat the faults of an earlier --chaos [default: a random seed]
     #[arg(long, requires = "chaos")]
     seed: Option<u64>,
-    /// End after this many faults [default: at Ctrl-C]
+    /// Exit after this many faults [default: at Ctrl-C]
     #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
     /// json: one line on standard output as soon as the cluster takes commits; with --chaos, one more for each round
@@ -103,7 +103,7 @@ fn restart_after(text: &str) -> anyhow::Result<RestartAfter> {
     }
     let time = packmaster_core::parse::duration(text);
     time.map(|time| RestartAfter(Some(time)))
-        .map_err(|why| anyhow::anyhow!("{why}; or write never"))
+        .map_err(|why| anyhow::anyhow!("{why}; or use `never`"))
 }
 
 /// Runs until a signal arrives. Exit status: 0 stopped as requested, 1 could not start, or `--chaos` has found a fault.
@@ -128,7 +128,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
     let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
     let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
     let published = Published::new(&peers, certificate.as_deref());
-    let _published = published.context("cannot leave the certificate where ctl finds it")?;
+    let _published = published.context("cannot store the certificate where ctl looks for it")?;
     let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
     plan.is_relayed = args.chaos;
     plan.nodes.iter_mut().for_each(|node| node.is_restarted = restarts);
@@ -250,7 +250,7 @@ impl Supervisor<'_> {
                 );
             }
             if node.removed {
-                self.screen.event(&format!("{name} was removed from the cluster, and has ended"));
+                self.screen.event(&format!("{name} was removed from the cluster, and has exited"));
                 return Ok(());
             }
             let then = match self.args.restart_after.0 {
@@ -306,7 +306,7 @@ impl Supervisor<'_> {
         if !self.opened && self.waiting_since.elapsed() > STILL_WAITING {
             self.waiting_since = Instant::now();
             let home = self.plan.nodes[0].log.display();
-            self.screen.event(&format!("still waiting for the cluster to open; see {home}"));
+            self.screen.event(&format!("still waiting for the cluster to start serving; see {home}"));
         }
     }
 }

@@ -51,7 +51,7 @@ The replica is a Durus file like its source. The small file REPLICA.replica besi
 hash that
 the next run compares. While a new replica is being written, it is called REPLICA.part.
 
-Exit status: 0 in step; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was \
+Exit status: 0 in sync; 1 refused or failed; 2 usage; 5 the files are not proved to be the same database; nothing was \
 changed.
 Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
           packmaster replicate -s /srv/site.durus -d /backup/site.durus -n durus@db1 --follow
@@ -59,7 +59,7 @@ Examples: packmaster replicate -s /srv/site.durus -d /backup/site.durus
           packmaster replicate -s archive:s3://bucket/site -d restored.durus --at-time 24h")]
 pub struct Args {
     /// Source: a Durus file, which a server may be using; node:HOST:PORT,... for a cluster, by the peer address of one
-    /// or more of its nodes; or archive:DIR-OR-URL for an archive that --archive has created
+    /// or more of its nodes; or archive:DIR-OR-URL for an archive
     #[arg(
         short,
         long,
@@ -80,11 +80,11 @@ pub struct Args {
     /// Keep running: the replica follows within a second, and continues through packs, restarts and lost connections
     #[arg(long)]
     follow: bool,
-    /// Take the source even if it is not proved to be the same database, or was rolled back; the old replica is kept
-    /// beside the new one, and the archive begins a new timeline
+    /// Copy the source even if it is not proved to be the same database, or was rolled back; the old replica is kept
+    /// beside the new one, and the archive starts a new timeline
     #[arg(long)]
     rebase: bool,
-    /// If no majority of the nodes answers, take all that one node holds, although it may be old
+    /// If no majority of the nodes answers, copy the data of one node, although it may be out of date
     #[arg(long, conflicts_with_all = ["follow", "archive", "host"])]
     allow_stale: bool,
     /// Read and compare both files from the beginning, instead of only their last bytes. Also read the newest folder of
@@ -95,19 +95,19 @@ pub struct Args {
     /// AWS_ENDPOINT, AWS_ACCESS_KEY_ID and so on in the environment)
     #[arg(long, value_name = "DIR-OR-URL")]
     archive: Option<String>,
-    /// How often a follower updates the archive, such as 1m
+    /// How often --follow updates the archive, such as 1m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = interval,
         requires_all = ["archive", "follow"])]
     archive_every: Duration,
-    /// Encrypt the archive to this public key of age; can be repeated. The secret key is needed only to restore
+    /// Encrypt the archive to this age public key; can be repeated. The secret key is needed only to restore
     #[arg(long, value_name = "KEY", requires = "archive")]
     archive_recipient: Vec<String>,
-    /// Remove from the archive what no restore within this time needs, such as 30days
+    /// Keep in the archive only what is needed to restore a state within this time, such as 30days
     #[arg(long, value_name = "DURATION", value_parser = packmaster_core::parse::duration, requires = "archive")]
     archive_keep: Option<Duration>,
     #[command(flatten)]
     identity: IdentityOption,
-    /// With an archive as source: take the file in this folder, and end it with this object
+    /// With an archive as source: restore the file in this folder, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
     up_to: Option<FolderPrefix>,
     /// Only for a new replica.
@@ -120,7 +120,7 @@ pub struct Args {
     /// Command for ssh with its options, such as "ssh -p 2222"
     #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "host")]
     ssh: String,
-    /// Path of packmaster on that host
+    /// Path of packmaster on the remote host
     #[arg(long, value_name = "PATH", default_value = "packmaster", requires = "host")]
     remote_command: String,
     /// For a node as source
@@ -168,7 +168,7 @@ pub fn run(mut args: Args) -> ExitCode {
     }
     let output = args.output;
     let unchanged = format!(
-        "{} was not changed. To copy the source anyway, and keep the present replica beside the new one:\nnext: {}",
+        "{} was not changed. To copy the source anyway, and keep the current replica beside the new one:\nnext: {}",
         args.dest.display(),
         command_with("--rebase")
     );
@@ -203,7 +203,7 @@ fn check(args: &Args) -> anyhow::Result<()> {
     check_file(&args.dest)?;
     if args.dest.is_symlink() {
         bail!(
-            "{} is a link to a file that does not exist: mount its place, or name that file itself",
+            "{} is a link to a file that does not exist: mount the disk that it points to, or name the target file directly",
             args.dest.display()
         );
     }
@@ -227,7 +227,7 @@ fn check(args: &Args) -> anyhow::Result<()> {
     }
     if args.identity.identity.is_some() && archived(args).is_none() {
         bail!(
-            "--identity needs an archive as the source. To encrypt one, give its public key: --archive-recipient"
+            "--identity needs an archive as the source. To encrypt an archive, give a public key with --archive-recipient"
         );
     }
     if args.allow_stale && node(args).is_none() {
@@ -235,7 +235,7 @@ fn check(args: &Args) -> anyhow::Result<()> {
     }
     if args.archive.is_some() && (args.at.moment().is_some() || args.up_to.is_some()) {
         bail!(
-            "an archive holds the present database: leave out --archive when you take an earlier state"
+            "an archive holds the current database: leave out --archive when you copy an earlier state"
         );
     }
     let is_local = args.host.is_none() && node(args).is_none() && archived(args).is_none();

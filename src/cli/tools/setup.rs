@@ -50,7 +50,7 @@ fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
         (Some(_), _) if as_service => Ok(None),
         (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
             anyhow::bail!(
-                "{} runs as a service already. To apply these options to it, add --service. To stop it: {}",
+                "{} already runs as a service. To apply these options to it, add --service. To stop it: {}",
                 home.title(),
                 unit.command("stop")
             )
@@ -92,9 +92,7 @@ fn refuse_if_removed(home: &Home) -> Result<()> {
 fn refuse_if_left(home: &Home) -> Result<()> {
     anyhow::ensure!(
         !home.left().exists(),
-        "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \
-         come back, give that file to `packmaster serve --file`. If it has the old file's name, first: {}\n\
-         To start this node as it was: mv {} {}",
+        "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: {}\nTo start this node as it was: mv {} {}",
         home.path().display(),
         imported::move_away(home),
         word(&home.left()),

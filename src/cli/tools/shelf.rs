@@ -88,12 +88,12 @@ Examples: packmaster shelf salvage site.durus
     /// Show each line of an object's state with the transaction that stored it
     #[command(after_help = "Example: packmaster shelf blame site.durus 12")]
     Blame(versions::Args),
-    /// Show which objects are new, changed or gone between two files, or two moments of one file
+    /// Show which objects are new, changed or gone between two files, or two points in time of one file
     #[command(after_help = "\
 Examples: packmaster shelf diff backup.durus site.durus
           packmaster shelf diff site.durus --at-time 2h")]
     Diff(diff::Args),
-    /// Write a plain Durus file without chain and garbage, as of now or of an earlier moment
+    /// Write a plain Durus file without chain and garbage, as of now or of an earlier point in time
     #[command(
         after_help = "Example: packmaster shelf export site.durus yesterday.durus --at-time 24h"
     )]

@@ -164,8 +164,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
         None => {
             warn!(
                 log,
-                "rescue: the Raft log is lost, so the settings and the history are, too; the members are those of the \
-                configuration"
+                "rescue: the Raft log is lost, and with it the settings and the history; the members are taken from the configuration"
             );
             let members = me.members.iter().cloned();
             (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)
@@ -194,7 +193,7 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
     identity::mark_born(&**disk, &me.cluster, me.node, known)?;
     disk.remove(NAME)?;
     disk.sync_dir()?;
-    info!(log, "rescue: this node begins a new cluster"; "position" => %file.tip(), "epoch" => rescue.epoch,
+    info!(log, "rescue: this node creates a new cluster"; "position" => %file.tip(), "epoch" => rescue.epoch,
         "old_files" => format!("{prefix}*"));
     Ok(())
 }

@@ -113,7 +113,7 @@ impl Survivors {
     ) -> Result<Rescue, Refusal> {
         let Some(Directory { file, shelf: Some(shelf), .. }) = chosen.directory() else {
             return Err(refused(format!(
-                "{} is no directory with a usable data file",
+                "{} is not a directory with a usable data file",
                 chosen.place
             )));
         };
@@ -133,7 +133,7 @@ impl Survivors {
                 file.clone()
             },
             why: format!(
-                "a new cluster begins with {} at seq {}; accepted loss: {figure}",
+                "a new cluster is created from {} at seq {}; accepted loss: {figure}",
                 chosen.name,
                 shelf.tip().seq
             ),
@@ -151,8 +151,7 @@ impl Survivors {
     pub fn check_given_up(&self) -> Result<(), Refusal> {
         if let Some(node) = self.works() {
             return Err(Refusal(format!(
-                "the cluster has a master, as {} says: nothing has to be rescued. See `packmaster ctl status --node \
-                 {}`",
+                "the cluster has a master, as {} reports: no rescue is needed. See `packmaster ctl status --node {}`",
                 node.name, node.place
             )));
         }
@@ -160,8 +159,7 @@ impl Survivors {
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
-                "the running nodes are a majority, and can elect a master beside a new cluster. See `packmaster ctl \
-                 status --node {}`. To give them up nevertheless, stop them first",
+                "the running nodes are a majority, and could elect their own master beside the new cluster. See `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
                 node.place
             ))),
             _ => Ok(()),
@@ -208,11 +206,11 @@ impl Survivors {
                 voters[0]
             )),
             () if whole < enough => Some(format!(
-                "{whole} of {} voters are left undamaged, and the others can have acknowledged commits without them",
+                "{whole} of {} voters are left undamaged, and the others may have acknowledged commits without them",
                 voters.len()
             )),
             () if !witnesses.is_empty() && !self.knows_all_decisions(|_| true) => Some(
-                "with the witness, a missing voter can have continued without the survivors".into(),
+                "with the witness, a missing voter may have continued without the survivors".into(),
             ),
             () => None,
         }
@@ -257,7 +255,7 @@ impl MissingData {
             let _ = write!(text, "\n  and {hidden} more that other survivors have");
         }
         if self.more > 0 {
-            let _ = write!(text, "\n  {} of which only the numbers are known", self.more);
+            let _ = write!(text, "\n  {} of which only the seqs are known", self.more);
         }
         text
     }

@@ -118,7 +118,7 @@ pub fn input(input: &Input) -> String {
         Input::PeerUnusable { peer } => format!("node {peer} accepts a connection, but no hello"),
         Input::PeerOdd { peer, kind, what } => format!("about node {peer} ({kind:?}): {what}"),
         Input::Certificate(_) => "the certificate was read".into(),
-        Input::Enrolment(_) => "the authority was looked at".into(),
+        Input::Enrolment(_) => "the CA was checked".into(),
         Input::Newcomer { member, .. } => format!("{} asks to join", member.name),
         Input::Moved { node, peer, .. } => format!("node {node} reports from {peer}"),
         Input::MembersTold { members, .. } => format!("a peer knows {} members", members.len()),

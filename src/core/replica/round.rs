@@ -168,8 +168,7 @@ impl Replica {
                 return self.replace(source, &offers[0], &have);
             }
             return Err(ReplicaError::Refused(format!(
-                "{}\n{} is unchanged. With --rebase it is copied again, and the present file is kept under another \
-                 name",
+                "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under another name",
                 have.damage.unwrap_or_default(),
                 self.name
             )));
@@ -212,7 +211,7 @@ impl Replica {
         if is_rolled_back {
             let name = &self.name;
             self.remark = Some(format!(
-                "the cluster has given up commits in a rescue or an accepted loss, and {name} may have had some of them"
+                "the cluster has discarded commits in a rescue or an accepted loss, and {name} may have had some of them"
             ));
         }
         is_rolled_back

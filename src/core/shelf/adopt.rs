@@ -122,7 +122,7 @@ fn seal(name: &str, scan: &mut Scan, seen: ScanSummary, end: End) -> Result<Adop
     check_map(&file, scan, &base, twice)?;
     let (at, _) = scan.position();
     let Some(meta) = seal_after(scan) else {
-        let why = "no generation can follow the greatest number".to_owned();
+        let why = "no generation can follow the highest generation number".to_owned();
         return Err(ShelfError::Corrupt { name: name.to_owned(), offset: at, seq: Seq(0), why });
     };
     let before = match scan.whole_hash() {

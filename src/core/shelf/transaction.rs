@@ -155,7 +155,7 @@ impl ParsedTx {
 /// Why bytes are not a valid chained transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TxError {
-    #[error("the transaction needs {wanted} bytes and {have} are there")]
+    #[error("the transaction needs {wanted} bytes, but only {have} are present")]
     Short { wanted: u64, have: u64 },
     #[error("a record at {at} in the transaction runs past its end")]
     RecordLength { at: u64 },
@@ -178,7 +178,7 @@ pub enum RecordError {
     OtherOid(Oid),
     #[error("its data length runs past its end")]
     DataLength,
-    #[error("its references are no multiple of 8 bytes")]
+    #[error("its references are not a multiple of 8 bytes")]
     References,
     #[error("its oid is reserved for chains")]
     Reserved,
@@ -538,7 +538,7 @@ pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
     }
     if rest.take::<2>() != Some(VERSION.to_be_bytes()) {
         return Err(bad(
-            "another format version; if a newer packmaster wrote the file, use that one",
+            "another format version; if a newer packmaster wrote the file, use that version",
         ));
     }
     let meta = parse_meta(&mut rest).ok_or(bad("unknown kind, or too short for its kind"))?;

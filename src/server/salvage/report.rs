@@ -126,7 +126,7 @@ impl Report {
             format!("{subject} is damaged:")
         };
         for Damage { from, to, is_restored } in self.damage.iter().take(PLACES_SHOWN) {
-            let harm = if *is_restored { ", where every record is sound nevertheless" } else { "" };
+            let harm = if *is_restored { ", where every record is intact nevertheless" } else { "" };
             let _ = write!(text, "\n  between byte {from} and byte {to}{harm}");
         }
         if self.damage.len() > PLACES_SHOWN {
@@ -138,7 +138,7 @@ impl Report {
         if self.has_loss() {
             text += &self.losses();
         } else if !self.damage.is_empty() {
-            text += "\nNothing is lost: every object that the root reaches has its newest version in sound bytes.";
+            text += "\nNothing is lost: the newest version of every object that the root reaches is intact.";
         }
         text
     }
@@ -185,19 +185,19 @@ impl AffectedObject {
         };
         let sound = || match &self.last_sound {
             Some(Version { seq: Some(seq), time: Some(time), .. }) => {
-                format!("its last sound version, of seq {seq} at {}", printable(time))
+                format!("its last intact version, of seq {seq} at {}", printable(time))
             }
-            Some(Version { offset, .. }) => format!("its last sound version, at byte {offset}"),
+            Some(Version { offset, .. }) => format!("its last intact version, at byte {offset}"),
             None => String::new(),
         };
         let (newest, kept) = match self.fate {
             ObjectOutcome::Older => ("damaged", sound()),
             ObjectOutcome::MayBeOlder => ("may be hidden", sound()),
             ObjectOutcome::Unverified => {
-                ("may be damaged", "it unverified: there is no sound version".to_owned())
+                ("may be damaged", "an unverified version: none is intact".to_owned())
             }
             ObjectOutcome::Emptied => {
-                ("damaged", "an empty object: there is no sound version".to_owned())
+                ("damaged", "an empty object: no version is intact".to_owned())
             }
         };
         let class = self.class.as_deref().map_or_else(|| "?".to_owned(), printable);

@@ -59,7 +59,7 @@ impl Plan {
         let shape = shape.ok_or_else(|| DiskError::Io {
             verb: "write",
             name: out.file.name().to_owned(),
-            source: std::io::Error::other("an oid is too great for an offset map"),
+            source: std::io::Error::other("an oid is too large for an offset map"),
         })?;
         out.room()?.extend(shape.head());
         let mut stitch = Stitch::new(shape);

@@ -77,7 +77,7 @@ pub fn wait_until_current(site: &mut Site, wanted: Time) -> Result<Time> {
         let of = |status: &Status| status.backups.archive.clone();
         let archive = site.wait_for("the status to show the archive", (0, ""), of)?;
         if let Some(fault) = &archive.fault {
-            bail!("the archive is not whole: {fault}");
+            bail!("the archive is incomplete: {fault}");
         }
         if let Some(gap) = &archive.gap {
             bail!("the archive has a gap {gap}");

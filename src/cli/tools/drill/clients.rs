@@ -223,7 +223,7 @@ impl Clients {
             if let Some(status) = worker.child.try_wait()? {
                 let log = fs::read_to_string(&worker.log)?;
                 bail!(
-                    "a client has ended with an unexpected error ({status}): {}",
+                    "a client has exited with an unexpected error ({status}): {}",
                     exception_first(&log)
                 );
             }

@@ -60,7 +60,7 @@ impl Background {
         let log = text(File::open(&self.log)?)?;
         let lines = Vec::from_iter(log.lines());
         let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-        bail!("`{}` has ended unexpectedly ({status}). The end of its log:\n{last}", self.line)
+        bail!("`{}` has exited unexpectedly ({status}). The end of its log:\n{last}", self.line)
     }
 }
 

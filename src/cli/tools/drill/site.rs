@@ -281,7 +281,7 @@ impl Site {
         for node in self.hosts.iter_mut().filter_map(|host| host.process.as_mut()) {
             if let Some(how) = node.newly_dead()? {
                 let (name, last) = (&node.plan.name, node.last_words());
-                bail!("{name} has ended unexpectedly ({how}). The end of its log:\n{last}");
+                bail!("{name} has exited unexpectedly ({how}). The end of its log:\n{last}");
             }
         }
         let served = self.hosts.iter_mut().filter_map(|host| host.served.as_mut());
@@ -306,7 +306,7 @@ impl Site {
     pub fn master(&mut self) -> Result<usize> {
         let master = self.wait_until_healthy()?.master;
         let host = self.all().find(|host| Some(self.name(*host)) == master);
-        host.context("the master is none of the drill's nodes")
+        host.context("the master is not one of the drill's nodes")
     }
 }
 

@@ -77,7 +77,7 @@ Try next:
     ));
     out.push_str(&next(nodes, status));
     if !kept {
-        out.push_str("\nThe data is deleted when the playground ends; --data DIR keeps it. ");
+        out.push_str("\nThe data is deleted when the playground exits; --data DIR keeps it. ");
     }
     out.push_str("\nCtrl-C stops all nodes.\n");
     out
@@ -108,9 +108,9 @@ fn next(nodes: &[(&NodePlan, u32)], status: &Status) -> String {
     let slave = nodes.iter().rev().find(|(plan, _)| !is_master(plan));
     if let (Some((_, pid)), Some((plan, slave_pid))) = (master, slave) {
         let lose = format!("kill -9 {slave_pid}; rm -rf {}", quoted(&plan.data.to_string_lossy()));
-        tries.insert(1, (lose, "lose a slave's disk; the status says what to type then"));
+        tries.insert(1, (lose, "lose a slave's disk; the status then shows what to run"));
         let promote = format!("packmaster ctl {node}promote {}", plan.name);
-        tries.insert(1, (promote, "hand the mastership over"));
+        tries.insert(1, (promote, "make another node the master"));
         tries.insert(1, (format!("kill -9 {pid}"), "kill the master; another node takes over"));
     }
     let width = tries.iter().map(|(command, _)| command.len()).max().unwrap_or(0);

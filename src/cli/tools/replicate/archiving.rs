@@ -119,7 +119,7 @@ impl Archiver {
                     match self.write(&update, Duration::MAX) {
                         Err(WriteError::Failed(ReplicaError::Shelf(error))) => {
                             errln!(
-                                "{}: a file from before a pack is left out: {error}",
+                                "{}: a file from before a pack was not archived: {error}",
                                 self.place
                             );
                         }
@@ -180,8 +180,7 @@ impl Archiver {
         errln!("packmaster replicate: {why}");
         let advice = match error {
             WriteError::NeedsRebase(_) => format!(
-                "The replica was not archived. If the source was rolled back on purpose, let it begin a new timeline; \
-                 the old one is kept:\nnext: {}",
+                "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the archive; the old timeline is kept:\nnext: {}",
                 command_with("--rebase")
             ),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),

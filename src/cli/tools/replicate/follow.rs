@@ -98,7 +98,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     };
     if let Some(archive) = &archive {
         errln!(
-            "packmaster replicate: updating the archive a last time; another signal ends this at once"
+            "packmaster replicate: updating the archive one last time; send another signal to exit at once"
         );
         archive.waiting.call(Call::Last);
     }

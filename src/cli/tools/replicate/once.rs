@@ -48,7 +48,7 @@ pub(super) fn run(
     // from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
         let why =
-            format!("{} is older than the replica: it lacks its last transactions", args.source);
+            format!("{} is older than the replica: it lacks the replica's last transactions", args.source);
         return Err(ReplicaError::Diverged(why).into());
     }
     tell(args, &report, locked(&source).provenance().as_ref(), current.at.elapsed());
@@ -90,8 +90,7 @@ fn no_majority(args: &Args, causes: &str) -> Failure {
     let why = format!("no node provides a current copy ({causes})");
     errln!("packmaster replicate: {why}");
     let advice = format!(
-        "Try again when a majority of the nodes runs. If that cannot be had, take what one running node holds, which \
-         may be old{unarchived}:\nnext: {}",
+        "Try again when a majority of the nodes is running. If that is not possible, copy the data of one running node, which may be out of date{unarchived}:\nnext: {}",
         command_replacing(&["--archive"], "--allow-stale")
     );
     Failure::Advised { why, advice }
@@ -122,7 +121,7 @@ fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     let Some(whole) = whole else {
         let place = quoted(place);
         return format!(
-            "Nothing was restored. To see what can be:\nnext: packmaster archive list {place}"
+            "Nothing was restored. To see what can be restored:\nnext: packmaster archive list {place}"
         );
     };
     let mut flags = whole.options();
@@ -133,7 +132,7 @@ fn advice(args: &Args, place: &str, whole: Option<&VerifiedState>) -> String {
     }
     let command = command_replacing(&replaced, &flags);
     format!(
-        "Nothing was restored. The newest whole state before that is {whole}. To take it:\nnext: {command}"
+        "Nothing was restored. The newest complete state before that is {whole}. To restore it:\nnext: {command}"
     )
 }
 

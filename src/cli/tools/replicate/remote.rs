@@ -202,7 +202,7 @@ impl Remote {
         let reply: AdminReply =
             client::receive(&mut self.line).map_err(|why| self.lost(&why.to_string()))?;
         if reply.id != id {
-            return Err(self.lost("answered another request"));
+            return Err(self.lost("answered a different request"));
         }
         match reply.outcome() {
             Outcome::Done => Ok(reply),
@@ -278,8 +278,7 @@ fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) ->
     };
     match status {
         Some(127) => SourceError::Refused(format!(
-            "there is no {packmaster} on {host}: install it there, or give its path with --remote-command \
-             /PATH/packmaster"
+            "{packmaster} was not found on {host}: install it there, or give its path with --remote-command /PATH/packmaster"
         )),
         Some(1 | 2 | 126) => {
             SourceError::Refused(format!("{packmaster} on {host} refused, see above"))
@@ -350,7 +349,7 @@ impl Source for Remote {
         if rest.is_empty() && hashes.len() as u64 == (to - from).div_ceil(piece.max(1)) {
             Ok(Some(hashes.iter().map(|hash| Chain(*hash)).collect()))
         } else {
-            Err(self.lost("sent other hashes than requested"))
+            Err(self.lost("sent different hashes than requested"))
         }
     }
 

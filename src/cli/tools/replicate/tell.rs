@@ -41,7 +41,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     }
     let how = match &report.way {
         UpdateMethod::InStep if stale.is_some() => "unchanged".to_owned(),
-        UpdateMethod::InStep => "already in step".to_owned(),
+        UpdateMethod::InStep => "already in sync".to_owned(),
         UpdateMethod::Ahead => format!("has everything that {} has, and more", args.source),
         UpdateMethod::Begun => "created".to_owned(),
         UpdateMethod::Appended if report.transactions == 1 => "1 transaction appended".to_owned(),
@@ -67,7 +67,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     ));
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
         errln!(
-            "if the source was put back on purpose, take its state, and keep the present replica beside it:\nnext: {}",
+            "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new one:\nnext: {}",
             command_with("--rebase")
         );
     }
@@ -80,7 +80,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         );
     }
     if let Some(cut) = &report.cut {
-        errln!("the end of the replica had other bytes than its source, which are kept as {cut}");
+        errln!("the end of the replica differed from its source; the replica's old bytes are kept as {cut}");
     }
 }
 

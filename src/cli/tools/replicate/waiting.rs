@@ -111,8 +111,7 @@ impl ArchiveQueue {
             .flatten()
         {
             errln!(
-                "packmaster replicate: too many files from before packs wait for the archive, so the oldest is given \
-                 up: the archive may have a gap"
+                "packmaster replicate: too many files from before packs are waiting to be archived, so the oldest is discarded: the archive may have a gap"
             );
             oldest.unlink();
         }

@@ -51,13 +51,13 @@ pub(super) fn check_earlier(file: &Path, home: Option<&Home>, is_deliberate: boo
 
 fn way_to_present_data(earlier: &EarlierImport, home: &Home) -> String {
     if home.left().exists() {
-        return "They are in the file that `packmaster leave` has written.".to_owned();
+        return "Those commits are in the file that `packmaster leave` has written.".to_owned();
     }
     if home.path().join(CURRENT).symlink_metadata().is_err() {
         return "That directory is missing or empty: mount its disk, or put it back.".to_owned();
     }
     let options = format!("--file {} --data {}", word(&earlier.file), word(home.path()));
-    format!("To serve the present data: {}", command_replacing(&["--file", "--data"], &options))
+    format!("To serve the current data: {}", command_replacing(&["--file", "--data"], &options))
 }
 
 /// Refuses to import a node's own data file, which would fork its database. With another `--data` it is allowed, and
@@ -97,8 +97,7 @@ pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
     ensure!(
         !(note.is_private && has_changed && has_never_served(home)?),
-        "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat \
-         this command after: {}",
+        "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat this command after you run: {}",
         file.display(),
         home.path().display(),
         move_away(home)

@@ -23,21 +23,21 @@ use crate::client::units::{self, Unit};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The token says whether this host becomes a node, a proxy or an administrator's. A node gets a certificate, fetches the \
-database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and starts the \
-node again later. Repeat it with another address to move the node.
+The token says whether this host becomes a node, a proxy or an administrator's host. A node gets a certificate, \
+fetches the database, and runs until Ctrl-C, or as a service. The same command continues after an interruption, and \
+starts the node again later. Repeat it with another address to move the node.
 Examples: packmaster join TOKEN --service
           packmaster join --advertise 10.0.0.7 --service
           ssh db1 packmaster invite | packmaster join -")]
 pub struct Args {
-    /// What `packmaster invite` has printed, a file that has it, or - for standard input. A node that has joined needs
-    /// none
+    /// The token that `packmaster invite` printed, a file that contains it, or - for standard input. A node that has
+    /// joined needs no token
     #[arg(env = token::VARIABLE, hide_env_values = true)]
     token: Option<String>,
     /// Read the token from this file
     #[arg(long, value_name = "FILE")]
     token_file: Option<String>,
-    /// Directory for all its files [default: CLUSTER-NAME.packmaster]
+    /// Directory for all files of the node, proxy or administrator [default: CLUSTER-NAME.packmaster]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// The name or address at which the others reach this host [default: the one from which it connects to them]
@@ -46,8 +46,8 @@ pub struct Args {
     /// Host to listen on for Durus clients, which need no certificate [default: 127.0.0.1]
     #[arg(long)]
     host: Option<String>,
-    /// Port for Durus clients; that for nodes is 1000 higher, and that for the status pages 2000 [default: 2972, or the
-    /// next free one]
+    /// Port for Durus clients; the port for nodes is 1000 higher, and the port for the status pages 2000 higher
+    /// [default: 2972, or the next free one]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - HTTP_PLUS)))]
     port: Option<u16>,
     /// Address for other nodes, proxies and `packmaster ctl` [default: the advertised host, port + 1000]
@@ -182,7 +182,7 @@ fn certify(home: &Home, token: &Token) -> Result<()> {
         redeem(home, token)?;
     }
     errln!(
-        "{} is {} of {}. For `packmaster ctl`, type:",
+        "{} is {} of {}. To use `packmaster ctl`, run:",
         token.name,
         role_name(token.role()),
         token.cluster
@@ -246,7 +246,7 @@ fn warn_of_shared_host(home: &Home) -> Result<()> {
         && members.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| host == own))
     {
         errln!(
-            "warning: the cluster has a member at {own} already. If this host fails, it loses both."
+            "warning: the cluster already has a member at {own}. If this host fails, the cluster loses both members."
         );
     }
     Ok(())
@@ -261,7 +261,7 @@ fn with_addresses(mut raw: RawConfig, args: &Args) -> Result<RawConfig> {
             .advertise
             .clone()
             .or(raw.advertise.clone())
-            .context("name this host with --advertise")?;
+            .context("give the name or address of this host with --advertise")?;
         let host =
             args.host.as_deref().or(present.map(|(host, _)| host)).unwrap_or(LOOPBACK).to_owned();
         let addresses = |port: u16| {

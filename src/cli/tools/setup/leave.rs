@@ -45,7 +45,7 @@ Example: packmaster leave site-stock.durus")]
 pub struct Args {
     /// The new file [default: CLUSTER-stock.durus, beside the directory of the node]
     file: Option<PathBuf>,
-    /// The directory of the node [default: the one that is here, or runs on this host]
+    /// The directory of the node [default: the node in the current directory, or running on this host]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Remove all other members; they stop
@@ -94,8 +94,7 @@ fn leave(args: &Args) -> Result<()> {
     let members = Vec::from_iter(state.iter().flat_map(|state| state.members()));
     ensure!(
         matches!(members[..], [only] if only.answers_to(&raw.node)),
-        "{} is not known to be the only member, so others may have newer commits. Start it, and repeat this; or leave \
-         from another host",
+        "{} is not known to be the only member, so others may have newer commits. Start the node and repeat this command, or run `packmaster leave` on another host",
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;
@@ -172,7 +171,7 @@ fn try_writing(home: &Home, file: &Path) -> Result<()> {
     let _ = std::fs::remove_file(&trial);
     written
         .map(drop)
-        .with_context(|| format!("the cluster goes on, since {} cannot be written", file.display()))
+        .with_context(|| format!("the cluster continues to run, since {} cannot be written", file.display()))
 }
 
 fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
@@ -182,12 +181,12 @@ fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {
     }
     ensure!(
         status.own().is_some_and(|own| own.is_data_voter() && own.in_step),
-        "{me} is no voter that is in step: leave from another host"
+        "{me} is not a voter that is in sync: run `packmaster leave` on another host"
     );
     let names = Vec::from_iter(others.iter().map(|other| other.name.as_str())).join(", ");
     ensure!(
         is_confirmed,
-        "this ends the whole cluster {}, and removes {names}. To do that: {}",
+        "this shuts down the whole cluster {}, and removes {names}. To do that: {}",
         status.cluster,
         command_with("--yes")
     );
@@ -217,7 +216,7 @@ fn remove_others(node: &RunningNode) -> Result<()> {
             }
             if began.elapsed() > REMOVAL_MAX {
                 bail!(
-                    "{} is still a member{why}: see `packmaster status`, and repeat this",
+                    "{} is still a member{why}: see `packmaster status`, and repeat this command",
                     other.name
                 );
             }

@@ -19,13 +19,13 @@ use crate::tools::{command_replacing, open_read_only};
 #[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
     "take_over_archive"]).multiple(true).requires("restore"))]
 pub(super) struct Restore {
-    /// Begin a new cluster with the newest state of this archive, or with that of --at-time. It is written to --file,
-    /// which is named after the archive by default
+    /// Create a new cluster from the newest state of this archive, or the state at --at-time. The state is written to
+    /// --file, which is named after the archive by default
     #[arg(long, value_name = "DIR-OR-URL", conflicts_with_all = ["readonly", "stop"])]
     restore: Option<String>,
     #[command(flatten)]
     at: PointInTime,
-    /// Take the file in this folder of the archive, and end it with this object
+    /// Restore the file in this folder of the archive, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]")]
     up_to: Option<FolderPrefix>,
     #[command(flatten)]
@@ -60,8 +60,7 @@ impl Restore {
         .replace(" --take-over-archive", "");
         ensure!(
             self.restore.is_none(),
-            "nothing is restored, since {} has a node already. For another one, name another --file. To start that \
-             one: {again}",
+            "nothing is restored, since {} already has a node. To restore into a new node, name another --file. To start the existing node: {again}",
             data.display()
         );
         Ok(())
@@ -73,7 +72,7 @@ impl Restore {
         check_file(file)?;
         ensure!(
             file.symlink_metadata().is_err(),
-            "{} exists: name a new file with --file, or leave out --restore to serve this one",
+            "{} exists: name a new file with --file, or leave out --restore to serve the existing file",
             file.display()
         );
         let url = self.take_over_archive.then(|| own_url(archive)).transpose()?;

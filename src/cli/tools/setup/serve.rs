@@ -135,11 +135,11 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     let config = given.clone().check()?;
     ensure!(
         home.path() != file,
-        "the directory of the node needs another name than the file: give one with --data"
+        "the node's directory must not have the same name as the file: name another directory with --data"
     );
     ensure!(
         file.parent().is_some_and(Path::is_dir),
-        "{} is in no directory that exists",
+        "the directory of {} does not exist",
         file.display()
     );
     refuse_if_removed(&home)?;
@@ -180,7 +180,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         (true, Some(_)) => outln!(
             "Importing {file} into {data}.\nThe original no longer changes; `packmaster leave` is the way back."
         ),
-        (true, None) => outln!("{file} does not exist, so an empty database begins in {data}."),
+        (true, None) => outln!("{file} does not exist, so an empty database is created in {data}."),
         (false, _) => outln!("Serving the data in {data}; {file} no longer changes."),
     }
     drop(lock);
@@ -294,7 +294,7 @@ fn stop(single: &Single) -> Result<()> {
         }
         Some(_) => bail!("no such node runs on this host, or it belongs to another user"),
         None => bail!(
-            "no node of this user answers at that address: name its directory with --data, or its --file"
+            "no node of this user answers at that address: name the node's directory with --data, or its file with --file"
         ),
     }
     Ok(())

@@ -30,14 +30,15 @@ const STARTED_WITH: &str = "service.sha1";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-As root it installs a unit of the system, which runs as the owner of the directory; otherwise a unit of this user. If \
+As root it installs a system unit, which runs as the owner of the directory; otherwise a user unit. If \
 the node or proxy still runs in a terminal, the service takes over when you press Ctrl-C there. Repeat the command \
 after you have changed the program, the configuration, the archive's directory or the environment file: it then \
 restarts the service.
 Examples: sudo \"$(command -v packmaster)\" service site.packmaster
           packmaster service --remove site.packmaster")]
 pub struct Args {
-    /// What `serve` or `join` has made [default: the one that is here, runs on this host, or is a service]
+    /// The directory that `serve` or `join` created [default: the one that is in the current directory, runs on this
+    /// host, or is a service]
     #[arg(value_name = "DIR")]
     data: Option<PathBuf>,
     /// Print the unit, and change nothing
@@ -63,8 +64,7 @@ pub(super) fn check_systemd() -> Result<()> {
     ensure!(
         geteuid().is_root()
             || (own_user_units().is_some() && probe.status().is_ok_and(|status| status.success())),
-        "this user has no instance of systemd here, as after `su`. Log in as this user. Or install a service of the \
-         system: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
+        "this user has no systemd instance here, which is usual after `su`. Log in as this user, or install a system service: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
     );
     Ok(())
 }
@@ -125,7 +125,7 @@ fn after_failure(unit: &Unit, is_first: bool, error: &anyhow::Error) -> anyhow::
     let has_failed = unit.state().is_ok_and(|state| !state.has_started);
     if is_first && has_failed && remove_unit(unit).is_ok() {
         return anyhow!(
-            "{error}\nNo service was installed. Remove the cause, and repeat the command."
+            "{error}\nNo service was installed. Fix the cause, and repeat the command."
         );
     }
     anyhow!(
@@ -172,7 +172,7 @@ pub(super) fn check_directory(home: &Home) -> Result<()> {
     let is_copy = |unit: &Unit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
-            "{} is a service already, in {}. Two copies must not both run. If {} replaces that directory, first: {}",
+            "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: {}",
             home.title(),
             original.home.path().display(),
             home.path().display(),
@@ -185,7 +185,7 @@ pub(super) fn check_directory(home: &Home) -> Result<()> {
 pub(super) fn check_installer(unit: &Unit) -> Result<()> {
     ensure!(
         !unit.is_foreign() && (unit.user.is_some() || geteuid().is_root()),
-        "{} is installed already, by {1}: run this as {1}",
+        "{} was already installed by {1}: run this command as {1}",
         unit.file.display(),
         unit.user.as_deref().unwrap_or("root")
     );
@@ -289,7 +289,7 @@ fn remove(given: Option<&Path>) -> Result<()> {
     let Some(unit) = Unit::of(&home) else {
         ensure!(
             home.has_note(),
-            "{} is no directory of `packmaster serve` or `join`, or this user cannot read it",
+            "{} is not a directory of `packmaster serve` or `join`, or this user cannot read it",
             word(home.path())
         );
         outln!("{} is not installed as a service.", home.title());
@@ -297,7 +297,7 @@ fn remove(given: Option<&Path>) -> Result<()> {
     };
     ensure!(
         unit.user.is_some() || geteuid().is_root(),
-        "this is a service of the system: {}",
+        "this is a system service. To remove it, run: {}",
         unit.removal_command()
     );
     remove_unit(&unit)?;

@@ -19,13 +19,13 @@ pub struct Args {
     /// The older file
     #[arg(value_name = "A")]
     old: PathBuf,
-    /// The newer file; without it, the present state of A is compared with the given moment
+    /// The newer file; without it, the current state of A is compared with the given point in time
     #[arg(value_name = "B", required_unless_present_any = ["at_seq", "at_time"])]
     new: Option<PathBuf>,
-    /// The moment in A.
+    /// The point in time in A.
     #[command(flatten)]
     at: PointInTime,
-    /// List each object, not only the numbers
+    /// List each object, not only the counts
     #[arg(long)]
     objects: bool,
     /// Format of standard output; json prints one object per line

@@ -94,7 +94,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
         }
         SQLITE => sqlite::read(path, create)?.finish(),
         _ if head.starts_with(&PREFIX[..6]) => {
-            bail!("it already has the present Durus format: there is nothing to import")
+            bail!("it already has the current Durus format: there is nothing to import")
         }
         _ => bail!("it is not a Durus storage of any kind"),
     }

@@ -53,8 +53,7 @@ impl PointInTime {
         }
         let [own, cluster] = [before_us, cluster_us].map(|us| rfc3339(us).unwrap_or_default());
         Err(refused(format!(
-            "this host's clock shows {own}, but the cluster's shows {cluster}, so a time ago is ambiguous. Correct the \
-             clock, or give a date and time, or use --at-seq"
+            "this host's clock shows {own}, but the cluster's shows {cluster}, so a relative time is ambiguous. Correct the clock, or give a date and time, or use --at-seq"
         )))
     }
 
@@ -72,7 +71,7 @@ impl PointInTime {
 
 /// Fails unless a scan up to `moment` has reached exactly that state. The error text is meant to follow a file name.
 pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
-    let Some((_, tip)) = reached.sealed else { bail!("begins after that moment") };
+    let Some((_, tip)) = reached.sealed else { bail!("begins after that point in time") };
     let seq = tip.seq;
     match moment {
         Moment::Seq(wanted) if wanted > seq => {
@@ -81,12 +80,11 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
         // The seal of a first generation has no time, so every time seems to be after it.
         Moment::Time(_) if reached.time_us == 0 => {
             bail!(
-                "has no transaction of that time or before: --at-seq {seq} names the state with which it begins"
+                "has no transaction at or before that time: --at-seq {seq} selects its first state"
             )
         }
         _ if reached.foreign.is_some() => bail!(
-            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: name an \
-             earlier moment, or none"
+            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: give an earlier point in time, or none"
         ),
         _ => Ok(()),
     }

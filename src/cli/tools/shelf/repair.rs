@@ -32,8 +32,7 @@ pub fn repair(args: &Args) -> Result<()> {
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
         bail!(
-            "{shown} is in the data directory of a node, which repairs it from the other nodes: start the node. If all \
-             nodes have the same damage, stop this one, and add --from BACKUP. Without a backup: packmaster ctl salvage"
+            "{shown} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If all nodes have the same damage, stop this node, and add --from BACKUP. Without a backup: packmaster ctl salvage"
         );
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
@@ -53,9 +52,7 @@ pub fn repair(args: &Args) -> Result<()> {
             quoted(&shown.to_string())
         ),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
-            "{error}\n\
-             {} has no bytes that match the hashes there: try another copy. Without one, `packmaster shelf salvage` \
-             lists what is lost",
+            "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, `packmaster shelf salvage` lists what is lost",
             copy.display()
         ),
         _ => error.into(),
@@ -88,12 +85,12 @@ fn restore_kept(
     let piece = &kept.pieces[0].name;
     let merged =
         reconstruct::from_copies(disk, kept, std::slice::from_ref(copy)).with_context(|| {
-            format!("restore {shown} with {piece}, where the node has kept its damaged part")
+            format!("reconstruct {shown} with {piece}, where the node has kept its damaged part")
         })?;
     match merged {
         MergeOutcome::Whole(restored) => {
             outln!(
-                "{shown}: restored up to seq {} with {piece}; the node takes the result when it starts",
+                "{shown}: reconstructed up to seq {} with {piece}; the node uses the result when it starts",
                 restored.tip.seq
             );
             Ok(())

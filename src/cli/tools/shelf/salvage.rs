@@ -24,7 +24,7 @@ pub struct Args {
     file: PathBuf,
     /// The new file, which must not exist [default with --accept-loss: FILE.salvaged]
     dest: Option<PathBuf>,
-    /// What is given up, as the list says it
+    /// The loss that you accept, as the list prints it
     #[arg(long, value_name = "LOSS")]
     accept_loss: Option<String>,
     /// Format of standard output
@@ -81,7 +81,7 @@ pub fn salvage(args: &Args) -> Result<()> {
     }
     if writes && !is_accepted {
         bail!(
-            "nothing was written, because the loss is {}. To accept that, type: {command}",
+            "nothing was written, because the loss is {}. To accept that loss, run: {command}",
             report.accept_loss
         );
     }

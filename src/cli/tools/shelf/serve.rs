@@ -93,7 +93,7 @@ fn answer(served: &ServerState, mut stream: TcpStream) -> io::Result<()> {
                     told.put_u8(INVALID);
                     if !served.has_refused.swap(true, Ordering::Relaxed) {
                         errln!(
-                            "a client tried to commit and got a conflict as its answer: this server is read-only"
+                            "a client tried to commit and was answered with a conflict: this server is read-only"
                         );
                     }
                 }

@@ -38,7 +38,7 @@ const ADOPT: &str = "adopt";
 #[derive(Debug, clap::Args)]
 pub struct Args {
     pub file: PathBuf,
-    /// Open the file as a client would, follow every reference from the root, and report from which moment it is
+    /// Open the file as a client would, follow every reference from the root, and report its point in time
     #[arg(long)]
     pub restore_check: bool,
 }
@@ -304,8 +304,7 @@ fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result
     let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
     let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
         return Ok(format!(
-            "{packed}. The file {name}.crc, which a node keeps beside its file, would show where, but it is missing \
-             or too short"
+            "{packed}. The file {name}.crc, which a node keeps beside its data file, would locate the damage, but it is missing or too short"
         ));
     };
     let blocks = shelf.take_doubts();

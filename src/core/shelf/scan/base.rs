@@ -86,7 +86,7 @@ impl Scan {
 
     pub(super) fn pass_map(&mut self, until: u64) -> Result<(), ShelfError> {
         if self.map.is_none() {
-            let bad = "there is no whole offset map after the base transaction";
+            let bad = "there is no complete offset map after the base transaction";
             if self.reader.end() - self.at < MAP_HEAD as u64 {
                 return Err(self.corrupt(bad));
             }
@@ -145,7 +145,7 @@ fn has_reserved(refs: &[u8]) -> bool {
 fn foreign(head: &[u8]) -> &'static str {
     match head {
         [] => {
-            "is empty, which stock Durus takes for a new database; to begin without data, leave out import and --file"
+            "is empty, which stock Durus takes for a new database; to start without data, leave out import and --file"
         }
         [b'D', b'F', b'S', b'2', b'0', ..] => {
             "is a DFS20 file, an older format of Durus; to convert it: packmaster shelf import"

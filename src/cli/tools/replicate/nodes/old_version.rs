@@ -77,7 +77,7 @@ fn acknowledged_seq(
     let is_open =
         of_master.master.as_ref() == Some(master) && of_master.verdict != Verdict::Unavailable;
     let own = of_master.own().filter(|_| is_open);
-    let own = own.ok_or_else(|| format!("{master} is no master with a majority"))?;
+    let own = own.ok_or_else(|| format!("{master} is not a master with a majority"))?;
     let mut voters: Vec<_> = of_master.nodes.iter().filter(|row| row.raft_voter).collect();
     // A dead host costs a timeout, so the voters that answer the master are asked first.
     voters.sort_by_key(|voter| (voter.name != *master, !voter.answering));

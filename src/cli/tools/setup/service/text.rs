@@ -318,7 +318,7 @@ fn plain(path: &Path) -> Result<String> {
         .filter(|text| !text.contains(|c: char| c.is_control() || "\"'`\\$".contains(c)));
     let why = || {
         format!(
-            "a unit cannot have the path {path:?}: move it to one without quotes, $ and backslashes"
+            "a systemd unit cannot use the path {path:?}: choose a path without quotes, $ and backslashes"
         )
     };
     Ok(text.with_context(why)?.replace('%', "%%"))

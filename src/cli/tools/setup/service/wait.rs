@@ -24,7 +24,7 @@ fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
     if !unit.home.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
-        return (!is_ready).then(|| "the proxy reaches no master".to_owned());
+        return (!is_ready).then(|| "the proxy cannot reach a master".to_owned());
     }
     let Some(node) = here::running_in(&unit.home) else { return Some(state.text.clone()) };
     match node.status.own() {
