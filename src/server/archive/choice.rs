@@ -174,7 +174,7 @@ fn has(folder: &Folder, moment: Moment) -> bool {
 fn beyond(folder: &Folder, moment: Moment, next: Option<TransactionRef>) -> String {
     let summary = folder.summary();
     let Some(last) = summary.last() else {
-        return "the archive has a plain Durus file there, which contains neither seqs nor times"
+        return "for that point the archive has only a plain Durus file, which contains neither seqs nor times"
             .into();
     };
     let (moment, until) = match moment {

@@ -14,7 +14,7 @@ use super::object::ObjectError;
 
 pub const AS_IT_IS: &str = "identity";
 pub const NEEDS_IDENTITY: &str =
-    "it is encrypted: name the file with its secret key, with --identity FILE";
+    "it is encrypted: name the file that has the secret key with --identity FILE";
 const COMPRESSED: &str = "zstd";
 const ENCRYPTED: &str = "zstd+age";
 /// The fastest of the ordinary levels, since a writer may share its processors with a node.
@@ -68,8 +68,7 @@ fn recipient(text: &str) -> Result<Recipient> {
         .or_else(|_| text.parse::<pq::Recipient>().map(|key| Box::new(key) as Recipient))
         .map_err(|_| {
             anyhow!(
-                "this is no public key as age-keygen prints it: it begins with age1, and must be \
-            complete"
+                "this is not an age public key: copy the whole key that age-keygen prints, which begins with age1"
             )
         })
 }
@@ -174,8 +173,7 @@ impl Keys {
         let mut reader = age::Decryptor::new_buffered(payload).and_then(|object|
             object.decrypt(identities)).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(
-                "{name} is encrypted to another key than that of --identity. `packmaster archive list` shows which key \
-                 each range needs; the file may have several")).into(),
+                "{name} is encrypted to another key than the one in --identity. `packmaster archive list` shows which key each range needs; the identity file may contain several keys")).into(),
             _ => damaged(),
         })?;
         let mut bytes = Vec::new();

@@ -176,7 +176,7 @@ impl Folder {
         let name = &self.name;
         if let Some(rival) = &self.rival {
             return Some(format!(
-                "{name} has two histories: {rival} contradicts the objects that reach further"
+                "{name} has two histories: {rival} contradicts the objects of the longer history"
             ));
         }
         if self.end() < self.known_end || self.row.is_empty() {
@@ -217,7 +217,7 @@ impl Folder {
             }
             None => format!("{from:015}-{:015}-*", next.from),
         };
-        format!("{name}/{object} is missing, or the objects that had these bytes")
+        format!("{name}/{object} is missing, or several objects that covered the same bytes")
     }
 
     pub fn open(&self) -> Fetcher {

@@ -141,7 +141,7 @@ impl Health {
     /// Records that the archive's directory is missing what was written; it may only be unmounted. Returns the message.
     pub fn note_missing(&self, why: &str) -> String {
         let text = format!(
-            "{why}, so nothing is written. Mount it on every node. If it is gone for good, begin a new one: {}",
+            "{why}, so nothing is written. Mount it on every node. If it is gone for good, start a new archive: {}",
             self.set_again()
         );
         self.lock().missing = shortened(&text);
@@ -150,7 +150,7 @@ impl Health {
 
     /// Records that a store shared by all nodes has lost what was written, and resets what was known about it.
     pub fn note_lost(&self, why: &str) {
-        let lost = self.lost_text(&format!("{why}, so a new copy was begun"));
+        let lost = self.lost_text(&format!("{why}, so a new copy was started"));
         let mut report = self.lock();
         let ArchiveReport { url_changed, generation, seq, .. } = *report;
         let keys = report.keys.clone();

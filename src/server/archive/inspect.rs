@@ -77,7 +77,7 @@ pub(super) fn inspect_survey(
     }
     let mut faults: Vec<_> = survey.tie().into_iter().chain(survey.doubt.clone()).collect();
     let unfinished = survey.unfinished.iter().map(|folder| {
-        format!("the first object of {} is missing, or its upload has not ended", folder.name)
+        format!("the first object of {} is missing, or its upload has not finished", folder.name)
     });
     let mut remarks: Vec<_> = unfinished.collect();
     if survey.folders.is_empty() {

@@ -99,7 +99,7 @@ impl Reader {
         if survey.folders.is_empty() {
             return refused(match survey.unfinished.first() {
                 Some(folder) => format!(
-                    "the first object of {} is missing, or its upload has not ended",
+                    "the first object of {} is missing, or its upload has not finished",
                     folder.name
                 ),
                 None => "this is not an archive: the setting archive.url or replicate --archive creates one".to_owned(),
@@ -176,7 +176,7 @@ impl Reader {
             (&survey.folders[self.offered.first()?.0].name, &survey.folders.last()?.name);
         if chosen.timeline < newest.timeline {
             return Some(format!(
-                "this state is of timeline {}; a rollback has since begun timeline {}, which may lack its last commits",
+                "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last commits of this state",
                 chosen.timeline, newest.timeline
             ));
         }
@@ -184,7 +184,7 @@ impl Reader {
         let later = later.filter(|_| {
             self.restore_point.moment.is_none() && self.restore_point.up_to.is_none()
         })?;
-        Some(format!("the database has later states, whose upload to {} has not ended", later.name))
+        Some(format!("the database has later states, whose upload to {} has not finished", later.name))
     }
 }
 

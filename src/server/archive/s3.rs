@@ -76,7 +76,7 @@ impl S3 {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
         let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
-            return Err("write s3://BUCKET/PREFIX, and name another server in AWS_ENDPOINT".into());
+            return Err("write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT".into());
         };
         let settings = Settings::of_environment()?;
         let endpoint = settings.endpoint()?;
@@ -167,7 +167,7 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
     let causes = [
         (
             "UnknownIssuer",
-            "the server's certificate is from an unknown authority: name that authority's certificate in AWS_CA_BUNDLE",
+            "the server's certificate is from an unknown CA: set AWS_CA_BUNDLE to a file with that CA's certificate",
         ),
         (
             "No CA certificates",
@@ -181,7 +181,7 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
         ),
         (
             "InvalidObjectState",
-            "the object is in a storage class such as Glacier, and must be restored there first",
+            "the object is in a storage class such as Glacier, and must be retrieved from that class first",
         ),
         (
             "ExpiredToken",
@@ -190,8 +190,7 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
         ("NoSuchBucket", "the bucket does not exist: create it first"),
         (
             "AccessDenied",
-            "access is denied: the keys must be allowed to list, get and put objects, and to delete them if old ones \
-             are to be removed",
+            "access is denied: the keys must be allowed to list, get and put objects, and also to delete objects if old folders are to be removed",
         ),
         ("edirect", "the bucket is in another region: set AWS_REGION"),
         ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),

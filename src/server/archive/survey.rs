@@ -36,8 +36,7 @@ impl Survey {
         })?;
         if let Some(version) = later {
             return Err(SourceError::Refused(format!(
-                "the archive has format {version}, and this packmaster knows formats up to {VERSION}: install a later \
-                 version"
+                "the archive has format {version}, but this packmaster reads only formats up to {VERSION}: upgrade packmaster"
             )));
         }
         let is_empty =
@@ -89,6 +88,6 @@ impl Survey {
         };
         let earlier = self.folders.iter().rev().skip(1).map(|folder| &folder.name);
         let rival = earlier.into_iter().find(is_rival)?;
-        Some(format!("{rival} and {last} are two histories that were begun at the same time"))
+        Some(format!("{rival} and {last} are two histories that were started at the same time"))
     }
 }

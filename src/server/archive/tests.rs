@@ -233,7 +233,7 @@ fn an_interrupted_first_upload_is_continued() {
     site.standby = Standby::new(&site.store, 300);
     site.store.plan(Some((5, Event::Outage)));
     assert!(site.standby.run(&site.database.source(1), 0).is_err());
-    assert!(site.value(None).unwrap_err().contains("has not ended"));
+    assert!(site.value(None).unwrap_err().contains("has not finished"));
     site.store.plan(None);
     let added = site.standby.run(&site.database.source(1), 0).unwrap();
     assert_eq!(added as usize, site.database.bytes().len() - 5 * 300);

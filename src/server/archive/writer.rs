@@ -200,8 +200,7 @@ impl Writer {
             && super::prune::would_remove(&self.store, now.wall_us.saturating_sub(keep_us))?
         {
             self.remarks.push(format!(
-                "some folders stay for now: they are too old only by this host's clock, and no commit or earlier \
-                 update confirms a time after {}",
+                "some folders stay for now: only this host's clock shows them as expired, and no commit or earlier update confirms a time after {}",
                 words::time(ages_us)
             ));
         }
@@ -288,7 +287,7 @@ impl Writer {
                 return Ok(WriteOutcome::Undecided);
             }
             if self.archived.is_some() {
-                self.remarks.push("its objects were removed, so it is begun again".to_owned());
+                self.remarks.push("the archive's objects were removed, so a new copy is started".to_owned());
             }
             let name = FolderName::new(1, 1, base.clone(), file.database());
             return self.begin(survey, name, update);
@@ -299,8 +298,7 @@ impl Writer {
         }
         let summary = newest.furthest().1;
         if summary.encrypted && !self.store.keys().encrypts() {
-            let why = "it is encrypted, and nothing is added in the clear: give its public key with \
-                --archive-recipient, or in the setting archive.recipient";
+            let why = "it is encrypted, so unencrypted data cannot be added: give its public key with --archive-recipient, or in the setting archive.recipient";
             return Err(SourceError::Refused(why.to_owned()).into());
         }
         let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());
@@ -584,7 +582,7 @@ fn why_not(newest: &Folder, relation: Relation, is_other_cluster: bool) -> Strin
     match relation {
         _ if is_other_cluster => format!("another cluster has written the archive{end}"),
         Relation::Older => format!("the replica is an older copy than the archive{end}"),
-        Relation::GivenUp => "the replica has commits that a rollback has given up".to_owned(),
-        _ => format!("the replica is not proved to continue the archive{end}"),
+        Relation::GivenUp => "the replica has commits that a rollback has discarded".to_owned(),
+        _ => format!("cannot verify that the replica continues the archive{end}"),
     }
 }

@@ -133,7 +133,7 @@ fn check_members(raw: &[RawMember], joins: bool) -> Result<Vec<Member>> {
     if !joins && !members.values().any(can_be_master) {
         return Err(invalid(
             "member",
-            "none has may_be_master = true and is a voter: the cluster would never have a master",
+            "no voter has may_be_master = true: the cluster would never have a master",
         ));
     }
     Ok(members.into_values().collect())
@@ -177,7 +177,7 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let files = || {
         let given = |name: &str, path: Option<PathBuf>| {
             path.filter(|path| !path.as_os_str().is_empty()).ok_or_else(|| {
-                let why = "is missing: name the PEM file. `packmaster cert` makes all three files";
+                let why = "is missing: name the PEM file. `packmaster cert` creates all three files";
                 invalid(format!("tls.{name}"), why)
             })
         };
@@ -239,7 +239,7 @@ fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
     if path.as_ref().is_some_and(|path| !path.is_absolute()) {
         return Err(invalid(
             "ctl.socket",
-            "is no path that begins with /, such as /run/packmaster/ctl.sock",
+            "must be a path that begins with /, such as /run/packmaster/ctl.sock",
         ));
     }
     let lists = [
@@ -252,7 +252,7 @@ fn check_ctl(raw: RawCtl) -> Result<HostSocket> {
         if groups.iter().any(|group| group.is_empty() || group.contains('\0')) {
             return Err(invalid(
                 key,
-                "contains what is neither the name nor the number of a group",
+                "contains an entry that is neither the name nor the number of a group",
             ));
         }
         roles.extend(groups.into_iter().map(|group| (group, role)));

@@ -130,8 +130,7 @@ fn check_queue_fits(limits: &durus::Limits, queue: u64, members: usize) -> Resul
     let waiting = limits.commits_waiting_bytes_max;
     if members > 1 && waiting.saturating_add(waiting / 2) > queue {
         let why = format!(
-            "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), which may have \
-             to wait there: raise the first or lower the second"
+            "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), so waiting commits may not fit into the queue: raise the first limit or lower the second"
         );
         return Err(invalid("limits.peer_queue_bytes_max", why));
     }
@@ -153,7 +152,7 @@ fn check_limits_fit(limits: &durus::Limits) -> Result<()> {
     ] {
         if is > most {
             let why = format!(
-                "{is} is more than limits.{more} ({most}), which includes it: lower the first or raise the second"
+                "{is} is more than limits.{more} ({most}), which includes it: lower the first limit or raise the second"
             );
             return Err(invalid(format!("limits.{less}"), why));
         }

@@ -45,7 +45,7 @@ pub(super) fn check_listeners(
         if plain.contains(&address) || all.iter().any(|other| other.address == address) {
             return Err(invalid(
                 key("address"),
-                "listen.durus or another listener has it as well: remove one",
+                "listen.durus or another listener has the same address: remove one of the two",
             ));
         }
         if !matches!(address, DurusAddress::Tcp(_)) && (raw.tls.is_some() || raw.allow.is_some()) {
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (set, wanted) in [
-            ("listener=[{address='127.0.0.1:2972'}]", "has it as well"),
+            ("listener=[{address='127.0.0.1:2972'}]", "has the same address"),
             ("listener=[{address='@a', tls={cert='c', key='k'}}]", "a Unix socket has neither"),
             ("listener=[{address='h:1', tls={cert='c'}}]", "missing field `key`"),
             ("listener=[{address='h:1', allow='db1'}]", "listener \"h:1\", allow: \"db1\""),

@@ -59,13 +59,13 @@ impl Config {
             if allows(ca, 0o002) {
                 let ca = quoted(&ca.to_string_lossy());
                 found.push(Finding::Wrong(format!(
-                    "tls: every user can add a trusted authority: chmod o-w {ca}"
+                    "tls: every user can add a trusted CA: chmod o-w {ca}"
                 )));
             }
             let key = ca.with_file_name("ca.key");
             if key.exists() {
                 found.push(Finding::Odd(format!(
-                    "tls: whoever reads {} can make certificates, and no node needs it: move it to a safe machine",
+                    "tls: anyone who reads {} can issue certificates, and no node needs this file: move it to a safe machine",
                     key.display()
                 )));
             }
@@ -104,8 +104,7 @@ fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> O
     };
     (!host.is_loopback(name)).then(|| {
         Finding::Odd(format!(
-            "{key}: is missing, so whoever reaches {address} can {can}. List the networks of your applications, such \
-             as [\"10.0.0.0/24\"]"
+            "{key}: is missing, so anyone who reaches {address} can {can}. List the networks of your applications, such as [\"10.0.0.0/24\"]"
         ))
     })
 }

@@ -24,7 +24,7 @@ Example, instead of `durus -s --file /srv/site.durus --port 2972`:
   packmaster config single --file /srv/site.durus --port 2972 >packmaster.toml
   packmaster node --config packmaster.toml
 
-The first start copies the file into --data. The original is never changed. A small mark beside it, FILE.imported-*,
+The first start copies the file into --data. The original is never changed. A marker file beside it, FILE.imported-*,
 keeps the node from copying it again if --data is missing later.";
 
 #[derive(Debug, clap::Args)]
@@ -32,7 +32,7 @@ pub struct Single {
     /// The Durus file to start with; if it does not exist, the node starts empty
     #[arg(long, value_name = "FILE", required = true)]
     pub file: Option<PathBuf>,
-    /// Directory for the node's files [default: FILE with the suffix .packmaster instead of its own]
+    /// Directory for the node's files [default: FILE with its suffix replaced by .packmaster]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Host to listen on; ::1 and :: are IPv6

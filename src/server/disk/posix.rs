@@ -547,7 +547,7 @@ impl DiskFile for PosixFile {
             if other.is_some() {
                 // `other` may be the last handle of its file, whose drop locks the table.
                 drop(table);
-                let why = io::Error::other("it is open already as another file");
+                let why = io::Error::other("it is already open under another name");
                 return Err(failed("open", &path)(why));
             }
             table = self.inner.shared.wait_closed(table);

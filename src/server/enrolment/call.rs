@@ -81,10 +81,10 @@ fn handshake(
     }
     let shown = connection.peer_certificates().and_then(|chain| Identity::of(chain.first()?).ok());
     if let Some(name) = name.filter(|name| shown.is_none_or(|shown| shown.name != *name)) {
-        return Err(io::Error::other(format!("another node than {name} answers there")));
+        return Err(io::Error::other(format!("the node at that address is not {name}")));
     }
     if connection.alpn_protocol() != Some(PROTOCOL) {
-        return Err(io::Error::other("it was configured by hand, and knows no invitations"));
+        return Err(io::Error::other("it was configured by hand, and does not support invitations"));
     }
     Ok(StreamOwned::new(connection, socket))
 }
@@ -117,7 +117,7 @@ fn exchange(
 }
 
 fn connect(address: &str) -> io::Result<TcpStream> {
-    let mut last = Err(io::Error::other("the name has no address"));
+    let mut last = Err(io::Error::other("the host name has no IP address"));
     for found in address.to_socket_addrs()? {
         last = last.or_else(|_| TcpStream::connect_timeout(&found, CONNECT_WITHIN));
     }

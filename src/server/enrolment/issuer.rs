@@ -141,7 +141,7 @@ impl Issuer {
         let (trusted, own) =
             (Bundle::read(&self.home.tls())?, Bundle::read(&self.home.authority())?);
         if own.newest() != trusted.newest() {
-            return refuse("the authority was replaced: `packmaster invite` makes another token");
+            return refuse("the CA was replaced: run `packmaster invite` for a new token");
         }
         Ok((Authority::open(&self.home.authority())?, trusted.joined(own)))
     }
@@ -178,12 +178,12 @@ impl Issuer {
         // The new host checks this node's certificate by the CA in the token.
         if !CertificateFields::read(&self.home.files().cert)?.is_from(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
-                "the authority is being replaced: `packmaster ctl authority` shows how far that is"
+                "the CA is being replaced: `packmaster ctl authority` shows the progress"
                     .into(),
             ));
         }
         if !(1..=VALID_S_MAX).contains(&invite.valid_s) {
-            return refuse("an invitation is valid for at least a second and at most 7 days");
+            return refuse("an invitation must be valid for at least a second and at most 7 days");
         }
         let mut secret = vec![0; SECRET_BYTES];
         getrandom::fill(&mut secret).map_err(|error| EnrolmentError::Refused(error.to_string()))?;
@@ -193,9 +193,9 @@ impl Issuer {
                 "" => free_name(ledger, role, "", status),
                 name => name.to_owned(),
             };
-            check_name("the one who is invited", &name)?;
+            check_name("an invited host or user", &name)?;
             if name.starts_with(['.', '-']) {
-                return refuse("a name begins with a letter or a digit");
+                return refuse("a name must begin with a letter or a digit");
             }
             if is_node {
                 packmaster_core::control::check_name(&name)
@@ -251,8 +251,7 @@ impl Issuer {
             }
             match ledger.invitations.iter().rfind(|invitation| invitation.name == name) {
                 Some(used) if used.key.is_some() => refuse(format!(
-                    "this invitation was used. Remove a member with `packmaster ctl member remove {name}`. For \
-                     anybody else: packmaster ctl authority --revoke {name}"
+                    "this invitation was already used. To remove a member, run `packmaster ctl member remove {name}`. For anybody else: packmaster ctl authority --revoke {name}"
                 )),
                 ended => Ok(ended.is_some()),
             }
@@ -271,7 +270,7 @@ impl Issuer {
             let issued = CertificateFields::parse(&certificate)?;
             if bundle.has_revoked(&issued) || ledger.revoked.contains(&issued.serial) {
                 return refuse(format!(
-                    "the certificate of {name} was revoked: `packmaster invite` makes another token"
+                    "the certificate of {name} was revoked: run `packmaster invite` for a new token"
                 ));
             }
             let used = ledger.invitations.iter_mut().filter(|used| used.secret == secret);
@@ -293,7 +292,7 @@ impl Issuer {
             .iter()
             .rfind(|used| used.key == key && used.name == caller.identity.name)
         {
-            None => refuse("this node knows no invitation for it"),
+            None => refuse("this node has no invitation for this certificate"),
             Some(used) => Ok(entry::Role::try_from(used.role)
                 .ok()
                 .filter(|_| !used.is_admitted)
@@ -346,8 +345,7 @@ impl Issuer {
             member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
         if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
             return refuse(format!(
-                "this certificate is not renewed, because it is not known to be that of a member. For a new one: \
-                 packmaster invite --name {}",
+                "this certificate cannot be renewed, because it is not known to belong to a member. For a new certificate: packmaster invite --name {}",
                 quoted(&old.identity.name)
             ));
         }
@@ -399,9 +397,7 @@ impl Issuer {
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
         if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(
-                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, \
-                 and the cluster has a majority: packmaster ctl member remove {0} --wait. To go on now, and invite it \
-                 again later: packmaster ctl authority --replace --force",
+                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, and the cluster has a majority: packmaster ctl member remove {0} --wait. To continue now, and invite it again later: packmaster ctl authority --replace --force",
                 quoted(&away.name)
             ));
         }

@@ -222,12 +222,12 @@ impl Ledger {
         if open.iter().any(|other| other.name == invitation.name) {
             let name = quoted(&invitation.name);
             return refuse(format!(
-                "{name} is invited already. To take that back: packmaster invite --withdraw {name}"
+                "{name} is already invited. To cancel that invitation: packmaster invite --withdraw {name}"
             ));
         }
         if open.len() >= OPEN_MAX {
             return refuse(format!(
-                "{OPEN_MAX} invitations are open: see `packmaster invite --list`, and withdraw some"
+                "the limit of {OPEN_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw some"
             ));
         }
         self.invitations.push(invitation);
@@ -236,7 +236,7 @@ impl Ledger {
 
     /// Binds the invitation to the key. The same key may redeem it again at any time, since an answer can be lost.
     pub fn redeem(&mut self, secret: &[u8], public_key: &[u8], now_s: u64) -> Result<Invitation> {
-        const REMEDY: &str = "`packmaster invite` makes another one";
+        const REMEDY: &str = "run `packmaster invite` for a new token";
         let (secret, key) = (hash(secret), hash(public_key));
         let Some(invitation) = self.invitations.iter_mut().find(|known| known.secret == secret)
         else {

@@ -141,14 +141,13 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
         match answer {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
                 return Err(EnrolmentError::NotNow(format!(
-                    "cannot reach {} ({why}). Check that it runs and that no firewall blocks this port, and repeat the \
-                     command",
+                    "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, and repeat the command",
                     token.issuer
                 )));
             }
             Err(EnrolmentError::NotNow(why)) if !std::mem::replace(&mut has_told, true) => {
                 errln!(
-                    "waiting for {} ({why}). Check that it runs, and that no firewall blocks this port",
+                    "waiting for {} ({why}). Check that the node is running, and that no firewall blocks this port",
                     token.issuer
                 )
             }

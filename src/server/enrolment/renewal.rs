@@ -55,7 +55,7 @@ pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
 fn refresh(home: &Home) -> Result<bool> {
     let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
     let mut failure =
-        EnrolmentError::NotNow("no member that answers has the authority's key".to_owned());
+        EnrolmentError::NotNow("no reachable member has the CA key".to_owned());
     while let Some(address) = waiting.pop_front().filter(|_| asked.len() < ADDRESSES_MAX) {
         match ask(home, &address) {
             Ok(mut reply) => {
@@ -110,7 +110,7 @@ impl Failures {
     pub fn tell(&mut self, result: Result<()>, log: &Logger) {
         let why = result.err().map(|error| error.to_string());
         if let Some(why) = why.as_ref().filter(|_| why != self.0) {
-            warn!(log, "certificates are neither renewed nor revoked at present"; "why" => why);
+            warn!(log, "certificates cannot be renewed or revoked at present"; "why" => why);
         }
         self.0 = why;
     }

@@ -77,8 +77,7 @@ pub fn read(given: &str) -> Result<Token> {
         Ok(file) => read_from(file, path),
         // The error does not quote `given`, which may be most of a token.
         Err(error) => refuse(format!(
-            "this is neither a token, which begins with {PREFIX}, nor a file that can be read ({error}): `packmaster \
-             invite` prints one"
+            "this is neither a token, which begins with {PREFIX}, nor a readable file ({error}): `packmaster invite` prints a token"
         )),
     }
 }

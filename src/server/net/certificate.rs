@@ -88,7 +88,7 @@ impl CertificateWatch {
                         "valid_days" => self.keys.get().days_left());
                 }
                 CertificateChange::Unusable => {
-                    error!(log, "cannot use the changed files of the certificate; the former ones stay in use";
+                    error!(log, "cannot use the changed files of the certificate; the previous certificate stays in use";
                         "why" => &self.unused);
                 }
             }

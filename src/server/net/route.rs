@@ -155,7 +155,7 @@ impl Route {
         match (found, good) {
             (Ok(found), _) if !found.is_empty() => Ok(found),
             (_, Some(good)) => Ok(vec![good]),
-            (Ok(_), None) => Err(Failure::Other("its name has no address".into())),
+            (Ok(_), None) => Err(Failure::Other("its host name has no IP address".into())),
             (Err(error), None) => Err(Failure::Other(format!("cannot resolve its name: {error}"))),
         }
     }

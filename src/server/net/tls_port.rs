@@ -52,7 +52,7 @@ pub async fn handshake(
             Ok(Err(why)) => why.to_string(),
             Err(_) => format!("no TLS handshake within {} s", HELLO_WITHIN.as_secs()),
         },
-        _ = place => "newer connections have taken all places for handshakes".to_owned(),
+        _ = place => "too many TLS handshakes are in progress, and newer connections have displaced this connection".to_owned(),
     };
     admission.deny(port, from, &why);
     None
@@ -72,7 +72,7 @@ async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
             match spawn_blocking(move || reading.reload()).await {
                 Ok(Ok(())) => info!(log, "a port has read its files for TLS again"),
                 Ok(Err(why)) => {
-                    error!(log, "a port cannot use its changed files for TLS; the former ones stay in use";
+                    error!(log, "a port cannot use its changed TLS files; the previous certificate stays in use";
                     "why" => %why)
                 }
                 Err(_) => return,

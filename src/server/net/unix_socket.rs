@@ -84,7 +84,7 @@ fn failed(verb: &'static str, remedy: &'static str, source: io::Error) -> UnixEr
 fn remove_stale(path: &Path) -> Result<(), UnixError> {
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(source) => return Err(failed("examine it", "a user that may", source)),
+        Err(source) => return Err(failed("examine it", "a user with that permission", source)),
         Ok(there) if !there.file_type().is_socket() => return Err(UnixError::NotASocket),
         Ok(_) => {}
     }
@@ -96,7 +96,7 @@ fn remove_stale(path: &Path) -> Result<(), UnixError> {
         }
     }
     std::fs::remove_file(path)
-        .map_err(|source| failed("remove the one of a dead process", "its owner", source))
+        .map_err(|source| failed("remove the socket of a dead process", "its owner", source))
 }
 
 fn user(name: &str) -> Result<u32, UnixError> {

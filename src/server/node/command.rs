@@ -75,9 +75,7 @@ const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
 
 /// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\n\
-    SIGTERM and SIGINT hand the mastership over and then stop the node; a second one stops it at once.\n\
-    SIGHUP opens the log file again (for logrotate), and reads the files of the certificate again.")]
+#[command(after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\nOn SIGTERM or SIGINT, a master hands over to another node, and then the node stops. A second signal stops it at once.\nSIGHUP reopens the log file (for logrotate), and reloads the certificate.")]
 pub struct Args {
     /// Configuration file; `packmaster config example` prints one
     #[arg(long, value_name = "FILE")]
@@ -111,8 +109,7 @@ pub(super) enum NodeError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(
-        "{error}. If no backup has these bytes, this lists what is lost, and keeps the rest: packmaster ctl salvage \
-         {dir}"
+        "{error}. If no backup has these bytes, this command lists what is lost, and keeps the rest: packmaster ctl salvage {dir}"
     )]
     Damaged { error: StartError, dir: String },
     #[error(transparent)]
@@ -184,7 +181,7 @@ pub fn run(args: Args) -> ExitCode {
 fn start_again(program: &Path, has_passed: bool) -> ExitCode {
     if !has_passed {
         let error = process::Command::new(program).args(std::env::args_os().skip(1)).exec();
-        errln!("packmaster: cannot start again by itself: {error}. Start this node again");
+        errln!("packmaster: cannot start again by itself: {error}. Restart this node");
     }
     ExitCode::FAILURE
 }

@@ -132,7 +132,7 @@ impl RecordedCore {
             Verb::NodeConfig(_) => self.config.clone(),
             Verb::Record(_) if !self.is_on => refusal(
                 0,
-                "this node records nothing: remove limits.recording_bytes_max from its configuration, and restart it",
+                "flight recording is off on this node: remove limits.recording_bytes_max from its configuration, and restart the node",
             ),
             Verb::Record(record) => self.part(record, now),
             _ => return None,
@@ -206,7 +206,7 @@ fn write(data: &Path, name: &str, parts: &[Bytes]) -> io::Result<PathBuf> {
     let space = rustix::fs::statvfs(data)?;
     if space.f_bavail * space.f_frsize < FREE_BYTES_MIN {
         return Err(io::Error::other(
-            "less than 2 GiB are free; `packmaster ctl record` fetches it from a running node",
+            "less than 2 GiB of disk space is free; `packmaster ctl record` fetches the recording from a running node",
         ));
     }
     let dir = data.join("recordings");

@@ -184,7 +184,7 @@ pub fn stop_on_signals(runtime: &Runtime, stop: Arc<Stop>, log: Logger) -> Resul
                 _ = interrupt.recv() => {}
             }
             if first {
-                info!(log, "asked to stop; a second signal ends this process at once");
+                info!(log, "asked to stop; after a second signal, this process exits at once");
                 stop.give();
             }
         }

@@ -174,7 +174,7 @@ async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
         return frame::send(frames.stream(), &reply).await.ok();
     }
     let is_stranger = listener::identify(guard, cluster, &socket).is_err();
-    answer(socket, is_stranger.then_some("it tells more only to holders of a certificate"), cluster)
+    answer(socket, is_stranger.then_some("details are shown only to holders of a certificate"), cluster)
         .await
 }
 

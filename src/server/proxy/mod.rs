@@ -28,12 +28,7 @@ use crate::system::fail;
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "\
-In a cluster made with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.
-Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972
-
-SIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for
-the time `drain`, and are then disconnected between two commands. SIGHUP opens the log and reads the certificate again."
+    after_help = "In a cluster created with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.\nExample: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972\n\nSIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for\nthe time set in `drain`, and are then disconnected between two commands. SIGHUP reopens the log and reloads the\ncertificate."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -41,17 +36,17 @@ pub struct Args {
     /// Where Durus clients connect: /PATH, @NAME or HOST:PORT; can be repeated
     #[arg(long, value_name = "ADDRESS", num_args = 1..)]
     listen: Vec<String>,
-    /// Set this proxy up with a token of `packmaster invite --proxy`, a file that has one, or - for standard input.
-    /// Clients then connect to 127.0.0.1:2972, or beside a node to port 2990, unless there is --listen
+    /// Set up this proxy with a token from `packmaster invite --proxy`, a file with the token, or - for standard input.
+    /// Without --listen, clients then connect to 127.0.0.1:2972, or to port 2990 if a node runs on the same host
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["nodes", "tls", "config"])]
     join: Option<String>,
-    /// With --join: the directory for its key and configuration [default: CLUSTER-NAME.proxy]
+    /// With --join: the directory for the proxy's key and configuration [default: CLUSTER-NAME.proxy]
     #[arg(long, value_name = "DIR", requires = "join")]
     data: Option<PathBuf>,
     /// The peer addresses of the nodes, as for ctl
     #[arg(long, visible_alias = "node", value_name = "HOST:PORT,...")]
     nodes: Vec<String>,
-    /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert proxy` makes one
+    /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert proxy` creates it
     #[arg(long, value_name = "DIR")]
     tls: Option<PathBuf>,
     /// Configuration file; deploy/proxy.toml shows the keys. The options above override it
@@ -69,8 +64,7 @@ pub struct Args {
 enum Verb {
     /// Show the proxies of this host
     #[command(
-        after_help = "Exit status: 0 all are ready; 1 one is not, or there is none.\nExample: packmaster proxy status \
-            /tmp/proxy.sock"
+        after_help = "Exit status: 0 all proxies are ready; 1 a proxy is not ready, or none is running.\nExample: packmaster proxy status /tmp/proxy.sock"
     )]
     Status {
         /// Only the proxy that listens here
@@ -79,10 +73,9 @@ enum Verb {
         #[arg(long, value_enum, default_value = "table")]
         output: Output,
     },
-    /// Let the proxies of this host run the installed program with the present configuration, and keep their clients
+    /// Switch this host's proxies to the installed program and the current configuration; clients stay connected
     #[command(
-        after_help = "Exit status: 0 all are reloaded; 1 one continues unchanged, with the reason, or was ready and is \
-            not any more.\nExample: packmaster proxy reload"
+        after_help = "Exit status: 0 all proxies are reloaded; 1 a proxy continues unchanged (the reason is printed), or is no longer ready.\nExample: packmaster proxy reload"
     )]
     Reload {
         /// Only the proxy that listens here

@@ -56,7 +56,7 @@ pub enum ProxyError {
     #[error("there is no address for clients: name one, such as --listen /tmp/proxy.sock")]
     NoListener,
     #[error(
-        "cluster: is missing, but a port checks certificates: name the cluster that they are for"
+        "cluster: is missing, but a port checks certificates: set `cluster` to the cluster name in those certificates"
     )]
     NoCluster,
     #[error("it would reach no node: {0}")]
@@ -260,7 +260,7 @@ fn core(
         }
     };
     if let Some(max_staleness) = config.max_staleness {
-        info!(log, "local reads are on: clients may see commits from elsewhere late";
+        info!(log, "local reads are on: clients may see commits made elsewhere with a delay";
             "max_staleness" => %humantime::format_duration(max_staleness));
         proxy.allow_local_reads(max_staleness.as_micros() as u64);
     }

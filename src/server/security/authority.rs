@@ -71,7 +71,7 @@ impl Authority {
         if directory.join("ca.key").exists() {
             return Err(SecurityError::invalid(
                 directory,
-                "there is an authority already: use it, or choose another --dir",
+                "a CA already exists: use it, or choose another --dir",
             ));
         }
         write_new(&directory.join("ca.key"), &key.serialize_pem(), 0o600)?;
@@ -85,7 +85,7 @@ impl Authority {
                 path: path.to_owned(),
                 why: match error.kind() {
                     ErrorKind::NotFound => {
-                        format!("{error}. `packmaster cert init CLUSTER` makes an authority")
+                        format!("{error}. `packmaster cert init CLUSTER` creates a CA")
                     }
                     _ => error.to_string(),
                 },
@@ -208,7 +208,7 @@ fn host(text: &str) -> Result<SanType, SecurityError> {
         Ok(ServerName::IpAddress(address)) => Ok(SanType::IpAddress(address.into())),
         Ok(_) => Ok(SanType::DnsName(Ia5String::try_from(text)?)),
         Err(_) => Err(SecurityError::Name(format!(
-            "{text:?} is no host: give a name or an address without a port, such as db1.example.com or 10.0.0.1"
+            "{text:?} is not a host: give a name or an address without a port, such as db1.example.com or 10.0.0.1"
         ))),
     }
 }

@@ -15,12 +15,13 @@ use crate::terminal::EscapingWriter;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Certificates of any other authority work as well: guides/security.md says what they must contain.
+Certificates from any other CA work as well: guides/security.md describes what they must contain.
 Examples: packmaster cert init shop
           packmaster cert node n1
           packmaster cert admin ann --role operator")]
 pub struct Args {
-    /// Directory of the authority. Keep it on a safe machine: whoever reads it can enter the cluster
+    /// Directory of the certificate authority (CA). Keep it on a safe machine: anyone who reads it can access the
+    /// cluster
     #[arg(long, global = true, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
     #[command(subcommand)]
@@ -29,16 +30,16 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Make an authority for a cluster
+    /// Create a certificate authority (CA) for a cluster
     #[command(after_help = "Example: packmaster cert init shop")]
     Init {
-        /// `cluster` in the nodes' configuration
+        /// The cluster's name, as `cluster` in the nodes' configuration
         cluster: String,
     },
-    /// Make the certificate of a member, or renew it
+    /// Issue the certificate of a member, or renew it
     #[command(after_help = "Example: packmaster cert node n1 --host db1.example.com")]
     Node {
-        /// Its `name` in the configuration
+        /// The member's `name` in the configuration
         name: String,
         /// A name or address by which Durus clients and browsers reach the node with TLS; can be repeated
         #[arg(long = "host", value_name = "HOST")]
@@ -47,7 +48,7 @@ enum Verb {
         #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Make the certificate of an administrator, or renew it
+    /// Issue the certificate of an administrator, or renew it
     #[command(after_help = "Example: packmaster cert admin ann --role operator")]
     Admin {
         /// The person, as the history will show it
@@ -58,7 +59,7 @@ enum Verb {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Make the certificate of a Durus client, or renew it
+    /// Issue the certificate of a Durus client, or renew it
     #[command(after_help = "Example: packmaster cert client web")]
     Client {
         /// The application, as the log will show it
@@ -67,16 +68,16 @@ enum Verb {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Make the certificate of a proxy, or renew it
+    /// Issue the certificate of a proxy, or renew it
     #[command(after_help = "Example: packmaster cert proxy web")]
     Proxy {
-        /// Its host or application, as the status will show it
+        /// The proxy's host or application, as the status will show it
         name: String,
         /// Validity in days
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
     },
-    /// Make a new certificate with a new key for the owner of an old one
+    /// Issue a new certificate with a new key for the owner of an old one
     #[command(after_help = "Example: packmaster cert renew n1")]
     Renew {
         /// The name of a member, administrator, proxy or client, or a file with the old certificate
@@ -86,17 +87,17 @@ enum Verb {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: Option<u32>,
     },
-    /// Revoke all certificates of a member, administrator, proxy or client, or a single one
+    /// Revoke all certificates of a member, administrator, proxy or client, or a single certificate
     #[command(after_help = "Example: packmaster cert revoke ann")]
     Revoke {
         /// The name of a member, administrator, proxy or client, or a file with a single certificate
         #[arg(value_name = "NAME|FILE")]
         of: String,
     },
-    /// Show whom certificates are for, and until when they are valid
+    /// Show the owners of certificates, and when the certificates expire
     #[command(after_help = "Example: packmaster cert show certs/node-n1")]
     Show {
-        /// A directory with ca.pem, cert.pem and key.pem; default: all that the authority has made
+        /// A directory with ca.pem, cert.pem and key.pem; default: all certificates that the CA has issued
         path: Option<PathBuf>,
     },
 }
@@ -137,10 +138,7 @@ fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     Authority::create(dir, cluster)?;
     let (name, option) = (dir.display(), option(dir));
     Ok(format!(
-        "{name} has the authority of cluster {cluster}. Whoever reads {name}/ca.key can enter the cluster: keep it on \
-         a safe machine.\n\
-         Next, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster cert{option} \
-         admin NAME --role viewer|operator|admin"
+        "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster cert{option} admin NAME --role viewer|operator|admin"
     ))
 }
 
@@ -174,7 +172,7 @@ fn told(
              HOST:/etc/packmaster/tls/"
         ),
         Role::Proxy => {
-            format!("Copy it to the host of the proxy, and start that with --tls {shown}")
+            format!("Copy it to the host of the proxy, and start the proxy with --tls {shown}")
         }
         Role::Client => {
             "Copy it to the host of the application. guides/security.md shows how Python uses it."
@@ -190,8 +188,7 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     let identity = &owner.identity;
     if identity.cluster != authority.cluster() {
         return Err(SecurityError::Name(format!(
-            "this is the certificate of {identity}, but {} has the authority of cluster {}: name the right one with \
-             --dir",
+            "this is the certificate of {identity}, but {} has the CA of cluster {}: name the right directory with --dir",
             dir.display(),
             authority.cluster()
         )));
@@ -212,7 +209,7 @@ fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
         _ => authority.revoke_serials(&serials)?,
     };
     Ok(format!(
-        "All certificates of {} are revoked. The nodes fetch the list within seconds, while this node runs.",
+        "All certificates of {} are revoked. The nodes fetch the revocation list within seconds, as long as this node is running.",
         quoted(of)
     ))
 }
@@ -230,10 +227,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
         _ => format!("{count} certificates are revoked."),
     };
     Ok(format!(
-        "{identity}: {all}\n\
-         Now copy the list to every node, which then ends open connections within a minute:\n  scp {} \
-         HOST:/etc/packmaster/tls/\n\
-         For a new certificate: packmaster cert{option} renew {}",
+        "{identity}: {all}\nNow copy the revocation list to every node, which then closes the affected connections within a minute:\n  scp {} HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
         quoted(&list.to_string_lossy()),
         quoted(of)
     ))

@@ -91,7 +91,7 @@ impl ServerCertVerifier for PinnedVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let authority = others.iter().find(|other| sha256(other) == self.authority);
         let authority = authority.ok_or_else(|| {
-            wrong_name("it does not have the authority that the token names".to_owned())
+            wrong_name("it does not have the CA that the token names".to_owned())
         })?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone())?;
@@ -100,7 +100,7 @@ impl ServerCertVerifier for PinnedVerifier {
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {
             Ok(shown) if shown.name == self.node => Ok(verified),
-            _ => Err(wrong_name(format!("it is not {}, which has made the invitation", self.node))),
+            _ => Err(wrong_name(format!("it is not {}, which issued the invitation", self.node))),
         }
     }
 

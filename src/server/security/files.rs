@@ -168,7 +168,7 @@ impl Keys {
             (None, false) => self.replacement(),
             (Some(_), true) => "To create a new CA: packmaster ctl authority --replace".to_owned(),
             (Some(_), false) => {
-                "Renew that authority, or change to a new one: see guides/security.md".to_owned()
+                "Renew that CA, or change to a new CA: see guides/security.md".to_owned()
             }
         };
         (self.days_left() < EXPIRES_SOON_DAYS).then(|| format!("{when}. {remedy}"))
@@ -185,7 +185,7 @@ fn replacement(owner: &Identity, is_invited: bool) -> String {
         role => format!(" --role {}", role.name()),
     };
     format!(
-        "Run this on a member's host, and the command that it prints here: packmaster invite --name {name}{role}"
+        "Run this on a member's host, then run the command that it prints on this host: packmaster invite --name {name}{role}"
     )
 }
 

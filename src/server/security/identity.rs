@@ -119,7 +119,7 @@ pub fn cluster_of_authority(certificate: &CertificateDer<'_>) -> Result<String, 
     let uri = spiffe_uri(&parse(certificate)?)?;
     let cluster = uri.strip_prefix(SCHEME).filter(|cluster| !cluster.contains('/'));
     cluster.map(str::to_owned).ok_or_else(|| {
-        SecurityError::Name(format!("the certificate is for {uri:?}, which is no authority"))
+        SecurityError::Name(format!("the certificate is for {uri:?}, which is not a CA"))
     })
 }
 

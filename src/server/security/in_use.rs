@@ -76,7 +76,7 @@ impl KeysInUse {
         let new = Arc::new(self.files.load_after(Some(&present))?);
         if new.identity != present.identity {
             let why = format!(
-                "it is the certificate of {}, but this is {}",
+                "the file has the certificate of {}, but this process is {}",
                 new.identity, present.identity
             );
             return Err(SecurityError::Invalid { path: self.files.cert.clone(), why });

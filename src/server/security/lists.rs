@@ -49,8 +49,7 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, 
             .any(|known| known.subject().as_raw() == issuer.as_raw())
         {
             unused.push(format!(
-                "{name} is not from a known authority: it counts only for chains that contain that \
-                one"
+                "{name} is not from a known CA: it applies only to certificate chains that contain its issuer"
             ));
         }
         let extension = |oid| {

@@ -61,7 +61,7 @@ pub enum SecurityError {
     Invalid { path: PathBuf, why: String },
     #[error("{0}")]
     Name(String),
-    #[error("cannot make a certificate: {0}")]
+    #[error("cannot issue a certificate: {0}")]
     Make(#[from] rcgen::Error),
 }
 

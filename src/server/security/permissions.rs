@@ -101,7 +101,7 @@ impl Principal {
                 )
             }
             Principal::Certificate(..) => {
-                format!("make another certificate: packmaster cert admin {name} --role {role}")
+                format!("issue another certificate: packmaster cert admin {name} --role {role}")
             }
             _ => format!(
                 "use sudo, or name one of the user's groups in [ctl] {role}s in the node's configuration"

@@ -17,7 +17,7 @@ use super::{Files, Keys, SecurityError, published};
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
 pub struct TlsOption {
-    /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert admin` makes one
+    /// Directory with ca.pem, cert.pem and key.pem, for nodes with TLS; `packmaster cert admin` creates it
     #[arg(long = "tls", global = true, env = "PACKMASTER_TLS", value_name = "DIR", value_parser = directory)]
     directory: Option<PathBuf>,
 }

@@ -44,14 +44,14 @@ pub fn of_own(error: &Error) -> String {
 fn of_list(why: &CertRevocationListError) -> String {
     match why {
         CertRevocationListError::UnsupportedCrlVersion => {
-            "this revocation list has version 1: make one with version 2 (openssl: crl_extensions in its configuration)"
+            "this revocation list has version 1: create one with version 2 (openssl: crl_extensions in its configuration)"
                 .to_owned()
         }
         CertRevocationListError::BadSignature => {
-            "this revocation list was not signed by the authority that it names".to_owned()
+            "this revocation list was not signed by the CA that it names".to_owned()
         }
         CertRevocationListError::IssuerInvalidForCrl => {
-            "the authority may not sign revocation lists: its key usage must include cRLSign".to_owned()
+            "the CA may not sign revocation lists: its key usage must include cRLSign".to_owned()
         }
         other => format!("this revocation list is invalid: {other:?}"),
     }
@@ -65,8 +65,7 @@ fn of_certificate(why: &CertificateError) -> String {
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
         }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not made by a trusted authority, or \
-            its file lacks an intermediate one".to_owned(),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not issued by a trusted CA, or its file lacks an intermediate certificate".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not allowed for this purpose: a node needs the extended key usages serverAuth and clientAuth, an \
              administrator clientAuth"
@@ -88,19 +87,19 @@ fn of_certificate(why: &CertificateError) -> String {
 fn of_path(why: &webpki::Error) -> String {
     let words = match why {
         webpki::Error::CaUsedAsEndEntity => {
-            "is that of an authority (basicConstraints CA:true): make one with CA:false"
+            "is that of a CA (basicConstraints CA:true): issue one with CA:false"
         }
         webpki::Error::EndEntityUsedAsCa => {
-            "is signed by a certificate that is no authority (basicConstraints CA:true is missing)"
+            "is signed by a certificate that is not a CA (basicConstraints CA:true is missing)"
         }
         webpki::Error::UnsupportedCertVersion => {
             "has version 1, without extensions: sign it with subjectAltName"
         }
         webpki::Error::PathLenConstraintViolated => {
-            "has more intermediate authorities than one of them allows (pathlen)"
+            "has more intermediate CAs than one of its CAs allows (pathlen)"
         }
         webpki::Error::NameConstraintViolation | webpki::Error::UnsupportedNameType => {
-            "has a name that the name constraints of its authority do not allow"
+            "has a name that the name constraints of its CA do not allow"
         }
         webpki::Error::UnsupportedCriticalExtension => "has a critical extension that is not known",
         other => return format!("is invalid: {other}"),
@@ -112,7 +111,7 @@ fn of_alert(alert: AlertDescription) -> String {
     match alert {
         // `DecryptError` occurs when another CA has the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it refuses this side's certificate, which was not made by an authority that it trusts"
+            "it refuses this side's certificate, which was not issued by a CA that it trusts"
                 .to_owned()
         }
         AlertDescription::CertificateExpired => {
@@ -125,6 +124,6 @@ fn of_alert(alert: AlertDescription) -> String {
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
             "it refuses this side's certificate; its log has the reason".to_owned()
         }
-        other => format!("it ended TLS: {other:?}"),
+        other => format!("it closed the TLS connection: {other:?}"),
     }
 }

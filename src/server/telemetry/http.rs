@@ -110,7 +110,7 @@ struct PageQuery {
 /// Why there is no status. Then every page has status 503.
 #[derive(Debug, thiserror::Error)]
 pub enum NoStatus {
-    #[error("the core of this node does not answer")]
+    #[error("the main loop of this node does not answer")]
     NoAnswer,
     /// The core has sent this message instead of a status.
     #[error("{0}")]

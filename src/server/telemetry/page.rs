@@ -65,7 +65,7 @@ pub fn failure(why: &str) -> String {
         main.card.verdict.unavailable {
             h1 { "No status" }
             p #failure { (why) }
-            p { "Open the page of another node, or type " code { "packmaster ctl status" } "." }
+            p { "Open the page of another node, or run " code { "packmaster ctl status" } "." }
         }
     };
     document("packmaster: no status", content)
@@ -97,14 +97,14 @@ fn verdict(status: &Status) -> Markup {
     let summary = status.summary.replacen(&format!("{word}: "), "", 1);
     let fate = &status.if_master_died;
     html! {
-        section.card.verdict.(status.verdict.as_str()) aria-label="Verdict" {
+        section.card.verdict.(status.verdict.as_str()) aria-label="Cluster health" {
             h2 aria-live="polite" { (word) @if status.paused { ", failover paused" }
                 @if status.pack.is_some() { ", packing" } }
             p { (summary) }
             dl.facts {
                 (fact("Master", status.master.as_deref().unwrap_or("none")))
                 @if status.master.is_some() && status.nodes.len() > 1 {
-                    (fact("If it fails", fate.winner.as_deref().filter(|_|
+                    (fact("If the master fails", fate.winner.as_deref().filter(|_|
                         !status.paused).unwrap_or("nobody").to_owned() + " takes over"))
                 }
                 (fact("Durability", &status.durability))
@@ -152,7 +152,7 @@ fn advice(status: &Status) -> Markup {
     html! {
         @if !status.next.is_empty() {
             section.card.advice aria-labelledby="advice" {
-                h2 #advice { "What to type" }
+                h2 #advice { "What to run" }
                 ol {
                     @for line in &status.next {
                         @let (command, why) = line.split_once("  # ").unwrap_or((line, ""));

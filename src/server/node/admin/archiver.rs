@@ -383,7 +383,7 @@ impl Uploads {
                 && find_other_holder(term, generation, old.is_some(), &mut search_ends)?
                 && self.lacks_since.get_or_insert_with(Instant::now).elapsed() < HOLDER_PATIENCE
             {
-                bail!("this node lacks states of generation {generation}, which another one has");
+                bail!("this node lacks states of generation {generation}, which another node has");
             }
         }
         self.lacks_since = None;
@@ -412,7 +412,7 @@ impl Uploads {
         match self.offer(term, files, file, end, current) {
             Ok(written) => Ok(written != WriteOutcome::Undecided),
             Err(WriteError::NeedsRebase(why)) => bail!(
-                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive continues it"
+                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue the existing archive"
             ),
             Err(error) => Err(error.into()),
         }

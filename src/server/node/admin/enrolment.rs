@@ -123,7 +123,7 @@ impl Enrolment {
     ) -> Result<T> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;
-        done.unwrap_or_else(|_| Err(EnrolmentError::NotNow("the node stops".to_owned())))
+        done.unwrap_or_else(|_| Err(EnrolmentError::NotNow("the node is stopping".to_owned())))
     }
 }
 

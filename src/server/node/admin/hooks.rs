@@ -139,7 +139,7 @@ async fn deliver(hook: &Hook, event: &Event, log: &Logger) -> NoteHook {
         if attempt > u32::from(hook.retries) {
             return NoteHook {
                 failed: true,
-                text: format!("{about}: {why}; given up after attempt {attempt}"),
+                text: format!("{about}: {why}; not repeated after attempt {attempt}"),
             };
         }
         let asked = if let AttemptError::Status(_, pause) = why { pause } else { Duration::ZERO };

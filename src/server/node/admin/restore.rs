@@ -97,7 +97,7 @@ impl RestoreHandler {
             fs::OpenOptions::new().append(true).open(&path)?
         };
         if file.metadata()?.len() != upload.offset {
-            return Err(io::Error::other("a part of it is missing"));
+            return Err(io::Error::other("a part of the upload is missing"));
         }
         file.write_all(&upload.data)
     }

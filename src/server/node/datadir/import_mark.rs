@@ -75,7 +75,7 @@ impl Mark {
         let found = self.find();
         let written = if found == MarkMatch::Same { Ok(()) } else { self.write() };
         let unmarked =
-            written.err().map(|error| format!("no mark can be left beside it ({error})"));
+            written.err().map(|error| format!("no marker file can be created beside it ({error})"));
         if !has_imported {
             if let Some(why) = unmarked {
                 warn!(log, "a start without the data directory would import the old file again: rename that file to \

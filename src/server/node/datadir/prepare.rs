@@ -36,7 +36,7 @@ pub enum PrepareError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("cannot begin a new cluster with this directory: {0}")]
+    #[error("cannot create a new cluster in this directory: {0}")]
     Rescue(#[from] RescueError),
     #[error(
         "cannot import {}: {source}. If the other nodes have the data already, remove `import` from the \
@@ -51,9 +51,7 @@ pub enum PrepareError {
     )]
     ImportInUse { path: PathBuf },
     #[error(
-        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all \
-         commits since. Mount the disk, or put the directory back. To import the file again on purpose: rm \
-         {mark}", data.display(), path.display()
+        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all commits since the import. Mount the disk, or put the directory back. To import the file again on purpose: rm {mark}", data.display(), path.display()
     )]
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }
@@ -129,7 +127,7 @@ pub fn prepare_locked(
     if known.mended {
         warn!(
             log,
-            "the file identity.toml was damaged or missing, and has been restored from a copy: check the disk"
+            "the file identity.toml was damaged or missing, and has been reconstructed from a copy: check the disk"
         );
     }
     let founders = founders(&*disk, config, log)?;
@@ -137,7 +135,7 @@ pub fn prepare_locked(
     if config.import.is_some() && config.me().role != Role::Voter {
         warn!(
             log,
-            "nothing is imported here, since this node is no voter: a voter must have `import` in its configuration"
+            "nothing is imported here, since this node is not a voter: set `import` in the configuration of a voter"
         );
     } else if let Some(path) = &config.import {
         // If there is or was a Raft log, there were data before it. Missing data are lost then, and must not be

@@ -175,7 +175,7 @@ async fn converse(
 enum AccessError {
     #[error(transparent)]
     Hello(#[from] HelloError),
-    #[error("nodes connect to the peer port")]
+    #[error("this socket is only for ctl: nodes must connect to the peer port")]
     Node,
     #[error(
         "{0} has no role on this host: use sudo, or name one of {0}'s groups in [ctl] in the node's configuration, \

@@ -185,14 +185,14 @@ async fn wait_for_members(
                     continue;
                 }
                 format!(
-                    "it is no member yet. To add it: packmaster ctl member add {}",
+                    "it is not a member yet. To add it: packmaster ctl member add {}",
                     quoted(&me.name)
                 )
             }
             Err(failures) => {
                 let remedy = match has_id {
                     true => {
-                        "If they are lost for good, stop this node and see `packmaster ctl rescue show --help`"
+                        "If the members are lost for good, stop this node and see `packmaster ctl rescue show --help`"
                     }
                     false if Home::of_node(config).is_some() => {
                         "If this node was removed, it needs a new invitation: packmaster invite"
@@ -202,7 +202,7 @@ async fn wait_for_members(
                     }
                 };
                 format!(
-                    "no member answers ({}). Check that the addresses in `join` are the present ones. {remedy}",
+                    "no member answers ({}). Check that the addresses in `join` are up to date. {remedy}",
                     failures.join("; ")
                 )
             }

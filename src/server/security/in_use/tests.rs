@@ -106,7 +106,7 @@ fn an_authority_revokes_only_its_own_certificates() {
     let other = theirs.certify(Role::Node, "n1").cert;
     let owner = Owner::find(&ours.dir, other.to_str().unwrap()).unwrap();
     let error = ours.authority().revoke(&owner).unwrap_err().to_string();
-    assert!(error.contains("this certificate was made by CN=shop authority"), "{error}");
+    assert!(error.contains("this certificate was issued by CN=shop authority"), "{error}");
     for name in ["n1", "no/such/file"] {
         assert!(Owner::find(&ours.dir, name).is_err_and(|why| why.to_string().contains("no file")));
     }

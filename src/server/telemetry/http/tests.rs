@@ -152,7 +152,7 @@ async fn the_page_needs_no_other_server() {
 async fn all_pages_report_a_core_that_does_not_answer() {
     let stuck = |_: AdminRequest| std::future::pending::<AdminReply>();
     let (code_, _, why) = request(stuck, "GET", "/health").await;
-    assert_eq!((code_, why.as_str()), (503, "the core of this node does not answer\n"));
+    assert_eq!((code_, why.as_str()), (503, "the main loop of this node does not answer\n"));
     let stopping = |_: AdminRequest| {
         let message = "the node is stopping".to_owned();
         std::future::ready(AdminReply { message, ..Default::default() })

@@ -47,7 +47,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
 
 #[derive(Debug, thiserror::Error)]
 pub enum Unknown {
-    #[error("there is no room {0:?}; the rooms are {all}", all = Vec::from_iter(names()).join(", "))]
+    #[error("there is no log component {0:?}; the components are {all}", all = Vec::from_iter(names()).join(", "))]
     Room(String),
     #[error("there is no level {0:?}; the levels are {all}", all = LEVELS.join(", "))]
     Level(String),

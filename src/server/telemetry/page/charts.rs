@@ -181,7 +181,7 @@ impl<'a> Axis<'a> {
         html! {
             svg.lanes role="img" aria-label=(label) {
                 (self.lane("election", 10)) (self.lane("pack", 34))
-                text x="-8" y="62" text-anchor="end" { "verdict" }
+                text x="-8" y="62" text-anchor="end" { "health" }
                 line.grid x2="100%" y1="58" y2="58" {}
                 @for run in self.points.chunk_by(|a, b| a.verdict == b.verdict && self.are_adjacent(a, b)) {
                     @let (verdict, from_us) = (run[0].verdict, run[0].wall_us.saturating_sub(self.step_us));

@@ -17,6 +17,10 @@ pub fn section(status: &Status) -> Markup {
             h2 #nodes .unseen { "Nodes" }
             @for node in &status.nodes { (card(node, status)) }
         }
+        p.note {
+            "In each node's bar, the box is the generation: the number of the data file, which grows with every pack. "
+            "The line shows how many of the transactions since the last pack the node has."
+        }
     }
 }
 
@@ -40,13 +44,13 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                 span.note {
                     @match node.seen_ms_ago {
                         _ if is_own => { "this node" }
-                        None => { "never heard" }
-                        Some(ms) if ms < 1000 => { "heard just now" }
-                        Some(ms) => { "heard " (span(ms / 1000)) " ago" }
+                        None => { "never seen" }
+                        Some(ms) if ms < 1000 => { "seen just now" }
+                        Some(ms) => { "seen " (span(ms / 1000)) " ago" }
                     }
                 }
             }
-            p.state { (node.state) }
+            p.state { (state(node)) }
             @if !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some() {
                 (position(node, status))
                 dl.facts {
@@ -61,6 +65,15 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                 p { "Its certificate expires in " (certificate.days_left) " days." }
             }
         }
+    }
+}
+
+/// The node's state in plain words. The values "open" and "in step" are fixed, since scripts compare them in the JSON.
+fn state(node: &NodeStatus) -> &str {
+    match node.state.as_str() {
+        "open" => "serving",
+        "in step" => "in sync",
+        other => other,
     }
 }
 
@@ -87,7 +100,7 @@ fn position(node: &NodeStatus, status: &Status) -> Markup {
         }
         p.title.note {
             span { "transaction " b { (count(node.seq)) } }
-            span { @if is_old { "older generation, " } @if lacks == 0 { "lacks nothing" }
+            span { @if is_old { "older generation, " } @if lacks == 0 { "up to date" }
                 @else { (count(lacks)) " behind" } }
         }
     }

@@ -27,8 +27,8 @@ pub fn section(page: &Page) -> Markup {
             } @else {
                 p.note { b { "Next pack: " } (next(page)) }
                 @for node in cramped {
-                    p.state.degraded { (node.name) " needs " (bytes(node.disk.pack_needs_bytes)) " of free space for it"
-                        }
+                    p.state.degraded { (node.name) " needs " (bytes(node.disk.pack_needs_bytes))
+                        " of free disk space for the pack" }
                 }
             }
         }

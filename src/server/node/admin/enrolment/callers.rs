@@ -63,7 +63,7 @@ pub(in crate::node) async fn answer_caller(
         _ if is_stranger => {
             info!(this.log, "cannot use an invitation"; "why" => %error);
             Reply {
-                refused: "the node cannot use its authority: see its log".to_owned(),
+                refused: "the node cannot use its CA: see the node's log".to_owned(),
                 ..Reply::default()
             }
         }
@@ -97,7 +97,7 @@ async fn answer(
     let Some(caller) =
         certificate.filter(|caller| caller.identity.cluster == this.keys.get().identity.cluster)
     else {
-        return refuse("this needs a certificate of this cluster");
+        return refuse("this request needs a certificate of this cluster");
     };
     // It may not be on the revocation list yet, because that needs the CA key.
     if this.blocking(|this| Ledger::read(&this.home)).await?.revoked.contains(&caller.serial) {

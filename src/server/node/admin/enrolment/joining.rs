@@ -77,7 +77,7 @@ fn ask(home: &Home, peer: &str) -> Result<()> {
     }
     let none = || {
         EnrolmentError::NotNow(
-            "the node that has invited it no longer has the authority's key".to_owned(),
+            "the inviting node no longer has the CA key".to_owned(),
         )
     };
     if note.is_joining { Err(failure.unwrap_or_else(none)) } else { Ok(()) }
@@ -105,7 +105,7 @@ impl Joining {
             self.0.finish_and_clear();
             let role = if own.is_data_voter() { "voter" } else { &own.role };
             outln!(
-                "{} has joined {} as a {role}, and is in step.\n{}",
+                "{} has joined {} as a {role}, and is in sync.\n{}",
                 own.name,
                 status.cluster,
                 status.summary

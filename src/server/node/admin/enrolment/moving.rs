@@ -64,7 +64,7 @@ pub(super) async fn call_back(
 ) -> Result<Reply> {
     let CallBack { peer, is_joining } = request;
     if host_and_port(&peer).is_none() {
-        return refuse("this is no peer address");
+        return refuse("this is not a peer address");
     }
     let (address, name, me) =
         (peer.clone(), caller.identity.name.clone(), status.answered_by.clone());

@@ -39,8 +39,7 @@ pub(in crate::node) async fn answer_administrator(
     let done = match gateway.enrolment() {
         Some(this) => carry_out(this, gateway, order).await,
         None => refuse(
-            "this node was configured by hand, and has no authority of its own: make certificates with `packmaster \
-             cert` (guides/install.md). Invitations are for clusters that `packmaster serve` has begun",
+            "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` (guides/install.md). Invitations work only in clusters created with `packmaster serve`",
         ),
     };
     let reply = AdminReply { id: request.id, ..AdminReply::default() };
@@ -119,7 +118,7 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
             let _ = background::refresh(this, status);
             let left_behind = lock(&this.issuer).replace(status, order.force)?;
             this.keys.reload()?;
-            info!(log, "made a new authority"; "asked_by" => asked_by);
+            info!(log, "created a new CA"; "asked_by" => asked_by);
             serde_json::to_value(left_behind)
         }
         None if !order.copy_key_to.is_empty() => {
@@ -132,7 +131,7 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
             info!(log, "revoked certificates"; "of" => printable(&order.revoke), "asked_by" => asked_by);
             Ok(Value::Null)
         }
-        None => return refuse("this node does not know that order"),
+        None => return refuse("this node does not support that request"),
     };
     Ok(json.expect("texts are always representable"))
 }
@@ -149,7 +148,7 @@ fn copy_key(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
             return refuse(format!("{name} does not answer: start it first"));
         }
         Some(node) if !node.raft_voter => {
-            return refuse(format!("{name} is no voter, and only voters get the CA key"));
+            return refuse(format!("{name} is not a voter, and only voters get the CA key"));
         }
         Some(node) if lacks_ledger(node) => {
             return refuse(format!("{name} runs an older release: upgrade it first"));
@@ -165,8 +164,7 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
     let is_needed = status.node(name).is_some_and(|node| node.answering && node.raft_voter);
     if is_needed && status.survives_failures == 0 && !force {
         return refuse(format!(
-            "commits would stop without {name}, until it has joined again with `packmaster invite --name {name}`. To \
-             revoke it all the same, add --force"
+            "commits would stop without {name}, until it has joined again with `packmaster invite --name {name}`. To revoke its certificate anyway, add --force"
         ));
     }
     let name = status.node(name).map_or(name, certified_name);
@@ -174,8 +172,7 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
         && running_holders(status).all(|node| certified_name(node) == name)
     {
         return refuse(format!(
-            "{name} alone has the CA key, so nobody could invite it again. First: packmaster ctl authority --copy-to \
-             NODE"
+            "{name} alone has the CA key, so nobody could invite it again. Copy the key first: packmaster ctl authority --copy-to NODE"
         ));
     }
     sharing::share(this, status, true)?;
@@ -201,9 +198,9 @@ fn no_holder(status: &Status) -> Result<Value> {
         others(status).filter(|node| !node.answering).map(|node| quoted(&node.name)),
     );
     let problem = match holders {
-        [] => "no member that answers here has the CA key. Start the member that has it, or run this there".to_owned(),
+        [] => "no reachable member has the CA key. Start the member that has the key, or run this command on its host".to_owned(),
         names => {
-            format!("the CA key is on {}, which does not answer here. Start it, or run this there", names.join(" and "))
+            format!("the CA key is on {}, which this node cannot reach. Start that member, or run this command on its host", names.join(" and "))
         }
     };
     let removal = match &silent[..] {
@@ -245,15 +242,14 @@ async fn become_reachable(
     let Some((name, (present, port))) =
         own.and_then(|own| Some((own.name.clone(), host_and_port(&own.addresses.peer)?)))
     else {
-        return refuse("the cluster has no master yet: repeat this in a moment");
+        return refuse("the cluster has no master yet: try again in a few seconds");
     };
     let is_usable =
         !present.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
     let host = match advertise {
         "" if is_usable => present.to_owned(),
         "" => address::reachable().map(|ip| ip.to_string()).map_or_else(
-            || refuse("this host has no address but loopback. To try several nodes on it: packmaster invite \
-                --advertise 127.0.0.1"), Ok)?,
+            || refuse("this host has only a loopback address. To try several nodes on this host: packmaster invite --advertise 127.0.0.1"), Ok)?,
         given => address::advertised_host(given)?,
     };
     if status.nodes.len() > 1 {
@@ -261,7 +257,7 @@ async fn become_reachable(
             Ok(())
         } else {
             refuse(format!(
-                "the others know {name} at {present}. To move it, repeat its `serve` or `join` command with --advertise"
+                "the other members know {name} at {present}. To change its address, repeat its `serve` or `join` command with --advertise"
             ))
         };
     }
@@ -271,7 +267,7 @@ async fn become_reachable(
     let (answer, moved) = oneshot::channel();
     // If the port has closed, the answer is dropped.
     let _ = this.moves.0.send((listen.clone(), answer)).await;
-    let moved = moved.await.unwrap_or_else(|_| Err(std::io::Error::other("the node stops")));
+    let moved = moved.await.unwrap_or_else(|_| Err(std::io::Error::other("the node is stopping")));
     moved.map_err(|error| {
         EnrolmentError::Refused(format!(
             "cannot listen on {listen}: {error}. Name another address with --advertise"

@@ -181,7 +181,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
         match (moment, later) {
             // The seal of a first generation has no time, so every time seems to be after it.
             (Moment::Time(_), _) if last.time_us == 0 => {
-                bail!("this cluster began after that time, with seq {}", last.seq)
+                bail!("this cluster was created after that time, with seq {}", last.seq)
             }
             (Moment::Seq(seq), None) => {
                 ensure!(seq <= tip.seq, "there is no seq {seq} yet: the newest is {}", tip.seq)
