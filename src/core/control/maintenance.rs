@@ -100,7 +100,7 @@ impl State {
         self.is_last_arrangement(drain.after)?;
         let name = self.name_of(node);
         refuse_if(drain.drained == self.maintenance.is_drained(node), || {
-            format!("{name} is like that already")
+            format!("nothing to change: {name} is already in that state")
         })?;
         let (what, why) = if drain.drained {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));

@@ -76,8 +76,7 @@ impl Member {
         };
         refuse_if((role == Role::Witness) != (self.role == Role::Witness), || {
             format!(
-                "a witness has no data, so no member becomes one or ceases to be one: remove {}, and add it again with \
-                 an empty data directory and --role {}",
+                "a witness has no data, so a role cannot change to or from witness: remove {}, and add it again with an empty data directory and --role {}",
                 self.name,
                 role.name()
             )
@@ -181,9 +180,9 @@ impl State {
         })?;
         let present = &self.members[&node];
         let name = &present.name;
-        let member = present.after_change(set.change.as_ref().ok_or("no change is named")?)?;
+        let member = present.after_change(set.change.as_ref().ok_or("no change was specified")?)?;
         let changes = present.changes(&member);
-        refuse_if(changes.is_empty(), || format!("{name} is like that already"))?;
+        refuse_if(changes.is_empty(), || format!("nothing to change: {name} already has these values"))?;
         let is_new_role = member.role != present.role;
         refuse_if(is_new_role && self.leaving.contains(&node), || {
             format!("{name} is leaving the cluster, so its role cannot change")
@@ -199,7 +198,7 @@ impl State {
         if member.peer != present.peer
             && let Some(owner) = self.members.values().find(|other| other.peer == member.peer)
         {
-            return Err(format!("{} has the address {}", owner.name, member.peer).into());
+            return Err(format!("{} already has the address {}", owner.name, member.peer).into());
         }
         if member.name != present.name {
             check_name(&member.name)?;

@@ -105,7 +105,7 @@ impl State {
             )
         })?;
         self.replace_disk(node, uuid);
-        let why = format!("{name} has a new disk; what the old one says no longer counts");
+        let why = format!("{name} has a new disk; its old disk no longer counts");
         let why = because(&why, &replaced.reason);
         let about = HistoryDetails {
             what: DISK_REPLACED,
@@ -140,7 +140,7 @@ impl State {
         let (id, name) = (member.id, member.name.clone());
         refuse_if(id <= self.last_node || id.0 >= NUMBER_MAX, || {
             format!(
-                "id {id} is or was another member's: give {name} the id {} in its configuration",
+                "id {id} is or was used by another member: give {name} the id {} in its configuration",
                 self.last_node.0 + 1
             )
         })?;
@@ -151,7 +151,7 @@ impl State {
         })?;
         refuse_if(member.disk_uuid.is_none(), || "the new member has no disk".into())?;
         for other in self.members.values() {
-            refuse_if(other.answers_to(&name), || format!("there is a member {name} already"))?;
+            refuse_if(other.answers_to(&name), || format!("a member named {name} already exists"))?;
             let same_disk = other.disk_uuid == member.disk_uuid;
             refuse_if(same_disk, || format!("{name} has the disk of {}", other.name))?;
         }
@@ -201,7 +201,7 @@ impl State {
         let node = NodeId(step.node);
         self.known(node)?;
         refuse_if(!self.is_open(), || {
-            "there is no open master: an election may be in progress".into()
+            "no master is serving: an election may be in progress".into()
         })?;
         let (name, leaves) = (self.name_of(node), self.leaving.contains(&node));
         let is_voter = self.members[&node].role != Role::Learner;

@@ -42,7 +42,7 @@ impl State {
     }
 
     pub(super) fn on_pack_start(&mut self, at: u64, start: &pb::PackStart) -> CommandResult {
-        refuse_if(!self.is_open(), || "no master is open".into())?;
+        refuse_if(!self.is_open(), || "no master is serving".into())?;
         if let Some(pack) = &self.pack {
             return Err(format!("the pack to generation {} is in progress", pack.generation).into());
         }
@@ -61,7 +61,7 @@ impl State {
         // An empty text would be lost when an election cancels the pack.
         let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
         let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
-        let why = format!("generation {generation} is being made (pack {})", self.applied);
+        let why = format!("generation {generation} is being built (pack {})", self.applied);
         let about = HistoryDetails { what: "pack start", why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         self.pack_again = None;

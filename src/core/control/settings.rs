@@ -57,13 +57,13 @@ impl Kind {
             Kind::Number { min, max } => format!("a number from {min} to {max}"),
             Kind::Bytes => "a number of bytes, such as 500MB or 20GiB".into(),
             Kind::Duration => "a time in whole seconds, such as 90s, 12h or 7days".into(),
-            Kind::Hours => "hours such as 22-5".into(),
+            Kind::Hours => "a range of hours, such as 22-5".into(),
             Kind::Choice(words) => words.join(" or "),
             Kind::Place => "s3://BUCKET/PREFIX without keys or options, or the absolute path of a \
                             directory that all nodes reach"
                 .into(),
             Kind::Recipients => {
-                "public keys as `age-keygen -y FILE` prints them, which begin with age1".into()
+                "public keys that begin with age1, as printed by `age-keygen -y FILE`".into()
             }
         }
     }
@@ -148,10 +148,9 @@ settings! {
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
     REPLACED_DISK, level 0, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
-        "manual: a member's new disk waits for `ctl member replace`; automatic: it is let in while all other voters \
-         are in step";
+        "manual: a member's new disk waits for `ctl member replace`; automatic: it is admitted while all other voters are in sync";
     "repair.replace_after", level 0, Kind::Duration, "time", "10m",
-        "how long the old disk must have been silent before a new one is let in automatically; 0s: at once"
+        "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
             |given| (SettingText { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
     DURABILITY, level 0, Kind::Choice(&DURABILITIES), "", "majority",
@@ -160,16 +159,16 @@ settings! {
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
     ARCHIVE_URL, level 2, Kind::Place, "", "",
-        "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one of them writes every commit; empty: none"
+        "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one node writes every commit; empty: no archive"
         => archive_url: String = |given| given.text();
     "archive.every", level 2, Kind::Duration, "time", "10s",
         "time between two updates of the archive; at least 1s"
         => archive_every_ms: u64 = |given| given.number().max(1) * 1000;
     ARCHIVE_RECIPIENT, level 2, Kind::Recipients, "", "",
-        "public keys of age to which the archive is encrypted, with commas between them; empty: it is not encrypted"
+        "age public keys to which the archive is encrypted, separated by commas; empty: it is not encrypted"
         => archive_recipients: String = |given| given.text();
     "archive.keep", level 2, Kind::Duration, "time", "0s",
-        "remove from the archive what no restore within this time needs; 0s: remove nothing"
+        "how far back the archive must allow a restore; older data is removed; 0s: remove nothing"
         => archive_keep_us: u64 = |given| given.number() * 1_000_000;
 }
 

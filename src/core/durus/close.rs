@@ -17,15 +17,15 @@ pub enum CloseReason {
     #[error("this node is drained: connect to another node")]
     Drained,
     /// The client's proxy was asked to stop.
-    #[error("this proxy stops")]
+    #[error("this proxy is stopping")]
     ProxyStops,
     /// The cluster has ended the enrollment of the client's proxy.
     #[error(
-        "the cluster has forgotten this proxy: it was away for too long, or commits were given up or lost"
+        "the cluster has forgotten this proxy: it was away for too long, or commits were discarded or lost"
     )]
     ProxyForgotten,
     /// The client's proxy reaches nodes, but none of its own cluster.
-    #[error("this proxy reaches only another cluster: see packmaster proxy status")]
+    #[error("this proxy reaches only nodes of another cluster: see packmaster proxy status")]
     ProxyInOtherCluster,
     /// This byte begins no Durus command.
     #[error("unknown command byte {0:#04x}")]
@@ -88,7 +88,7 @@ pub enum CloseReason {
     },
     /// After a restore, the client may hold an object whose oid now belongs to a different object.
     #[error(
-        "a restore has given oids back to their former objects, and this client may hold the later ones"
+        "a restore has reassigned oids to their earlier objects, and this client may still cache newer objects with those oids"
     )]
     Restored,
     /// The session holds an oid that belongs to another session now.

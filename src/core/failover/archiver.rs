@@ -41,8 +41,8 @@ impl Fitness {
     fn text(self) -> &'static str {
         match self {
             Fitness::Silent => "does not answer",
-            Fitness::Behind => "is not in step",
-            Fitness::Failed => "could not write to it",
+            Fitness::Behind => "is not in sync",
+            Fitness::Failed => "could not write to the archive",
             Fitness::Drained => "is drained",
             Fitness::Master | Fitness::Fit => "is the master",
         }

@@ -272,8 +272,8 @@ impl Controller {
         let election = self.election.as_mut().expect("just set");
         let stuck = election.stuck(view, master);
         let why = match (restarted, dead, stuck) {
-            (true, ..) => "restarted before it was open".to_string(),
-            (_, true, _) => "died before it was open".to_string(),
+            (true, ..) => "restarted before it began serving".to_string(),
+            (_, true, _) => "died before it began serving".to_string(),
             (.., Some(why)) => why,
             _ => return,
         };
@@ -385,7 +385,7 @@ impl Controller {
                 "{} is the master of epoch {epoch} but reports that it is not: it has promised epoch {} and is {}",
                 name(view, master),
                 beat.promised,
-                if beat.open { "open" } else { "not open" },
+                if beat.open { "serving" } else { "not serving" },
             ));
         }
         let ahead = |beat: &&Beat| {

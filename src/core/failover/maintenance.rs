@@ -31,8 +31,7 @@ pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
-            "no node can take over from {} now: that needs one that is in step, and neither drained nor paused. See \
-             `packmaster ctl status`",
+            "no node can take over from {} now: a node must be in sync, and neither drained nor paused. See `packmaster ctl status`",
             name(view, node)
         )
         .into());
@@ -135,7 +134,7 @@ fn needless_schedule(view: &View<'_>) -> Option<Kind> {
         format!("{} is master already", name(view, target))
     } else if is_missed(promote, view.now) {
         format!(
-            "{} could not take over within {} minutes of the time",
+            "{} could not take over within {} minutes of the scheduled time",
             name(view, target),
             SCHEDULE_MISSED_MS / 60_000
         )

@@ -419,7 +419,7 @@ fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
         matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
     if is_lasting && voters.len() - old.len() < majority(voters.len()) {
         return Err(format!(
-            "the files of {} are damaged, and their version cannot pack past damage; see `packmaster ctl status`",
+            "the files of {} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl status`",
             old.join(", ")
         )
         .into());
@@ -507,7 +507,7 @@ fn waits(view: &View<'_>, pack: &Pack, id: NodeId) -> bool {
 pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), Phase::Elected { opened: true, .. }) {
-        return Err("there is no open master; see `packmaster ctl status`".into());
+        return Err("no master is serving; see `packmaster ctl status`".into());
     }
     if state.restoring().is_some() {
         return Err("a restore is in progress; `packmaster ctl pack --cancel` cancels it".into());
@@ -521,7 +521,7 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     }
     if state.paused() {
         return Err(
-            "elections are paused, and a pack ends with one: run `packmaster ctl resume` first"
+            "elections are paused, and a pack needs an election to finish: run `packmaster ctl resume` first"
                 .into(),
         );
     }
@@ -545,7 +545,7 @@ pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
     }
     if healthy < majority(voters.len()) {
         return Err(format!(
-            "only {healthy} of {} nodes are in step; `packmaster ctl status` says why",
+            "only {healthy} of {} nodes are in sync; `packmaster ctl status` shows why",
             voters.len()
         )
         .into());

@@ -59,7 +59,7 @@ impl OpeningProgress {
         let bytes_seen = if by_clock { 0 } else { bytes };
         if !self.moved.note_progress(bytes_seen, bytes_min, patience_ms, view.now) {
             return Some(format!(
-                "is not open, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
+                "is not serving, and has transferred fewer than {bytes_min} bytes in {patience_ms} ms"
             ));
         }
         if view.now.since_ms(self.since) < patience_ms {
@@ -67,7 +67,7 @@ impl OpeningProgress {
         }
         let other = self.has_floor_already(view, master)?;
         Some(format!(
-            "is not open after {patience_ms} ms, and {} already has the data that it is still fetching",
+            "is not serving after {patience_ms} ms, and {} already has the data that it is still fetching",
             super::controller::name(view, other)
         ))
     }

@@ -72,8 +72,7 @@ use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
 
 /// `REMEDY` for the only node of a cluster.
-const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when it last \
-    ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
+const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
@@ -110,14 +109,12 @@ pub enum StartError {
     },
     /// This file is missing, although the directory has had data.
     #[error(
-        "{0} is missing, and other files show that there was data here. Put the data directory back as it was, or its \
-         file {CURRENT} from a backup. With an empty directory, the node begins an empty database"
+        "{0} is missing, but other files show that this directory held data. Put the data directory back as it was, or copy {CURRENT} from a backup. With an empty directory, the node creates an empty database"
     )]
     DataLost(String),
     /// The link to the current file is a plain file. The text is the name that this file should have.
     #[error(
-        "{CURRENT} in the data directory is not a link, as after a copy that followed links, and no other file there \
-         is equal to it. If it is the newest one: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
+        "{CURRENT} in the data directory is not a symbolic link, as after a copy that followed links, and no other file in the directory is equal to it. If it is the newest data file, run: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
     )]
     Copied(String),
     /// The [`Setup`] is inconsistent, or does not fit the data directory.
@@ -188,7 +185,7 @@ pub fn start_with(
     let marked = disk.exists(REJOINING)?;
     let outdated = marked && disk.exists(AMNESIAC)?;
     if outdated && !recovered.is_empty() {
-        lost.raft_log = Some("is older than what this node has said".into());
+        lost.raft_log = Some("is older than what this node has reported to others".into());
     }
     let (raft_log, recovered) = match lost.raft_log.take_if(|_| others) {
         Some(why) => {
@@ -371,7 +368,7 @@ fn write_again(
                 slog::info!(log, "the data file is not known to be synced, so all of it is written again";
                     "bytes" => end);
             } else if from < end {
-                slog::info!(log, "the last stop was not clean: what is not noted as synced is written again";
+                slog::info!(log, "the last stop was not clean: data that is not recorded as synced is written again";
                     "from_offset" => from, "bytes" => end - from);
             }
         }
@@ -425,7 +422,7 @@ fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
     let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
     let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
     let raft_log =
-        gone.then(|| "is gone, although other files show that there was one".to_string());
+        gone.then(|| "is missing, although other files show that it existed".to_string());
     Ok(MissingFiles { raft_log, promise: born && !promised })
 }
 
@@ -455,8 +452,7 @@ fn quarantine_at_start(
     let what_to_do = if others { REMEDY } else { ALONE };
     if let Some(why) = &lost.raft_log {
         return Ok(forgotten(format!(
-            "its Raft log (raft-a.log and raft-b.log) {why}: it can't know what it has voted for and acknowledged. \
-             {what_to_do}"
+            "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and acknowledged. {what_to_do}"
         )));
     }
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);

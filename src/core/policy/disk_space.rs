@@ -35,7 +35,7 @@ pub fn garbage_percent(file_bytes: u64, garbage_bytes: u64) -> u64 {
 /// There is not enough space for a pack. The text is the end of a sentence that begins with the node's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "has {} free and needs {} for a pack: free space on its disk",
+    "has {} free and needs {} for a pack: free up space on its disk",
     bytes(*free_bytes),
     bytes(*needed_bytes)
 )]

@@ -33,7 +33,7 @@ pub enum HandoverError {
     NotServing,
     /// The sessions have not become idle in time.
     #[error(
-        "a command is still not answered, for lack of a master or because its client reads slowly"
+        "a command is still not answered, because there is no master or its client reads slowly"
     )]
     Busy,
     /// The bytes are not from [`Proxy::save`].

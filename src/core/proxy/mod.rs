@@ -415,7 +415,7 @@ impl Proxy {
                     self.stage = Stage::Leaving(self.now);
                     self.enrollment.requests = OpenRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
-                    self.end("asked to stop; some clients were still inside a command");
+                    self.end("asked to stop; some clients were still in the middle of a command");
                 }
             }
             Stage::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {

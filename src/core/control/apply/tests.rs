@@ -234,7 +234,7 @@ fn a_new_cluster_elects_its_first_master() {
     trace.no(elect(0, 1, first()), "not being fenced");
     trace.no(opened(0, 5), "does not wait");
     trace.no(oids(0, 100), "no master");
-    trace.no(pack_start(2), "no master is open");
+    trace.no(pack_start(2), "no master is serving");
     trace.no_on(Epoch(1), fence(2, Reason::Bootstrap), "decided in epoch 1, but the epoch is 0");
     trace.no(fence(0, Reason::Bootstrap), "cannot follow");
     trace.no(fence(u64::MAX, Reason::Bootstrap), "cannot follow");
@@ -253,7 +253,7 @@ fn a_new_cluster_elects_its_first_master() {
     assert_eq!(trace.state.master(), Some((NodeId(1), BootId(77))));
     assert_eq!(trace.state.generation().unwrap().base_hash, Chain([1; 20]));
     trace.no(elect(1, 2, first()), "epoch 1 is not being fenced");
-    trace.no(pack_start(2), "no master is open");
+    trace.no(pack_start(2), "no master is serving");
     trace.ok(oids(1, 100));
 
     trace.no(opened(2, 101), "does not wait");
@@ -390,7 +390,7 @@ fn a_pack_goes_through_to_the_switch() {
     assert_eq!(trace.state.pack_again(), None);
     assert_eq!(trace.state.generation().unwrap().number, Generation(2));
     assert_eq!(trace.state.generation_record(Generation(1)).unwrap().base_hash, Chain([1; 20]));
-    trace.no(pack_start(3), "no master is open");
+    trace.no(pack_start(3), "no master is serving");
     trace.ok(opened(2, 201));
     trace.ok(pack_start(3));
     trace.no(pack_seal(3, 109, 200), "not in order after 110");
@@ -884,7 +884,7 @@ fn members_change_one_after_the_other_and_ids_are_never_used_again() {
     use pb::MemberRole::{NoMember, RaftLearner, RaftVoter};
     let mut trace = Trace::new();
     trace.no(added(4, 0), "has not had its first election");
-    trace.no(step(3, RaftVoter, 0), "no open master");
+    trace.no(step(3, RaftVoter, 0), "no master is serving");
     trace.mastership(1, first());
     trace.no(added(3, 0), "give n3 the id 4");
     trace.ok(added(4, 0));

@@ -64,7 +64,7 @@ fn an_elected_master_that_transfers_data_is_not_replaced() {
     fixture.later(PATIENCE_US);
     let (reason, epoch, why) = fence(fixture.decide()).unwrap();
     assert_eq!((reason, epoch), (Reason::NotOpened.into(), 3));
-    assert_eq!(why, "n2 is not open, and has transferred fewer than 16384 bytes in 2000 ms");
+    assert_eq!(why, "n2 is not serving, and has transferred fewer than 16384 bytes in 2000 ms");
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
     let why = moving(&mut fixture).unwrap();
     assert_eq!(
         why,
-        "n2 is not open after 2000 ms, and n3 already has the data that it is still fetching"
+        "n2 is not serving after 2000 ms, and n3 already has the data that it is still fetching"
     );
 
     // A node that cannot open either is not preferred. A master that has the data and waits for its slaves is not

@@ -117,13 +117,13 @@ fn knows_no_decision(cx: &Context) -> Option<String> {
     }
     let why = match cx.voter.rejoins() {
         true if cx.voter.is_new() => {
-            "it is new: it has not heard from all members yet, and was not let in"
+            "it is new: it has not heard from all members yet, and has not been admitted"
         }
         true => "its Raft log is lost, and the Raft leader has not sent it yet",
         false if cx.voter.quarantined().is_some() => cx.voter.why_quarantined(),
         false => return None,
     };
-    Some(format!("ask another node; this one takes no part: {why}"))
+    Some(format!("ask another node; this node is not taking part in the cluster: {why}"))
 }
 
 /// The state that a request acts on, as this node knows it now.
@@ -183,7 +183,7 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
     };
     let newest = cx.control.members().map(|member| seq(member.id)).max().unwrap_or(0);
     match newest.saturating_sub(seq(target)) {
-        0 => "it lacks no transaction".into(),
+        0 => "it is up to date".into(),
         behind => format!("it is {behind} transactions behind, which it fetches first"),
     }
 }
@@ -279,7 +279,7 @@ fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<Admin
         }
         Some(_) => None,
         None => {
-            Some(refusal(request.id, "a request without a verb: is this tool newer than the node?"))
+            Some(refusal(request.id, "the request contains no known command: is this packmaster newer than the node?"))
         }
     }
 }
@@ -395,7 +395,7 @@ fn ask_other(
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
-        _ => Err("the leader does not know this verb: is this tool newer than the node?".into()),
+        _ => Err("the Raft leader does not know this command: is this packmaster newer than the node?".into()),
     }
 }
 
@@ -432,7 +432,7 @@ fn ask_promote(
     let asked = PromoteRequest { target, asked_by, why };
     cx.emit(Event::PromoteAsked(asked, epoch));
     cx.decide_soon();
-    Ok(format!("{} takes over as soon as it lacks little", promote.node))
+    Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
 }
 
 fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> {
@@ -471,8 +471,7 @@ fn ask_pack(
                 return Err("no pack is in progress".into());
             }
             if seen.pack == 0 {
-                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, and cancel \
-                    again".into());
+                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let (pack, generation) = (seen.pack, current.number.next().0);
@@ -531,8 +530,7 @@ impl Admin {
                     open.forward(number, leader, cx)
                 }
                 None if free && waited_ms >= LEADER_WAIT_MS => {
-                    let why = "the nodes have no Raft leader: fewer than a majority can talk to each other. \
-                        Start the missing nodes; `packmaster ctl status` says which";
+                    let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the missing nodes; `packmaster ctl status` lists them";
                     self.tell(number, Err(Rejection::soon(why)), cx);
                 }
                 _ => {}
@@ -612,15 +610,14 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
         CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
         CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
         CommandKind::MemberAdded(added) => format!(
-            "{} joins. `packmaster ctl member list` shows when it counts",
+            "{} is joining. `packmaster ctl member list` shows its progress",
             added.member.as_ref().map_or("", |member| &member.name)
         ),
         CommandKind::MemberLeaves(_) => {
-            "the node leaves, and stops when the others go on without it. `packmaster ctl member list` shows it".into()
+            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows its progress".into()
         }
         CommandKind::MemberSet(set) => what_was_set(set),
-        CommandKind::DiskReplaced(_) => "the new disk is let in: the node fetches what it needs from the others, and \
-            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows it"
+        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its progress"
             .into(),
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
@@ -628,8 +625,7 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
             match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
                 Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
                 None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
-                     stay as they are, so keep their key: `packmaster archive list` shows which one each range needs"
+                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states are not encrypted again, so keep their key: `packmaster archive list` shows which key each range needs"
                 ),
                 None => format!("{name} is {shown:?}"),
             }

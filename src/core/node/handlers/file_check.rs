@@ -104,7 +104,7 @@ impl FileChecker {
         let is_new = failed != self.failed;
         if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
             self.said = Retry::since(cx.now);
-            slog::error!(cx.log, "a file of this running node is missing, and can't be restored yet";
+            slog::error!(cx.log, "a file of this running node is missing, and can't be put back yet";
                 "why" => failed.join("; "));
         }
         if is_new {
@@ -131,9 +131,7 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
         cx.heartbeat_soon();
     }
     if let Some(why) = nameless.as_ref().filter(|_| !was) {
-        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node runs, and can't be \
-            restored: nothing that is written counts until it is. Do not stop this node: its open file may be the last \
-            copy"; "file" => cx.file.shelf().name(), "why" => why);
+        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node was running, and can't be put back: until it is back, nothing that this node writes counts. Do not stop this node: its open file may be the last copy"; "file" => cx.file.shelf().name(), "why" => why);
     }
     if let Some((generation, tip)) = cx.file.note_nameless(nameless) {
         cx.file.on_appended(generation, tip);

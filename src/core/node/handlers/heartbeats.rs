@@ -61,8 +61,7 @@ impl Heartbeats {
     /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
     pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
         if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
-            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
-                the old disk is gone for good, let the new one in: packmaster ctl member replace"; "node" => from.0);
+            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
         }
     }
 }
@@ -275,12 +274,12 @@ pub fn unsound_text(cx: &Context) -> Option<String> {
         return Some("quarantined".into());
     }
     if cx.voter.is_new() {
-        let waits = || "new: waiting until it has heard from all members, or is let in".into();
+        let waits = || "new: waiting until it has heard from all members, or is admitted".into();
         return Some(voter::other_founders(cx).unwrap_or_else(waits));
     }
     if cx.voter.rejoins() {
         let text = if voter::has_successor(cx) {
-            "its cluster was given up: waiting to be let into the new one"
+            "its cluster was replaced: waiting to be admitted to the new one"
         } else {
             "waiting for the Raft leader, since its disk has lost its Raft log"
         };

@@ -112,7 +112,7 @@ impl Indexer {
         if !self.is_replacing {
             slog::warn!(
                 cx.log,
-                "the saved index cannot be read: it is made again, and loads that need it wait"
+                "the saved index cannot be read: it is being rebuilt, and loads that need it wait"
             );
             self.cancel(cx);
             self.begin(until, cx);
@@ -199,7 +199,7 @@ impl Indexer {
             self.hand_over(cx);
             match cx.file.shelf().lost_index() {
                 None => cx.emit(Event::Repaired),
-                Some(_) => cx.start_again("its saved index can neither be read nor made again"),
+                Some(_) => cx.start_again("its saved index can neither be read nor rebuilt"),
             }
         }
         let bytes = self.saved.map_or(0, |saved| saved.bytes);

@@ -67,7 +67,7 @@ fn candidate(disk: &dyn Disk, bytes_min: u64) -> Result<Option<String>, DiskErro
 /// Why an index is not used.
 #[derive(Debug, thiserror::Error)]
 enum IndexRejection {
-    #[error("it is damaged, or of another file")]
+    #[error("it is damaged, or belongs to another file")]
     Unfit,
     #[error("it is not known how much of the file was synced")]
     NoNote,

@@ -45,7 +45,7 @@ pub(super) fn find(
             Ok(None)
         };
     };
-    slog::warn!(log, "the link to the current file was missing; it is restored, since it is certain where it pointed";
+    slog::warn!(log, "the link to the current file was missing; it was created again, since its target is certain";
         "link" => CURRENT, "file" => &name);
     disk.set_link(CURRENT, &name)?;
     disk.sync_dir()?;

@@ -46,7 +46,7 @@ pub(super) fn put_back(
         return Ok((shelf, None));
     }
     drop(shelf);
-    slog::warn!(log, "the damaged file is restored, with everything that it had; the damaged bytes stay in orphans/";
+    slog::warn!(log, "the damaged file is reconstructed, with all its data; the damaged bytes stay in orphans/";
         "tip" => %tip, "blocks" => restored.blocks.len());
     Ok((open()?, Some(tip)))
 }

@@ -19,8 +19,7 @@ use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
 /// Why the process of a removed node exits.
-pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was given before. Its data \
-    directory still has its data. To join, it needs an empty directory, and an id that no node ever had";
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
 
 /// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {
@@ -218,7 +217,7 @@ pub fn let_moved_in(cx: &mut Context) {
 pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
     let is_mine = (accepted.node, accepted.boot) == (cx.setup.id.0, cx.setup.boot.0);
     if is_mine && !mutants::broken(Mutant::SessionsOutliveLoss) {
-        cx.start_again("commits were given up, so its clients must connect again");
+        cx.start_again("commits were discarded, so its clients must connect again");
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn ask(
     let mut proxies = beats.flat_map(|beat| &beat.report().proxies);
     if let Some(old) = proxies.find(|proxy| !proxy.knows_restores) {
         return Err(format!(
-            "the proxy {} runs a version that knows no restores: upgrade it first",
+            "the proxy {} runs a version that does not support restores: upgrade it first",
             old.name
         )
         .into());
@@ -42,5 +42,5 @@ pub(super) fn ask(
         &control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone()),
         cx,
     )?;
-    try_out(kind, format!("the restore would make generation {generation}"), cx)
+    try_out(kind, format!("the restore would create generation {generation}"), cx)
 }

@@ -48,7 +48,7 @@ impl Clients {
         } else {
             cx.answer_request(
                 request,
-                refusal(id, "too many others run `ctl top`; try again later"),
+                refusal(id, "too many `ctl top` commands are running; try again later"),
             )
         }
     }

@@ -116,7 +116,7 @@ impl Confirmation {
             Stage::Probing => format!("gets no answer from the master {master}"),
             Stage::Syncing { .. } if is_master => "gets no answer from a majority".to_owned(),
             Stage::Syncing { .. } => {
-                format!("has the master {master}, which no majority confirms")
+                format!("follows the master {master}, which no majority has confirmed")
             }
             Stage::CatchingUp { .. } if is_master => {
                 "has commits that are not yet on its own disk and on a majority".to_owned()

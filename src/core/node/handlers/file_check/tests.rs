@@ -58,7 +58,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     assert!(
         !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
     );
-    assert!(full_heartbeat(&core).report().state.contains("has lost its name"));
+    assert!(full_heartbeat(&core).report().state.contains("was removed or replaced"));
     core.file_checker.on_checked(FileCheck::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable(), tip);
     assert_eq!(core.role.failing(&core.cx), None);

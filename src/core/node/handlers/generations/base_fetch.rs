@@ -269,7 +269,7 @@ impl Generations {
         let Some(fetch) = &mut self.base_fetch else { return };
         if fetch.record.block_root.is_some_and(|agreed| agreed != list.blocks.root()) {
             let ms = fetch.sources.refuse(list.from, now);
-            slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; it is not asked for a while";
+            slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; that peer is skipped for a while";
                 "peer" => list.from.0, "ms" => ms);
             return self.poll_listing(cx);
         }
@@ -343,7 +343,7 @@ impl Generations {
             }
             Ok(_) => {}
             Err(error) => {
-                slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch begins again";
+                slog::warn!(cx.log, "fetch: the unfinished base can't be read; the fetch starts again";
                     "error" => %error);
                 self.create_partial(list, cx);
             }
@@ -380,9 +380,9 @@ impl Generations {
         if done > 0 {
             let earlier = !self.past_fetches.begun;
             let message = if earlier {
-                "fetch: goes on where an earlier process was"
+                "fetch: continues where an earlier process stopped"
             } else {
-                "fetch: goes on where it was"
+                "fetch: continues where it stopped"
             };
             slog::info!(cx.log, "{}", message; "bytes_here" => done, "bytes" => blocks.base_len());
             if earlier {
@@ -468,8 +468,7 @@ impl Generations {
             let ms = sources.refuse(from, now);
             plan.bad(from, block);
             self.rebase_stats.refused(len);
-            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: is its disk sound? It is not asked for a \
-                while";
+            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: check its disk. That peer is skipped for a while";
                 "peer" => from.0, "block" => block, "ms" => ms);
         } else {
             plan.proved(sources, from, block);
@@ -515,8 +514,7 @@ impl Generations {
             && *base == record.base_hash
         {
             let ms = sources.refuse(lister, cx.now);
-            slog::error!(cx.log, "fetch: a peer's list of blocks is not that of the base: is its disk sound? It is not \
-                asked for a while"; "peer" => lister.0, "ms" => ms);
+            slog::error!(cx.log, "fetch: a peer's list of blocks does not match the base: check its disk. That peer is skipped for a while"; "peer" => lister.0, "ms" => ms);
         }
     }
 }

@@ -101,7 +101,7 @@ impl OldFiles {
         let oldest = self.files.first().map_or(cx.file.generation(), |old| old.generation);
         cx.file.drop_lists_below(oldest);
         let names: Vec<String> = gone.into_iter().map(|file| file.name).collect();
-        slog::info!(cx.log, "removing older generations that nothing keeps"; "files" => names.join(" "));
+        slog::info!(cx.log, "removing older generations that no longer need to be kept"; "files" => names.join(" "));
         local_file::remove(names, cx);
     }
 }

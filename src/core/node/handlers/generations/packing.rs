@@ -260,7 +260,7 @@ impl Generations {
     /// Fails the build because the damage is too recent for this pack: it is in transactions that the pack needs whole,
     /// or was found after the index had forgotten P.
     fn fail_for_damage(&mut self, cx: &mut Context) {
-        let why = "its file is damaged, and no node can repair it: only a pack that begins later can get past that";
+        let why = "its file is damaged, and no node can repair it: only a pack that starts later can skip the damage";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);
         self.drop_next(cx);
         self.pack.building = BuildState::Failed(why.to_owned());
@@ -302,8 +302,7 @@ impl Generations {
         let ours = self.pack.mine.map(|mine| mine.base_hash).unwrap_or_default();
         let agreed = pack.base_hash.unwrap_or_default();
         let why = format!(
-            "this node has built the base {ours}, and {} nodes have built {agreed}: its disk or memory returned wrong \
-             bytes. Check or replace them; the agreed base is fetched",
+            "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory returned wrong bytes. Check or replace the hardware; the node fetches the agreed base",
             pack.agreed().map_or(0, |base| pack.votes(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);

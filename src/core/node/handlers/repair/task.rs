@@ -214,7 +214,7 @@ impl BlockRepair {
         let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
         if free < bytes + FREE_BYTES_MIN {
             let why = format!(
-                "the damaged bytes can't be kept aside: only {free} bytes are free on the disk"
+                "the damaged bytes can't be set aside: only {free} bytes are free on the disk"
             );
             return self.end_case(RepairBlocker::Here(why), cx);
         }
@@ -537,7 +537,7 @@ impl BlockRepair {
             }
             return;
         }
-        slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: is its disk sound?";
+        slog::error!(cx.log, "repair: the bytes from a peer do not match the hashes: check that peer's disk";
             "peer" => from.0);
         self.next_block_source(from, "its bytes do not match the hashes".into(), cx);
     }

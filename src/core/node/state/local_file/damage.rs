@@ -110,8 +110,7 @@ impl Damage {
             }
             Some(_) if !self.hopeless(generation, &error.blocks()) => ReadError::Damaged,
             Some(_) => ReadError::Failed(format!(
-                "{error}: this node is alone, and nothing can repair it: restore its data directory from a backup, or \
-                 see `packmaster ctl status` for a way without one"
+                "{error}: this is the only node, so no other node can repair the file: replace the data directory from a backup, or see `packmaster ctl status` if you have no backup"
             )),
             None => ReadError::Failed(error.to_string()),
         }
@@ -362,14 +361,14 @@ fn why_text(why: &RepairBlocker, cx: &Context) -> String {
     match why {
         RepairBlocker::New => "being repaired".into(),
         RepairBlocker::Uncommitted(_) => {
-            "its data is not known to be committed: it waits for that, or for an election".into()
+            "its data is not known to be committed: the repair waits until it is, or for an election".into()
         }
         RepairBlocker::Nobody(said) if said.is_empty() => "no other node can be reached".into(),
         RepairBlocker::Nobody(said) => {
             let each = said.iter().map(|(id, why)| format!("{}: {why}", cx.control.name_of(*id)));
             each.collect::<Vec<_>>().join("; ")
         }
-        RepairBlocker::Alone => "this node is alone, and only a backup has the same bytes".into(),
+        RepairBlocker::Alone => "this is the only node, so only a backup has the same bytes".into(),
         RepairBlocker::Soon(what) | RepairBlocker::Here(what) => what.clone(),
     }
 }

@@ -234,7 +234,7 @@ impl LocalFile {
     /// Says that the current file has lost its name: for the status, and as a reason why another node should be master.
     pub fn nameless_text(&self) -> Option<String> {
         let why = self.nameless.as_ref()?;
-        Some(format!("its data file has lost its name, and can't be restored: {why}"))
+        Some(format!("its data file was removed or replaced, and can't be put back: {why}"))
     }
 
     /// The durable position in the current file.

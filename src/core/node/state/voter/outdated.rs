@@ -41,11 +41,11 @@ pub fn poll_outdated(cx: &mut Context) {
 /// Restarts the node, now that the marker file `REJOINING` is on the disk.
 pub fn on_outdated_marked(cx: &mut Context) {
     let why = if matches!(cx.voter.trust, Trust::Superseded(_)) {
-        "its cluster was given up, and has a successor"
+        "its cluster was replaced by a new one"
     } else {
-        "its disk lacks what this node has said"
+        "its disk lacks what this node has reported to others"
     };
-    cx.start_again(&format!("{why}: it begins with an empty Raft log"));
+    cx.start_again(&format!("{why}: it starts again with an empty Raft log"));
 }
 
 /// Handles a member's heartbeat that is ignored (`admit`). Either the member's disk is new, or it belongs to a cluster
@@ -64,8 +64,7 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     let is_there = |id: NodeId| id == cx.setup.id || peers::is_heard(id, cx) && leads(id);
     // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
     if cx.raft.driver().leader().is_some_and(is_there) && can_elect_without(from, cx) {
-        let what = "it belongs to a cluster that `packmaster ctl rescue` has begun from this one's data. Clients must \
-            use only one of the two: stop the nodes of the other one";
+        let what = "it belongs to a cluster that `packmaster ctl rescue` has created from this cluster's data. Clients must use only one of the two clusters: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
     }
     let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
@@ -75,10 +74,9 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));
     let why = format!(
-        "its cluster was given up: {name} has begun a new one by `packmaster ctl rescue`. This node keeps its data. To \
-         let it join, type: packmaster ctl member replace {me}"
+        "its cluster was replaced: {name} has created a new one with `packmaster ctl rescue`. This node keeps its data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
     );
-    slog::crit!(cx.log, "this node belongs to a cluster that was given up"; "why" => &why);
+    slog::crit!(cx.log, "this node belongs to a cluster that was replaced"; "why" => &why);
     cx.voter.change(Change::GivenUp(why));
     voter::mark_amnesiac(cx);
 }

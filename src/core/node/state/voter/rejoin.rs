@@ -91,12 +91,11 @@ pub fn on_restored_after_loss(cx: &mut Context) {
 /// The marker file `REJOINING` is removed, so this node takes part again.
 pub fn on_rejoining_ended(cx: &mut Context) {
     if cx.voter.is_new() {
-        slog::info!(cx.log, "this node was let in, and has the cluster's state")
+        slog::info!(cx.log, "this node was admitted, and has received the cluster's state")
     } else {
         slog::warn!(
             cx.log,
-            "this disk had no Raft log that remembers what this node has said; the other nodes have \
-            everything that was in it, and this node takes part again"
+            "this disk's Raft log was missing or out of date; the other nodes have everything that was in it, and this node takes part again"
         )
     }
     voter::take_part(Change::Rejoined, cx);

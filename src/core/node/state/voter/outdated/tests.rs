@@ -56,7 +56,7 @@ fn a_node_whose_cluster_was_given_up_waits_to_be_let_in() {
     assert!(!hears_second(&mut core, &[]) && core.cx.voter.quarantined().is_none(), "a new disk");
     assert!(hears_second(&mut core, &[[7; 16]]));
     let why = core.cx.voter.why_quarantined();
-    assert!(why.contains("n2 has begun a new one") && why.contains("member replace n1"), "{why}");
+    assert!(why.contains("n2 has created a new one") && why.contains("member replace n1"), "{why}");
 }
 
 #[test]
