@@ -14,7 +14,7 @@ const FRAME_LEN_MAX: usize = 64 << 20;
 pub(crate) enum ConnectionError {
     #[error("this user may not connect: use sudo, or see [ctl] in the node's configuration")]
     NotPermitted,
-    #[error("no node listens there")]
+    #[error("no node listens at that address")]
     NoListener,
     #[error("no answer in time")]
     TimedOut,

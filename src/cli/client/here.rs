@@ -71,7 +71,7 @@ pub(crate) fn home(
         let home = Home::new(directory)?;
         if !is_home(&home) {
             bail!(
-                "{} is no directory that `packmaster serve` or `join` has made for this, or this user cannot read it",
+                "{} is not a suitable directory from `packmaster serve` or `join`, or this user cannot read it",
                 directory.display()
             );
         }
@@ -84,10 +84,10 @@ pub(crate) fn only(found: &[Home], option: &str) -> Result<Home> {
     match found {
         [home] => Ok(home.clone()),
         [] => bail!(
-            "nothing here was begun by `packmaster serve` or `join`: name its directory, as in {option}site.packmaster"
+            "found no directory from `packmaster serve` or `join` here: name one, as in {option}site.packmaster"
         ),
         several => bail!(
-            "name one of these:{}",
+            "several directories match; name one of these:{}",
             String::from_iter(
                 several
                     .iter()

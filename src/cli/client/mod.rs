@@ -286,7 +286,7 @@ impl Client {
         let Some(node) = self.nodes.iter().find(serves) else {
             self.status()?;
             return Err(refused(
-                "none of these nodes has data and is in step: see `packmaster ctl status`",
+                "none of these nodes has data and is in sync: see `packmaster ctl status`",
             ));
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));

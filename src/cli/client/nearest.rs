@@ -122,7 +122,7 @@ fn why_silent(home: &Home) -> String {
     match unit {
         _ if process::find(home).is_some() => {
             format!(
-                "{title} runs, but does not answer. {}",
+                "{title} is running, but does not answer. {}",
                 if reason.starts_with("running") { "" } else { &reason }
             )
         }
@@ -180,8 +180,7 @@ fn of_one_cluster(nodes: Vec<Candidate>) -> Result<Vec<String>> {
             )
         };
         bail!(
-            "nodes of several clusters run on this host. Type the command in the directory of one, or name it with \
-             --config DIR/packmaster.toml, or with:{}",
+            "nodes of several clusters run on this host. Run the command in the directory of one node, or choose a node with --config DIR/packmaster.toml, or with:{}",
             String::from_iter(nodes.iter().map(choice))
         );
     }

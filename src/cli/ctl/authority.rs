@@ -19,8 +19,8 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("change"), after_help = "\
 `packmaster serve` creates a certificate authority (CA), whose key issues and renews certificates. Keep that key on \
-two members. If it is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while \
-clients work. Administrators and stopped proxies then need new invitations.
+two members. If the key is lost, --replace gives all nodes and running proxies new certificates in about 40 s, while \
+clients continue. Administrators and stopped proxies then need new invitations.
 Examples: packmaster ctl authority --copy-to n2
           packmaster ctl authority --revoke ann
           packmaster ctl authority --replace")]
@@ -34,8 +34,8 @@ pub struct Args {
     /// Create a new CA on the node that is asked
     #[arg(long, group = "change")]
     replace: bool,
-    /// With --replace: also if members do not answer; they will need a new invitation. With --revoke: also if commits
-    /// stop
+    /// With --replace: continue even if members do not answer; they will need a new invitation. With --revoke: continue
+    /// even if commits would stop
     #[arg(long, requires = "change", conflicts_with = "copy_to")]
     force: bool,
 }
@@ -56,7 +56,7 @@ fn replace(client: &Client, force: bool) -> Result<(AuthorityStatus, Vec<String>
     while !is_done(&authority) {
         if since.elapsed() > STEP_MAX {
             return Err(Failure::Unknown(format!(
-                "the change goes on when all members run: {shown}. See `packmaster ctl authority`"
+                "the change continues when all members are running: {shown}. See `packmaster ctl authority`"
             )));
         }
         std::thread::sleep(POLL);
@@ -114,8 +114,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         for name in left_behind {
             let name = quoted(&name);
             next += &format!(
-                "\n{name} needs a new invitation: packmaster invite --name {name}\n  If it is lost, remove it once the \
-                 others are back: packmaster ctl member remove {name}"
+                "\n{name} needs a new invitation: packmaster invite --name {name}\n  If that node is gone for good, remove it once the others are back: packmaster ctl member remove {name}"
             );
         }
     }
@@ -125,7 +124,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         several => format!("{} have its key", several.join(", ")),
     };
     let change = if authority.changing && next.is_empty() {
-        format!("\nit replaces an older one: {}", step(&authority))
+        format!("\nit is replacing an older CA: {}", step(&authority))
     } else {
         String::new()
     };
@@ -136,20 +135,19 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 fn read(client: &Client) -> Result<AuthorityStatus, Failure> {
     client.status()?.authority.ok_or_else(|| {
         refused(
-            "this cluster was configured by hand, and has no authority of its \
-        own: see `packmaster cert show`",
+            "this cluster was configured by hand, and has no certificate authority (CA) of its own: see `packmaster cert show`",
         )
     })
 }
 
 fn step(authority: &AuthorityStatus) -> String {
     match (&authority.not_trusting[..], &authority.not_certified[..]) {
-        ([], []) => "step 3 of 3: all drop the old authority".to_owned(),
+        ([], []) => "step 3 of 3: all nodes drop the old CA".to_owned(),
         ([], names) => {
             format!("step 2 of 3: waiting for the new certificate of {}", names.join(", "))
         }
         (names, _) => {
-            format!("step 1 of 3: waiting for {} to trust the new authority", names.join(", "))
+            format!("step 1 of 3: waiting for {} to trust the new CA", names.join(", "))
         }
     }
 }

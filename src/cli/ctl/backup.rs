@@ -97,7 +97,7 @@ pub struct AtArgs {
 struct State {
     #[command(flatten)]
     at: PointInTime,
-    /// If no node has a majority, take all that the fullest node holds; acknowledged commits may then be missing
+    /// If no node has a majority, copy the node with the most data; acknowledged commits may then be missing
     #[arg(long)]
     allow_stale: bool,
 }

@@ -33,7 +33,7 @@ Examples: packmaster ctl config set pack.garbage_share 50
     Set {
         /// Name of the setting, as in `config show`
         name: String,
-        /// The new value, such as 50, 20MiB, 12h or 22-5; `default` restores the default
+        /// The new value, such as 50, 20MiB, 12h or 22-5; `default` resets the setting
         value: String,
     },
 }
@@ -68,10 +68,10 @@ fn is_faulty_archive(client: &Client, url: &str) -> bool {
 
 /// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.
 fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
-    errln!("the archive is turned off and on again; if this is interrupted, repeat it");
+    errln!("turning the archive off and on again; if this is interrupted, repeat the command");
     set(client, ARCHIVE_URL, "default")?;
     let mut answer = set(client, ARCHIVE_URL, url)?;
-    answer.text += ". What is there now is continued; if nothing is, a new copy begins";
+    answer.text += ". An archive that exists there is continued; otherwise a new one is created";
     Ok(answer)
 }
 

@@ -24,7 +24,7 @@ pub struct Args {
     /// Let the node serve clients and be elected again
     #[arg(long)]
     undo: bool,
-    /// Reason for the history
+    /// A reason to record in the history
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
 }
@@ -66,7 +66,7 @@ fn drained(status: &Status, name: &String) -> Option<Answer> {
         .filter(|node| node.clients == 0 && status.maintenance.drained.contains(name))?;
     let can_stop = status.survives_failures > 0 || !node.raft_voter;
     let stopping = match can_stop {
-        _ if !node.answering => "It does not answer at present.",
+        _ if !node.answering => "It is not answering at present.",
         true => "Commits continue if you stop it.",
         false => "Commits may WAIT if you stop it now: see `packmaster ctl status` first.",
     };

@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..),
         conflicts_with_all = ["since", "follow"])]
     explain: Option<u64>,
-    /// Begin at this time: 2h ago, or "2026-12-19 14:00" (UTC)
+    /// Start at this time: 2h ago, or "2026-12-19 14:00" (UTC)
     #[arg(long, value_name = "T", value_parser = time_us)]
     since: Option<u64>,
     /// Print a line for each decision, also new ones, until interrupted; as JSON, one object in each line
@@ -89,11 +89,11 @@ fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
             printable(&Vec::from_iter(classes).join(" "))
         );
         if is_given_up {
-            text += "  (given up by a restore)";
+            text += "  (discarded by a restore)";
         }
     }
     if left_out > 0 {
-        errln!("{left_out} older commits are left out; `packmaster shelf log` lists all of a file");
+        errln!("{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file");
     }
     Ok(Answer { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
 }

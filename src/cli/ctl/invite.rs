@@ -19,10 +19,10 @@ use crate::client::{Client, Failure, refused};
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("what"), after_help = "\
-Prints the line to type on the other host. A token works for one host, so invite once for each. Whoever has it can \
-enter the cluster: pass it on as you would a password.
-The first invitation moves the peer port of a single node from loopback to an address that other hosts reach, where \
-it takes only TLS. Its clients go on.
+Prints the command to run on the new host. A token works for one host, so invite once for each. Anyone who has the \
+token can join the cluster: treat it like a password.
+The first invitation moves the peer port of a single node from loopback to an address that other hosts can reach. That \
+port accepts only TLS. The node's clients are not interrupted.
 Examples: packmaster invite
           packmaster invite --proxy
           packmaster invite --operator --name ann")]
@@ -39,22 +39,22 @@ pub struct Args {
     /// Invite somebody who runs ctl or makes backups from another host
     #[arg(long, group = "what")]
     operator: bool,
-    /// Any role, by its name
+    /// The role to invite, by its name
     #[arg(long, group = "what", value_enum)]
     role: Option<Role>,
-    /// Its name [default: n2, n3, proxy1 and so on]
+    /// The name of the invited node, proxy or operator [default: n2, n3, proxy1 and so on]
     #[arg(long, conflicts_with_all = ["list", "withdraw"])]
     name: Option<String>,
     /// How long the token can be used; at most 7 days
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::duration)]
     expires_in: Duration,
-    /// The name or address at which others reach a single node [default: that of its default route]
+    /// The name or address at which other hosts reach a single node [default: the address of its default route]
     #[arg(long, value_name = "HOST", conflicts_with_all = ["list", "withdraw"])]
     advertise: Option<String>,
     /// List the invitations of the last week
     #[arg(long, group = "what")]
     list: bool,
-    /// Take back the unused invitation with this name
+    /// Cancel the unused invitation with this name
     #[arg(long, group = "what", value_name = "NAME")]
     withdraw: Option<String>,
 }
@@ -103,7 +103,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     }
     if let Some(name) = &args.withdraw {
         order(client, Kind::Withdraw(name.clone()))?;
-        let text = format!("the invitation of {} is withdrawn", quoted(name));
+        let text = format!("the invitation for {} is withdrawn", quoted(name));
         return Ok(Answer { json: json!({"outcome": "done", "message": text}), text, code: 0 });
     }
     let invite = Invite {
@@ -117,7 +117,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         serde_json::from_value(json.clone()).map_err(refused)?;
     let within = humantime::format_duration(args.expires_in);
     errln!(
-        "This invites {name} ({role}). Run the command below within {within}, on one host\nthat reaches {address}.{}",
+        "This invites {name} ({role}). Run the command below within {within}, on one host\nthat can reach {address}.{}",
         if certified_role(args.role()).is_administrator() {
             ""
         } else {

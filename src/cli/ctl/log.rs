@@ -19,26 +19,26 @@ use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each node keeps some thousand lines of its present process in memory. With --output json, each line is one object.
+Each node keeps the last few thousand log lines in memory. With --output json, each line is one object.
 Exit status 1: a node could not be asked; the lines of the others are shown.
 Examples: packmaster ctl log --room decisions
           packmaster ctl log n2 --room commits --level debug --for 1m --follow
-          packmaster ctl log --level info      # ends the details at once")]
+          packmaster ctl log --level info      # turns detailed logging off")]
 pub struct Args {
     /// Name of the only node to ask [default: every node]
     #[arg(value_name = "NODE")]
     target: Option<String>,
-    /// Only this part of the program
+    /// Show only this component of the program
     #[arg(long, value_parser = PossibleValuesParser::new(rooms::names()))]
     room: Option<String>,
-    /// Let the nodes log at this level, but never less than is configured, and show no less important lines
+    /// Make the nodes log at this level (never less than configured), and hide less important lines
     #[arg(long, value_parser = rooms::LEVELS)]
     level: Option<String>,
     /// How long the level lasts
     #[arg(long = "for", value_name = "TIME", default_value = "10m", requires = "level",
         value_parser = packmaster_core::parse::duration)]
     lasts: Duration,
-    /// Only the lines of one commit or one election, by the `trace` in one of them
+    /// Show only the lines of one commit or election, given by the `trace` in one of its lines
     #[arg(long, value_name = "ID")]
     trace: Option<String>,
     /// How many earlier lines to show
@@ -167,7 +167,7 @@ impl Source {
                 Ok(excerpt) if !print(&excerpt.lines, output) => return,
                 Ok(Excerpt { missed: missed @ 1.., .. }) => {
                     errln!(
-                        "{}: up to {missed} lines came too fast; they are in the log on its host",
+                        "{}: up to {missed} lines came too fast to be shown; they are in the log on its host",
                         self.name
                     );
                 }

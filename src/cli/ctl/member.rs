@@ -41,26 +41,26 @@ Example: packmaster ctl member add n4")]
     /// Change the name, the role, the priority or the addresses of a member
     #[command(after_help = "\
 Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
-The newest change counts: a restart of the node takes back nothing, and a value that is edited in its configuration \
-later takes
+The newest change counts: a restart of the node reverts nothing, but a value that you edit in its configuration \
+afterwards takes
 effect when it starts. If a host moves, name its new peer address; the other configurations need no change.
 Examples: packmaster ctl member set n2 --priority 5
           packmaster ctl member set n3 --role learner --wait
           packmaster ctl member set n3 --peer 10.0.0.9:3972 --reason 'new rack'")]
     Set(Set),
-    /// Remove a member; it stops when the others go on without it
+    /// Remove a member; it stops when the others continue without it
     #[command(after_help = "\
 A master hands over first. The id of a removed member is never used again.
-Its certificate is revoked if the authority is in certs/, or above the directory of --tls; otherwise the command for \
-that is shown.
+Its certificate is revoked if the CA is in certs/, or above the directory of --tls; otherwise the command that \
+revokes it is shown.
 Examples: packmaster ctl member remove n2 --dry-run
           packmaster ctl member remove n2")]
     Remove(Remove),
-    /// Let the new disk of a member take the place of its old one, which is gone for good
+    /// Admit the new disk of a member whose old disk is gone for good
     #[command(after_help = "\
 Start the node with an empty data directory first. It then waits for this command, and fetches all data from the others.
-If the new disk cannot be let in yet, for example during an election, the command keeps trying until --timeout.
-The old disk cannot come back by itself: if it does, the same command lets it in again.
+If the new disk cannot be admitted yet, for example during an election, the command keeps trying until --timeout.
+If the old disk returns, it cannot rejoin by itself: run the same command to admit it again.
 Examples: packmaster ctl member replace n2 --dry-run
           packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
     Replace(Replace),
@@ -83,13 +83,13 @@ struct Common {
     // The argument has its own id, because every command also has a flag `--node`.
     #[arg(id = "member", value_name = "NODE")]
     node: String,
-    /// Show what would happen, judged by the same code, and change nothing
+    /// Run the checks and show what would happen, but change nothing
     #[arg(long)]
     dry_run: bool,
     /// Show the progress, and return when the change is complete
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
-    /// Reason for the history
+    /// A reason to record in the history
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }
@@ -134,7 +134,7 @@ struct Change {
     /// A voter can become a learner, and the other way round
     #[arg(long, value_enum)]
     role: Option<Role>,
-    /// Between nodes with equal data, the greater priority becomes master at the next election
+    /// Between nodes with equal data, the node with the higher priority becomes master at the next election
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     priority: Option<i64>,
     /// Whether it can be elected. It stores the data and votes in any case
@@ -164,7 +164,7 @@ pub struct Remove {
     /// Remove it even if the cluster then survives fewer failures
     #[arg(long, requires = "reason")]
     force: bool,
-    /// Do not revoke its certificate, although the authority is at hand
+    /// Do not revoke its certificate, even if the CA is available
     #[arg(long)]
     keep_certificate: bool,
 }
@@ -196,7 +196,7 @@ pub(super) fn run(
                 (peer.clone().unwrap_or_default(), role.map(word_of).unwrap_or_default());
             let add = admin::AddMember { node, peer, dry_run, role, reason };
             let reply = request(client, Request::AddMember(add), common.wait)?;
-            follow(client, common, reply, "is a member and in step", has_settled)
+            follow(client, common, reply, "is a member and in sync", has_settled)
         }
         Verb::Set(args) => set(client, args),
         Verb::Remove(args) => remove(client, args, certificate),
@@ -210,7 +210,7 @@ fn remove(client: &Client, args: &Remove, certificate: Option<&Path>) -> Result<
     let before = client.status()?;
     let remove = admin::RemoveMember { node, dry_run, force: *force, reason };
     let reply = request(client, Request::RemoveMember(remove), false)?;
-    let mut answer = follow(client, common, reply, "is no member any more", |row| row.is_none())?;
+    let mut answer = follow(client, common, reply, "is no longer a member", |row| row.is_none())?;
     if !dry_run
         && let Some(text) =
             revocation::revoke(client, &common.node, &before, certificate, !keep_certificate)
@@ -232,13 +232,13 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
         if dry_run {
             moved
                 .message
-                .push_str(". Its disk can be judged only when the nodes connect to that address");
+                .push_str(". Its disk can be checked only when the nodes connect to that address");
             return Ok(done(moved));
         }
         errln!("{} has the address {peer}; waiting for its new disk", common.node);
     }
     let reply = request(client, Request::ReplaceDisk(replace), peer.is_some() || common.wait)?;
-    follow(client, common, reply, "is in step on its new disk", |row| {
+    follow(client, common, reply, "is in sync on its new disk", |row| {
         row.is_some_and(NodeStatus::has_its_role)
     })
 }
@@ -259,7 +259,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let node = asked.name.as_ref().unwrap_or(&common.node).clone();
     let common = &Common { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
-    follow(client, common, reply, "is changed, and in step", |row| {
+    follow(client, common, reply, "is changed, and in sync", |row| {
         row.is_some_and(|row| {
             let has_role =
                 asked.role.is_none_or(|role| (role == Role::Learner) == row.is(NodeRole::Learner));
@@ -319,8 +319,7 @@ fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Refused(format!(
-        "the change is made, but {node} runs on another disk than the cluster knows. If its earlier data directory is \
-         gone for good: packmaster ctl member replace {} --wait",
+        "the change is made, but {node} runs on a disk that the cluster does not know. If its earlier data directory is gone for good: packmaster ctl member replace {} --wait",
         quoted(node)
     )))
 }

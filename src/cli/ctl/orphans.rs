@@ -32,7 +32,7 @@ const TIMES_FROM: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
-    /// List which node has kept what, and why
+    /// List the data that each node has cut off or replaced, and why
     #[command(after_help = "Example: packmaster ctl orphans list")]
     List,
     /// Show the transactions that were cut off: when they were written, and which objects they stored
@@ -147,7 +147,7 @@ impl Orphan {
                 "the rest of a damaged file, which may have acknowledged commits".to_owned()
             }
             None if kept.contains("-damaged-") => "a damaged file".to_owned(),
-            None => "a file that another one has replaced".to_owned(),
+            None => "a file that was replaced by another one".to_owned(),
         }
     }
 }
@@ -165,7 +165,7 @@ fn list(client: &Client) -> Result<Answer, Failure> {
         table.add_row([orphan.node.clone(), name, orphan.len.to_string(), kept, orphan.why()]);
     }
     let mut text = if orphans.is_empty() {
-        "no node has cut off or replaced any data".to_owned()
+        "no orphans: no node has cut off or replaced any data".to_owned()
     } else {
         table.trim_fmt()
     };

@@ -159,7 +159,7 @@ impl Follow {
         let cancel =
             newest_first.filter(|told| told.number > since).find(|told| told.is_pack_cancel())?;
         let (ended, start) = if cancel.asked_by == "automatic" {
-            ("has failed", "Remove the cause, and start")
+            ("has failed", "Fix the cause, and start")
         } else {
             ("was cancelled", "Start")
         };

@@ -14,7 +14,7 @@ use crate::client::{Client, Failure, refused};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit status: 0 yes; 1 no, with the reason; 3 the node could not be reached; 4 it did not answer in time.
-For ready and master, a node that greets but gives no status within 1.2 s counts as a no.
+For ready and master, a node that accepts the connection but gives no status within 1.2 s counts as a no.
 Example: packmaster ctl probe ready --node db1:3972 --timeout 2s")]
 pub struct Args {
     #[arg(value_enum)]
@@ -37,8 +37,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     // Otherwise another node would answer for a dead one.
     if !client.has_one_node() {
         return Err(refused(
-            "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once \
-             it has opened its socket",
+            "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once it has opened its socket",
         ));
     }
     let judge = |question: fn(&Status) -> Judgement| {

@@ -21,17 +21,17 @@ pub struct Args {
     // The argument has its own id, because every command also has a flag `--node`.
     #[arg(id = "target", value_name = "NODE")]
     node: String,
-    /// Show what would happen, judged by the same code, and change nothing
+    /// Run the checks and show what would happen, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Promote the node even if it is not in step, which loses nothing. With --accept-loss: even if the last master is
+    /// Promote the node even if it is not in sync, which loses nothing. With --accept-loss: even if the last master is
     /// only silent
     #[arg(long)]
     force: bool,
-    /// Beside a witness, if the only disk with all commits is gone for good: give up the commits that this node lacks
+    /// With a witness, if the only disk with all commits is gone for good: discard the commits that this node lacks
     #[arg(long)]
     accept_loss: bool,
-    /// Reason for the history
+    /// A reason to record in the history
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -72,7 +72,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
                 heard = Instant::now();
                 if !std::mem::replace(&mut said, true) {
                     let lacks = match promote.lacks_bytes {
-                        0 => "is not in step yet".to_owned(),
+                        0 => "is not in sync yet".to_owned(),
                         bytes => format!("lacks {bytes} bytes of the master's file"),
                     };
                     errln!(

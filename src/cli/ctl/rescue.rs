@@ -24,9 +24,9 @@ use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Verb {
-    /// Show what each remaining node has, which one has most, and what may be lost
+    /// Show what each remaining node has, which node has the most data, and what may be lost
     #[command(after_help = "\
-It changes nothing. Other members are asked by themselves, if a given one knows their addresses. Whatever accepts a
+It changes nothing. Other members are asked too, if a given node knows their addresses. Whatever accepts a
 connection counts as running: with TLS, this command needs an administrator's certificate (--tls), also on a node's \
 host.
 Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
@@ -35,19 +35,19 @@ Example: packmaster ctl rescue show /var/lib/packmaster 10.0.0.2:3972")]
         #[arg(required = true, value_name = "DIR|HOST:PORT")]
         places: Vec<String>,
     },
-    /// Make a stopped node's data the beginning of a new cluster, and give the old one up
+    /// Create a new cluster from a stopped node's data, and abandon the old cluster
     #[command(after_help = "\
-`show` prints the command. The next start of the node begins the new cluster. The other members can join it with \
+`show` prints the command. The next start of the node creates the new cluster. The other members can join it with \
 whatever disks
 they have: packmaster ctl member replace NODE
 Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")]
     Apply {
         /// The data directory to continue with
         dir: String,
-        /// Further survivors to compare it with
+        /// Other remaining nodes to compare it with
         #[arg(value_name = "DIR|HOST:PORT")]
         others: Vec<String>,
-        /// What is given up, as `show` says it
+        /// The loss that you accept, as `show` prints it
         #[arg(long, value_name = "LOSS")]
         accept_loss: Option<String>,
     },
@@ -86,10 +86,10 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
     }
     match best {
         _ if remains.works().is_some() => {
-            text += "\nThe cluster has a master: nothing has to be rescued.";
+            text += "\nThe cluster has a master: no rescue is needed.";
         }
         _ if remains.is_majority() => {
-            text += "\nThese nodes are a majority: the cluster continues when they run. Nothing has to be rescued.";
+            text += "\nThese nodes are a majority: the cluster continues when they are running. No rescue is needed.";
         }
         None => {
             text += "\n\
@@ -100,18 +100,16 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
             let lost = remains.loss(best, tip)?;
             let _ = write!(
                 text,
-                "\n{} has most. If a new cluster begins with it, {}",
+                "\n{} has the most data. If a new cluster is created from it, {}",
                 best.name,
                 lost.text()
             );
             if !found.missing.is_empty() {
-                text += "\n\
-                         Make sure that the missing nodes are gone: one of 0.2.0 also refuses connections while it \
-                         verifies its file at the start.";
+                text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections while it verifies its file at the start.";
             }
             let command = command(remains, best, &lost);
             if let RunState::Running { .. } = best.is {
-                let _ = write!(text, "\nStop {} first, and type this on its host.", best.name);
+                let _ = write!(text, "\nStop {} first, and run this command on its host.", best.name);
             }
             let _ = write!(text, "\nnext: {command}");
             (loss, next) = (lost.json(), Some(command));
@@ -186,7 +184,7 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
     };
     if *is_decided {
         return Err(Failure::Refused(format!(
-            "{} was chosen before: start its node, which begins the new cluster",
+            "{} was chosen before: start its node, which creates the new cluster",
             chosen.place
         )));
     }
@@ -202,7 +200,7 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
     let figure = loss.figure();
     if accepted != Some(&figure) {
         return Err(Failure::Refused(format!(
-            "if a new cluster begins with {}, {}\nTo accept that, type: {}",
+            "if a new cluster is created from {}, {}\nTo accept that, run: {}",
             chosen.name,
             loss.text(),
             command(remains, chosen, &loss)
@@ -219,8 +217,7 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };
     let text = format!(
-        "Start {}: it begins the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the \
-         command that lets each one in.",
+        "Start {}: it creates the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the command that admits each of them.",
         chosen.name
     );
     let json = json!({"outcome": "done", "message": text});

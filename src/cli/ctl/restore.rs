@@ -35,10 +35,10 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
     override_usage = "packmaster ctl restore [OPTIONS] <--at-seq|--at-time|--from> <STATE>\n       packmaster ctl \
         restore --release",
     after_help = "\
-It shows what would change, and asks. All later commits are given up, also those that are made while it runs. Clients \
-stay connected, and their next transaction sees the restored state. Members and settings stay. The state before is \
-kept for a day, so the restore can be taken back. Ctrl-C cancels a restore that has not taken effect yet. This needs \
-the role admin.
+Shows what would change, and asks for confirmation. All later commits are discarded, including those made while it \
+runs. Clients stay connected, and their next transaction sees the restored state. Members and settings do not change. \
+The previous state is kept for a day, so the restore can be undone. Ctrl-C cancels a restore that has not taken \
+effect yet. This needs the role admin.
 
 Examples:
   packmaster ctl restore --at-time 1h --dry-run
@@ -60,10 +60,10 @@ pub struct Args {
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Restore nothing, but stop keeping the states from before earlier restores, to free their space
+    /// Restore nothing, but stop keeping the states from before earlier restores, to free their disk space
     #[arg(long, conflicts_with_all = ["at_seq", "at_time", "from", "dry_run"])]
     release: bool,
 }
@@ -117,7 +117,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         follow(client, known, &interrupt).map_err(|failure| planned.with_way_out(failure))?;
     (json["generation"], json["message"]) = (generation.into(), text.clone().into());
     errln!(
-        "The state before is kept for a day. `packmaster ctl restore --release` frees its space earlier."
+        "The previous state is kept for a day. `packmaster ctl restore --release` frees its disk space earlier."
     );
     Ok(Answer { text, json, code: 0 })
 }
@@ -153,7 +153,7 @@ fn plan_from(
 fn confirm() -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(refused(format!(
-            "nothing was restored, since nobody could be asked. To do it:\nnext: {}",
+            "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: {}",
             command_with("--yes")
         )));
     }

@@ -29,11 +29,10 @@ use crate::tools::command_replacing;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-It lists the objects that are or may be affected, with their classes, who refers to them, and their last sound \
-versions. When the loss
-is typed, all nodes start again with a new file that has everything else, and keep the damaged one in orphans/. \
-Clients have to connect
-again. If nothing is lost and all members answer, there is nothing to type, and that happens at once.
+It lists the objects that are or may be affected, with their classes, who refers to them, and their last undamaged \
+versions. When you accept the loss with --accept-loss, all nodes restart with a new file that has everything else, and \
+keep the damaged file in orphans/. Clients have to connect again. If nothing is lost and all members answer, the \
+salvage runs at once, without --accept-loss.
 If a backup has the damaged bytes, `packmaster shelf repair` loses nothing.
 Examples: packmaster ctl salvage
           packmaster ctl salvage --accept-loss 2-or-more
@@ -41,10 +40,10 @@ Examples: packmaster ctl salvage
 pub struct Args {
     /// Only for a node that does not start: its data directory on this host
     dir: Option<String>,
-    /// What is given up, as the list says it
+    /// The loss that you accept, as the list prints it
     #[arg(long, value_name = "LOSS")]
     accept_loss: Option<String>,
-    /// Only list, also if nothing is lost
+    /// Only list the affected objects, even if nothing is lost
     #[arg(long, conflicts_with = "accept_loss")]
     dry_run: bool,
 }
@@ -74,12 +73,11 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     listing.json["missing"] = json!(members.missing_names());
     if chosen.report().damage.is_empty() && !chosen.report().is_aside {
         return Ok(listing
-            .needless("Nothing has to be salvaged: the other nodes can get everything from it."));
+            .needless("No salvage is needed: the other nodes can get all data from it."));
     }
     if !chosen.report().damage.is_empty() && members.can_repair(&chosen) {
         return Ok(listing.needless(
-            "Other nodes have these bytes undamaged, so nothing has to be given up: the nodes \
-            repair each other.",
+            "Other nodes have these bytes undamaged, so nothing has to be discarded: the nodes repair each other.",
         ));
     }
     for (name, why) in &members.missing {
@@ -97,7 +95,7 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let findings = members.answering.iter().filter_map(|member| member.finding.as_ref());
     let decision =
         decision(client, (chosen.id, &chosen.name), &listing.figure, findings.collect())?;
-    errln!("{}\nThe nodes start again, and {} salvages its file.", listing.text, chosen.name);
+    errln!("{}\nThe nodes restart, and {} salvages its file.", listing.text, chosen.name);
     members.carry_out(&chosen, &decision)?;
     let mut text = format!(
         "The cluster works again, with the salvaged file of {}; accepted loss: {}. The nodes keep their damaged files \
@@ -119,7 +117,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
     let known = if is_dir { identity::look(&disk).map_err(refused)? } else { None };
     let Some((_, node)) = known else {
         return Err(Failure::Refused(format!(
-            "{dir} is not the data directory of a node. For a file, type: packmaster shelf salvage {}",
+            "{dir} is not the data directory of a node. For a file, run: packmaster shelf salvage {}",
             quoted(dir)
         )));
     };
@@ -137,7 +135,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
     for other in &others {
         if !matches!(client.status_of(&other.peer), Err(NoStatus::Absent(_))) {
             return Err(Failure::Refused(format!(
-                "{} runs, and may have more than {name}. Start {name}, and type: packmaster ctl salvage --node {}",
+                "{} is running, and may have more data than {name}. Start {name}, and run: packmaster ctl salvage --node {}",
                 other.name,
                 quoted(&other.peer)
             )));
@@ -146,12 +144,10 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
     let finding = salvage::examine(&disk, usize::MAX).map_err(refused)?;
     let mut listing = Preview::of(name, &finding.report);
     if finding.report.damage.is_empty() {
-        return Ok(listing.needless("Nothing has to be salvaged: start the node."));
+        return Ok(listing.needless("No salvage is needed: start the node."));
     }
     if !others.is_empty() {
-        listing.text += "\n\
-            The other members were not compared, and commits that only they have would be lost as well. If they can be \
-            started, start all nodes, and leave the directory out.";
+        listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. If they can be started, start all nodes, and run this command without the directory.";
         listing.is_harmless = false;
     }
     if let Some(answer) = listing.unless_accepted(args)? {
@@ -245,7 +241,7 @@ impl Preview {
         match &args.accept_loss {
             Some(typed) if *typed == self.figure => Ok(None),
             Some(_) => {
-                Err(Failure::Refused(format!("{}\nTo accept that, type: {command}", self.text)))
+                Err(Failure::Refused(format!("{}\nTo accept that, run: {command}", self.text)))
             }
             None if self.is_harmless && !args.dry_run => Ok(None),
             None => {

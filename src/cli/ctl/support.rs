@@ -12,7 +12,7 @@ use crate::tools::replay;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The archive has, of every node that answers: its status, history, settings, configuration, metrics, the end of its \
+For every node that answers, the file contains its status, history, settings, configuration, metrics, the end of its \
 log, and the trace of its
 flight recording. It has names and addresses, but no keys, no URLs or commands of hooks, and no data of objects.
 Example: packmaster ctl support --to report.tar")]
@@ -20,8 +20,8 @@ pub struct Args {
     /// The file to create
     #[arg(long, value_name = "FILE", default_value = "packmaster-support.tar")]
     to: PathBuf,
-    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. Only
-    /// with these a developer can replay a fault
+    /// Add the flight recordings themselves, which contain recently used objects and the nodes' --set arguments. A
+    /// developer needs them to replay a fault
     #[arg(long)]
     with_data: bool,
 }
@@ -59,7 +59,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
     archive.finish().map_err(refused)?;
     let has =
-        if args.with_data { "It contains data of objects" } else { "It has no data of objects" };
+        if args.with_data { "It contains data of objects" } else { "It contains no data of objects" };
     let text = format!("Saved {}. {has}.\n{}", args.to.display(), missing.join("\n"))
         .trim_end()
         .to_owned();

@@ -71,7 +71,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     });
     if tops.is_empty() {
         return Err(Failure::Unreachable(
-            "no node has counted: see `packmaster ctl status`".into(),
+            "no node has reported counts: see `packmaster ctl status`".into(),
         ));
     }
     let objects = added_up(&tops);

@@ -23,10 +23,10 @@ const SHOWN: usize = 20;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Its objects get the states that they had before it. Objects that it has created become garbage, unless later ones \
-refer to them. It is refused if one of its objects has been changed since, if a pack has removed something that they \
-would refer to, or if a BTree could become invalid. Nothing checks whether your own data still fits together. This \
-reads the whole data file, and needs the role admin.
+The objects of the transaction return to their earlier states. Objects that it created become garbage, unless later \
+objects refer to them. The undo is refused if one of the objects has been changed since, if a pack has removed \
+something that they would refer to, or if a BTree could become invalid. Nothing checks whether your application's \
+data is still consistent. This reads the whole data file, and needs the role admin.
 To find the number: packmaster ctl history --commits --since 2h
 Examples: packmaster ctl undo 1234 --dry-run
           packmaster ctl undo 1234")]
@@ -56,7 +56,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
-        return Err(refused("nothing was changed, since a pack has ended meanwhile: repeat this"));
+        return Err(refused("nothing was changed, since a pack has finished meanwhile: repeat the command"));
     }
     let records = Vec::from_iter(
         undo.objects.iter().filter_map(|(oid, object)| Some((*oid, object.before.as_deref()?))),
@@ -109,7 +109,7 @@ fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
         if !matches!(session.load(*oid)?, LoadOutcome::Record(loaded) if loaded == *record) {
             undo.obstacles.insert(
                 *oid,
-                format!("oid {oid}, a node of the same BTree, has just been changed: repeat this"),
+                format!("oid {oid}, a node of the same BTree, has just been changed: repeat the command"),
             );
         }
     }

@@ -12,16 +12,15 @@ use serde::Serialize;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
 
-const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
-    --wait";
+const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
     /// Show the nodes' versions, and whether the version of this program may replace them now
     #[command(after_help = "\
-Run it with the program that you want to install, before each node. It changes nothing.
+Run it with the program that you want to install, before you upgrade each node. It changes nothing.
 It waits up to --timeout for a node that has just started.
-Exit status: 0 go on, or nothing is left to do; 1 not now, or not with this version.
+Exit status: 0 continue, or nothing is left to do; 1 not now, or not with this version.
 Example: ./packmaster-new ctl upgrade check")]
     Check,
 }
@@ -79,8 +78,7 @@ fn check(status: &Status, program: &str) -> Check {
         others.iter().filter_map(|node| incompatibility(node, program)).collect();
     if status.command_level > COMMAND_LEVEL {
         obstacles.push(format!(
-            "The cluster has used commands of level {}, and {program} knows level {COMMAND_LEVEL}. To go back to \
-             {program}, start a new cluster from `packmaster ctl backup`.",
+            "The cluster has used commands of level {}, and {program} knows only level {COMMAND_LEVEL}. To go back to {program}, create a new cluster from `packmaster ctl backup`.",
             status.command_level
         ));
     }
@@ -112,15 +110,13 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     }
     let Some(formats) = node.formats else {
         return Some(format!(
-            "{name} runs {version}, beside which newer nodes stall all clients. Stop all nodes first, install \
-             {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
+            "{name} runs {version}. Mixing that version with newer nodes stalls all clients. Stop all nodes first, install {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
         ));
     };
     let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
         return Some(format!(
-            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, start a \
-             new cluster from `packmaster ctl backup`.",
+            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, create a new cluster from `packmaster ctl backup`.",
             formats.directory
         ));
     }

@@ -224,7 +224,7 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     let master = after.master.clone().filter(|name| world.is_running(world.index(name)));
     at_risk.push(
         match master.as_ref().map(|name| world.lost_commits(world.index(name))).transpose()? {
-            None => "without a master, nothing is given up".into(),
+            None => "without a master, no commit is discarded".into(),
             Some(0) if !live.has_durability(Durability::Local) => {
                 "no acknowledged commit is lost".into()
             }
@@ -236,7 +236,7 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     );
     let clients = world.seen_by_clients();
     if clients.iter().all(|client| client.still_waiting || client.disconnected) {
-        at_risk.insert(0, "no commit is taken until nodes return or an administrator acts".into());
+        at_risk.insert(0, "no commit is accepted until nodes return or an administrator acts".into());
     }
     Ok(Forecast {
         simulation: true,

@@ -130,7 +130,7 @@ impl ArchiveStatus {
         );
         let wrong = [
             ("has an error:", &self.error.clone().filter(|_| self.error != self.fault)),
-            ("is not whole:", &self.fault),
+            ("is incomplete:", &self.fault),
             ("has a gap", &self.gap),
         ];
         let wrong = wrong.into_iter().filter_map(|(what, why)| {

@@ -25,7 +25,7 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
         days => format!("expires in {days} days"),
     };
     authority.map_or(when.clone(), |authority| {
-        format!("depends on the authority {authority}, which {when}")
+        format!("depends on the CA {authority}, which {when}")
     })
 }
 

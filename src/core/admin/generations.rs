@@ -185,7 +185,7 @@ fn reason_text(why: KeepReason) -> String {
         KeepReason::Clock => "by age (keep.age), until the clock's time is confirmed".to_owned(),
         KeepReason::Restore { until_wall_us } => {
             format!(
-                "to take a restore back, until {} or `ctl restore --release`",
+                "to undo a restore, until {} or `ctl restore --release`",
                 clock_time(until_wall_us)
             )
         }

@@ -18,17 +18,17 @@ const LATENCY_AGE_MS_MAX: u64 = 1500;
 pub fn headline(status: &Status, width: usize) -> String {
     let (verdict, verb) = match status.verdict {
         Verdict::Healthy => ("Healthy", "Next"),
-        Verdict::Degraded => ("DEGRADED", "Type"),
-        Verdict::Unavailable => ("UNAVAILABLE", "Type"),
+        Verdict::Degraded => ("DEGRADED", "Run"),
+        Verdict::Unavailable => ("UNAVAILABLE", "Run"),
     };
     let apart = learners_apart(status).filter(|_| status.verdict != Verdict::Unavailable);
     if let Some(apart) = apart.as_ref().filter(|_| status.verdict == Verdict::Healthy) {
-        return printable(&format!("{verdict}, {}, but {apart} in step.", data(status)));
+        return printable(&format!("{verdict}, {}, but {apart} in sync.", data(status)));
     }
     let verdict = format!(
         "{verdict}, {}{}.",
         data(status),
-        if apart.is_some() { ", a learner is not in step" } else { "" }
+        if apart.is_some() { ", a learner is not in sync" } else { "" }
     );
     let Some((command, why)) = status.next.first().map(|line| split_advice(line)) else {
         return verdict
@@ -41,7 +41,7 @@ pub fn headline(status: &Status, width: usize) -> String {
     let host = why.strip_prefix("on ").and_then(|rest| rest.split_once(": "));
     let place = host.map_or(String::new(), |(host, _)| format!(" on {host}"));
     let line = printable(&format!("{verdict} {verb}{place}: {command}"));
-    if line.chars().count() <= width { line } else { verdict + " Type what `next` says below." }
+    if line.chars().count() <= width { line } else { verdict + " See `next` below." }
 }
 
 /// Data is called safe only if the nodes that answer must have every acknowledged commit.
@@ -60,7 +60,7 @@ fn data(status: &Status) -> &'static str {
     } else if status.verdict == Verdict::Unavailable
         && (status.generation.is_none() || 2 * sound < voters().count())
     {
-        "data needs missing nodes"
+        "data depends on missing nodes"
     } else if is_majority_damaged(status) {
         "data may be DAMAGED"
     } else if status.nodes.len() == 1 || is_alone(status) {

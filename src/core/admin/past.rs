@@ -41,7 +41,7 @@ pub(super) fn warnings(view: &ClusterView) -> String {
     if let Some((name, beat)) = beats.iter().find(|(_, beat)| !beat.report().clock_doubt.is_empty())
     {
         text += &format!(
-            " {name} doubts the time ({}), and keeps files that are old only by the new time.",
+            " {name} does not trust the time ({}), and keeps files that would expire only because of the new time.",
             beat.report().clock_doubt
         );
     }
@@ -49,8 +49,7 @@ pub(super) fn warnings(view: &ClusterView) -> String {
         let evicted = beat.report().evicted_generation;
         if ways_back(view, beat).iter().any(|way| way.generations.contains(&evicted)) {
             text += &format!(
-                " {name} was short of disk space, and has released states from before restores (up to generation \
-                 {evicted})."
+                " {name} was short of disk space, and has deleted the states from before restores (up to generation {evicted})."
             );
         }
     }

@@ -56,7 +56,7 @@ pub enum Unavailable {
     #[error("{0} is not a member")]
     NotMember(String),
     /// There is an election, or the master does not answer.
-    #[error("no master is open")]
+    #[error("no master is serving")]
     NoMaster,
     /// The node with this name is master.
     #[error("{0} is master")]
@@ -71,7 +71,7 @@ pub enum Unavailable {
     #[error("this is the master")]
     IsMaster,
     /// The node is not in sync, and has this state.
-    #[error("not in step: {0}")]
+    #[error("not in sync: {0}")]
     NotInStep(String),
     /// The node is this many bytes behind, which is more than the check allows.
     #[error("{0} bytes behind")]
@@ -161,7 +161,7 @@ pub fn is_master(status: &Status) -> Judgement {
             Err(Unavailable::OtherMaster(master.clone()))
         }
         (Some(_), Some(isolation)) => Err(Unavailable::Isolated(isolation)),
-        (Some(_), None) => Ok("open master"),
+        (Some(_), None) => Ok("serving master"),
     }
 }
 
@@ -185,7 +185,7 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
     }
     match lag_bytes {
         Some(most) if own.lag.bytes > most => Err(Unavailable::Behind(own.lag.bytes)),
-        _ => Ok("slave in step"),
+        _ => Ok("slave in sync"),
     }
 }
 

@@ -11,6 +11,7 @@ use super::generations::Generations;
 use super::history::{Decision, History};
 use super::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
 use super::shell::printable;
+use super::summary::after_headline;
 use super::words::NodeRole;
 use super::{glance, wrap};
 use crate::replication::quorum::Durability;
@@ -53,10 +54,10 @@ pub fn short_status(status: &Status) -> String {
 
 /// The headline and the summary. The summary of a healthy cluster is short enough to be its headline.
 fn verdict(status: &Status) -> String {
-    let summary = wrap::paragraph(&status.summary, WIDTH);
     if status.verdict == Verdict::Healthy {
-        summary
+        wrap::paragraph(&status.summary, WIDTH)
     } else {
+        let summary = wrap::paragraph(&after_headline(&status.summary), WIDTH);
         format!("{}\n{summary}\n", glance::headline(status, WIDTH))
     }
 }
@@ -120,7 +121,7 @@ pub fn line(status: &Status) -> String {
         let sign = match (node.answering, node.in_step) {
             (false, _) => "down".to_owned(),
             (true, true) => "ok".to_owned(),
-            (true, false) if node.lag.transactions == 0 => "not in step".to_owned(),
+            (true, false) if node.lag.transactions == 0 => "not in sync".to_owned(),
             (true, false) => format!("{} tx behind", node.lag.transactions),
         };
         line.push_str(&format!(" · {} {sign}", node.name));
@@ -318,7 +319,7 @@ fn scrubs(status: &Status, with_usual: bool) -> String {
         format!("checked {}\n", proved.join(" · "))
     };
     let repaired = known.clone().filter_map(|node| {
-        let files = counted(node.files.restored, "file restored", "files restored");
+        let files = counted(node.files.restored, "file recreated", "files recreated");
         let blocks = node.rot.repaired_blocks;
         let blocks = counted(blocks, "damaged block repaired", "damaged blocks repaired");
         let both: Vec<String> = [files, blocks].into_iter().flatten().collect();
@@ -468,7 +469,7 @@ pub fn history(history: &History, cut: bool) -> String {
     };
     let mut out = format!(
         "{}\n{}\n",
-        row("no", "time (UTC)", "epoch", "what, and below it why"),
+        row("no", "time (UTC)", "epoch", "decision and reason"),
         "─".repeat(WIDTH)
     );
     for decision in &history.decisions {
@@ -543,7 +544,7 @@ fn story_line(told: &Decision, this: bool) -> String {
 
 fn waited(ms: f64) -> String {
     format!(
-        "clients waited {}, from the old master's last heartbeat until the new one opened",
+        "clients waited {}, from the old master's last heartbeat until the new master was serving",
         milliseconds(ms)
     )
 }

@@ -228,8 +228,7 @@ fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
 fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
     let odd = view.state.odd_builds.iter().find(|odd| odd.node == member.id)?;
     Some(format!(
-        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and \
-         memory",
+        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and memory",
         odd.generation,
         hex(&odd.base_hash)
     ))
@@ -349,9 +348,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
     if let Some(quarantine) = &beat.quarantined {
         return match quarantine.cause() {
             QuarantineCause::Recovering if view.is_unrestored(id) => {
-                "damaged, and no other node can restore its file".to_owned()
+                "damaged, and no other node can repair its file".to_owned()
             }
-            QuarantineCause::Recovering => "recovering what its file lost".to_owned(),
+            QuarantineCause::Recovering => "recovering lost data".to_owned(),
             QuarantineCause::AwaitsEpoch => "recovering, counts from the next epoch on".to_owned(),
             _ => format!("quarantined: {}", quarantine.in_short()),
         };
@@ -375,9 +374,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
         return "comparing its disk with what the others remember".to_owned();
     }
     let words = match (view.open_master() == Some(id), view.in_step(id)) {
-        (true, _) => "open",
-        (false, true) => "in step",
-        (false, false) => "not in step",
+        (true, _) => "serving",
+        (false, true) => "in sync",
+        (false, false) => "not in sync",
     };
     words.to_owned()
 }

@@ -13,7 +13,22 @@ use super::shell::quoted;
 use super::view::ClusterView;
 use super::words::NodeRole;
 use crate::policy::patience;
+use crate::replication::quorum::Durability;
 use crate::types::NodeId;
+
+const SAFE_ON_ALL: &str = "Data is safe: every acknowledged commit is on every voter.";
+const SAFE_ON_MAJORITY: &str = "Data is safe: every acknowledged commit is on a majority.";
+
+/// The summary without the verdict and without "data is safe", for use below a headline that says both.
+pub(super) fn after_headline(summary: &str) -> String {
+    summary
+        .replacen("Degraded: ", "", 1)
+        .replacen("Unavailable, commits", "Commits", 1)
+        .replacen("Unavailable, new", "New", 1)
+        .replacen("Unavailable: the", "The", 1)
+        .replacen(&format!(" {SAFE_ON_ALL}"), "", 1)
+        .replacen(&format!(" {SAFE_ON_MAJORITY}"), "", 1)
+}
 
 /// Whether the data is safe and how many more failures the cluster survives, in one line.
 pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
@@ -23,7 +38,7 @@ pub(super) fn summary(view: &ClusterView, status: &Status) -> String {
         Verdict::Unavailable => unavailable(view, status),
     };
     if status.verdict == Verdict::Degraded {
-        line.extend(learners_apart(status).map(|apart| format!(" Besides, {apart} in step.")));
+        line.extend(learners_apart(status).map(|apart| format!(" Also, {apart} in sync.")));
     }
     if status.verdict == Verdict::Unavailable {
         line.extend(stalled_links(view));
@@ -73,8 +88,7 @@ fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     };
     let name = quoted(&status.nodes.iter().find(can_work)?.name);
     Some(format!(
-        " An election follows, but after a pause if the last ones have not helped. To elect at once: packmaster ctl \
-         promote {name}."
+        " An election follows, after a pause if the last elections have not helped. To elect a master at once: packmaster ctl promote {name}."
     ))
 }
 
@@ -82,8 +96,7 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
     let count = view.pack_interruptions();
     let seconds = patience::patience_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
     Some(format!(
-        " Elections have interrupted the pack {count} times, so until it ends a silent master is replaced only after \
-         {seconds} s."
+        " Elections have interrupted the pack {count} times, so until it finishes a silent master is replaced only after {seconds} s."
     ))
 }
 
@@ -94,13 +107,12 @@ fn imported(view: &ClusterView) -> Option<String> {
     let Imported { file, wall_us, doubt } =
         view.beat(view.own)?.report().process.as_ref()?.imported.as_ref()?;
     let name = view.name(view.own);
-    let what = format!(" {name} found its data directory empty at its start, and imported {file}");
     if doubt.is_empty() {
-        return (view.now_wall_us.saturating_sub(*wall_us) < RECENT_US).then(|| what + ".");
+        let is_recent = view.now_wall_us.saturating_sub(*wall_us) < RECENT_US;
+        return is_recent.then(|| format!(" {name} serves an imported copy of {file}."));
     }
     Some(format!(
-        "{what}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its \
-         directory back."
+        " {name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its directory back."
     ))
 }
 
@@ -151,9 +163,15 @@ fn disbelieved(node: &NodeStatus) -> String {
 
 fn healthy(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
+    if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
+        // Only a cluster with its own CA can invite.
+        let remedy =
+            if status.authority.is_some() { " yet: run `packmaster invite` to add a host" } else { "" };
+        return format!("Healthy: {master} is master, and the only node. There is no redundancy{remedy}.");
+    }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
-    format!("Healthy: {master} is master, all {all} are in step{but}. {}", what_holds(status))
+    format!("Healthy: {master} is master, all {all} are in sync{but}. {}", what_holds(status))
 }
 
 /// A phrase such as "the learner n4 is not", for learners that are not in sync. They do not change the verdict, since
@@ -179,7 +197,7 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
         Shortfall::NotInStep(node) => {
             let name = view.name(*node);
             let state = status.node(&name).map_or("unknown", |node| node.state.as_str());
-            format!("{name} is not in step ({state})")
+            format!("{name} is not in sync ({state})")
         }
         Shortfall::NotCounted(node) => {
             format!("{} does not count as a voter yet", view.name(*node))
@@ -250,12 +268,12 @@ fn what_holds(status: &Status) -> String {
             )
         }
         _ if is_majority_damaged(status) => {
-            "Most nodes have unrepaired damaged blocks: blocks that no node has intact cannot be read.".to_owned()
+            "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be read.".to_owned()
         }
         _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all \
             data.".to_owned(),
-        "all" => "Data is safe: every acknowledged commit is on every voter.".to_owned(),
-        _ => "Data is safe: every acknowledged commit is on a majority.".to_owned(),
+        "all" => SAFE_ON_ALL.to_owned(),
+        _ => SAFE_ON_MAJORITY.to_owned(),
     };
     let more = match status.survives_failures {
         _ if status.nodes.len() == 1 => "A single node survives no failure.".to_owned(),
@@ -285,7 +303,7 @@ fn not_begun(status: &Status) -> String {
         "no master was elected yet".to_owned()
     } else {
         format!(
-            "no master was elected yet: a new cluster needs all its nodes for that, and {} has not been seen",
+            "no master was elected yet: the first election needs all nodes, and {} has not been seen",
             missing.join(" or ")
         )
     }
@@ -295,8 +313,7 @@ fn not_begun(status: &Status) -> String {
 fn unavailable(view: &ClusterView, status: &Status) -> String {
     if has_successor(view) {
         return format!(
-            "Unavailable: the cluster of {} was given up, and `packmaster ctl rescue` has begun a new one without it. \
-             Its data is kept.",
+            "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster without this node. The node's data is kept.",
             status.answered_by
         );
     }
@@ -313,8 +330,7 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             "Repair the network".to_owned()
         };
         return format!(
-            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
-             {remedy}, or continue without: packmaster ctl config set durability majority."
+            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. {remedy}, or continue with a majority: packmaster ctl config set durability majority."
         );
     }
     let state = &view.state;
@@ -342,7 +358,7 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
     let safe = match status.durability.as_str() {
         // No known file has all data.
         _ if blocked.is_some() => {
-            "No data is given up: a master is elected only when it has everything"
+            "No data is discarded: a node is elected master only when it has everything"
         }
         "local" => "Durability is local: commits that only a failed master had would be lost",
         _ if view.voters().len() == 1 && all > 1 => {
@@ -378,6 +394,6 @@ fn of_master(view: &ClusterView, master: NodeId) -> String {
         format!("{name} is master, but cannot exchange data with a majority of the voters")
     } else {
         let (have, need) = (view.in_step_voters().len(), view.majority());
-        format!("{name} is master, but only {have} of the {need} voters that it needs are in step")
+        format!("{name} is master, but only {have} of the {need} voters that it needs are in sync")
     }
 }

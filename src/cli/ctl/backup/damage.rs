@@ -78,8 +78,7 @@ fn way_on(content: Content) -> &'static str {
              repair them. If none can:\nnext: packmaster ctl salvage"
         }
         Content::Repairing | Content::Examining | Content::Unknown => {
-            "The file is damaged. If that hits only garbage, a pack removes it: try again afterwards.\n\
-             next: packmaster ctl status"
+            "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: packmaster ctl status"
         }
     }
 }

@@ -5,7 +5,7 @@ use time::Date;
 #[derive(Clone, Copy, Debug, Default, PartialEq, clap::Args)]
 pub(super) struct Retention {
     /// In a directory: keep this many backups of this cluster and remove older ones. Files with other names, stale
-    /// backups and those of an earlier moment are neither counted nor removed
+    /// backups and those of an earlier point in time are neither counted nor removed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Also keep the last backup of each of this many days (UTC) that have one

@@ -240,7 +240,7 @@ impl Plan {
         let is_exact = has_stopped
             || self.moment == Some(Moment::Seq(seq))
             || reached.chain() == Some(self.newest.chain);
-        anyhow::ensure!(is_exact, "ends with seq {seq}, before the state that is wanted");
+        anyhow::ensure!(is_exact, "ends with seq {seq}, before the requested state");
         Ok(seq)
     }
 }

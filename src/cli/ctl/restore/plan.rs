@@ -66,7 +66,7 @@ fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, 
     let reached = Vec::from_iter(nodes.into_iter().filter_map(reach));
     if reached.is_empty() {
         return Err(refused(
-            "no node that has data and is in step can be asked from here: see `packmaster ctl status`",
+            "no node that has data and is in sync can be reached from here: see `packmaster ctl status`",
         ));
     }
     Ok(reached)
@@ -101,7 +101,7 @@ pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<Plan, Fai
         return Err(refused(why));
     }
     let causes = causes.iter().map(|(names, why)| format!("\n  {}: {why}", names.join(", ")));
-    Err(refused(format!("no node can answer that:{}", String::from_iter(causes))))
+    Err(refused(format!("no node can answer this request:{}", String::from_iter(causes))))
 }
 
 impl PreparedRestore {
@@ -259,18 +259,17 @@ impl PreparedRestore {
             .map(|commits| (commits.count, commits.first.zip(commits.last)))
         {
             Some((count, Some((first, last)))) => format!(
-                "Commits given up: {count}, from {} to {}.",
+                "Commits discarded: {count}, from {} to {}.",
                 words::point(first),
                 words::point(last)
             ),
-            Some(_) => "No commit of the present state is given up.".to_owned(),
-            None if self.is_damaged => "It is unknown which commits are given up.".to_owned(),
-            None => "The file has no hash chain, so it is unknown which commits are given up."
+            Some(_) => "No commit of the present state is discarded.".to_owned(),
+            None if self.is_damaged => "It is unknown which commits are discarded.".to_owned(),
+            None => "The file has no hash chain, so it is unknown which commits are discarded."
                 .to_owned(),
         };
         if self.upload.is_some() && self.owner.is_none() && !self.is_damaged {
-            text += "\nNo node has that state: it is older than their files, or of another database. More may be given \
-                up.";
+            text += "\nNo node has that state: it is older than their files, or from another database. More commits may be discarded.";
         }
         text += &self.changes_text();
         text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));

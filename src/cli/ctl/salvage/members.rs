@@ -90,8 +90,7 @@ impl Members {
                 Err(NoStatus::Absent(why)) => missing.push((row.name.clone(), why)),
                 Err(NoStatus::Running(why)) => {
                     return Err(refused(format!(
-                        "{} runs, but cannot be asked: {why}. This command must reach the peer port of each running \
-                         member, with TLS by an administrator's certificate (--tls). Stop a node that hangs",
+                        "{} is running, but cannot be asked: {why}. This command must reach the peer port of each running member; with TLS, it needs an administrator's certificate (--tls). If a node hangs, stop it",
                         row.name
                     )));
                 }
@@ -120,8 +119,7 @@ impl Members {
             are_majority(|row| row.raft_voter) || are_majority(|row| row.is_data_voter());
         is_stuck.then(|| {
             format!(
-                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give \
-                 the data directory of the one that has most: packmaster ctl salvage DIR",
+                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give the data directory of the node with the most data: packmaster ctl salvage DIR",
                 missing.join(" and ")
             )
         })
@@ -164,7 +162,7 @@ impl Members {
             let disk = disk_of(id, NodeId(other.id), NodeId(chosen.id));
             let has_left =
                 || other.ask(Salvage::default()).is_ok_and(|reply| reply.data[..] == disk);
-            self.wait(&format!("{} has not started again", other.name), has_left)
+            self.wait(&format!("{} has not restarted", other.name), has_left)
                 .map_err(interrupted)?;
         }
         if !others.is_empty() {
@@ -179,7 +177,7 @@ impl Members {
                 && self.answering.iter().all(counts)
         };
         let what =
-            format!("{} has the decision, but not all nodes are in step with it yet", chosen.name);
+            format!("{} has accepted the salvage, but not all nodes are in sync with it yet", chosen.name);
         self.wait(&what, || chosen.client.status().is_ok_and(is_whole))
     }
 
@@ -190,7 +188,7 @@ impl Members {
         let own = self.with_data().find(|member| member.id == chosen.id).map(end);
         match self.with_data().find(|member| Some(end(member)) > own) {
             Some(other) => {
-                Err(refused(format!("{} has more than {} by now", other.name, chosen.name)))
+                Err(refused(format!("{} has more data than {} by now", other.name, chosen.name)))
             }
             None => Ok(()),
         }

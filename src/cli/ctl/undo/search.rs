@@ -73,7 +73,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
     ensure!(seq <= last, "there is no seq {seq} yet");
     ensure!(
         !undo.objects.is_empty(),
-        "seq {seq} has stored no object: it is the start of an epoch, or a restore has given it up"
+        "seq {seq} has stored no object: it is the start of an epoch, or a restore has discarded it"
     );
     let mut earlier = objects(first, Some(Moment::Seq(Seq(seq.0 - 1))))?;
     for (oid, object) in &mut undo.objects {
@@ -84,7 +84,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
     }
     ensure!(
         undo.objects.values().any(|object| object.before.is_some()),
-        "seq {seq} has only created objects, so there is no earlier state of any"
+        "seq {seq} has only created objects, so they have no earlier state"
     );
     files.into_iter().rev().try_for_each(|file| undo.follow_pack(file, seq))?;
     for (oid, object) in &undo.objects {
@@ -155,7 +155,7 @@ impl Undo {
     /// Follows the objects into a later file. An oid missing from its base then names nothing, or another object.
     fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
         if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
-            ensure!(seq <= restored, "seq {seq} was given up by a restore");
+            ensure!(seq <= restored, "seq {seq} was discarded by a restore");
             self.changed_by.retain(|_, by| *by <= restored);
             self.later.retain(|later| *later <= restored);
         }

@@ -46,8 +46,7 @@ impl Session {
     ) -> Result<(), Failure> {
         let conflict = || {
             refused(
-                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove \
-                 it. Repeat this to see which",
+                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove it. Repeat the command to see which object",
             )
         };
         let changed = self.send(b"C").and_then(|()| self.oids());
@@ -72,8 +71,7 @@ impl Session {
             Ok([b'O']) => Ok(()),
             Ok(_) => Err(conflict()),
             Err(error) => Err(Failure::Unknown(format!(
-                "{error}\nIt is unknown whether it was taken back. Repeat this: if it was, its objects have been \
-                 changed since."
+                "{error}\nIt is unknown whether the transaction was taken back. Repeat the command: if it was, its objects are reported as changed."
             ))),
         }
     }

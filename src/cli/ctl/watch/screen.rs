@@ -34,7 +34,7 @@ commit  how long its clients waited for a commit, in the last second
 age     how old the figures of the row are
 
 graph   a column for each second: the slowest node's mean latency
-next    commands to type in another terminal, the most urgent first";
+next    commands to run in another terminal, the most urgent first";
 
 pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
     let [verdict, facts, mut body, keys] =

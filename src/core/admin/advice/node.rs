@@ -90,7 +90,7 @@ pub(super) fn for_node(view: &ClusterView, member: &Member, node: &NodeStatus) -
         return Some(Advice::KeepRunning { at, why });
     }
     if let Some(why) = &node.files.failed {
-        let why = format!("cannot restore files that were removed: {why}");
+        let why = format!("cannot recreate files that were removed: {why}");
         return Some(Advice::LookAtDirectory { at, why });
     }
     // A node only reports `failing` about its disk.

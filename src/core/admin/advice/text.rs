@@ -91,8 +91,7 @@ impl Advice {
         match self {
             Advice::FreeSpaceToStart { at, why } => {
                 format!(
-                    "{at} has stopped: {why}. Unless a supervisor such as systemd has done so, start it again; it then \
-                     waits for free space: {}",
+                    "{at} has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such as systemd has restarted it, run: {}",
                     at.start()
                 )
             }
@@ -100,41 +99,36 @@ impl Advice {
                 format!("{} is not running, and the playground will start it again", at.name)
             }
             Advice::Start { at } if at.process.is_none() => format!(
-                "{at} does not answer. Run this there, in the node's directory unless it is a service: it says how to \
-                 start the node"
+                "{at} does not answer. Run this on its host, in the node's directory unless it is a service: the output shows how to start the node"
             ),
             Advice::Start { at } => {
                 format!("{at} does not answer: its port refuses connections, so it is not running")
             }
             Advice::Restart { at } => {
                 format!(
-                    "{at} does not answer: it hangs, or its host or the network is down. If `{}` works \
-                     there, check the network instead",
+                    "{at} does not answer: it hangs, or its host or the network is down. If `{}` works on that host, check the network instead",
                     at.ask()
                 )
             }
             Advice::AskIt { at } if at.process.is_some() => format!(
-                "{at} does not answer the node that was asked, which may itself be cut off: if this works, check the \
-                 network"
+                "{at} does not answer the node that was asked, which may itself be cut off: if this command works, check the network"
             ),
             Advice::AskIt { at } => {
                 format!(
-                    "{at} does not answer, and has not answered since the node that was asked started: check \
-                    whether it runs"
+                    "{at} does not answer, and has not answered since the node that was asked started: check whether it runs"
                 )
             }
             Advice::AskHowFar { at } if at.is_enrolled() => {
-                format!("{at} is starting: shows how far it is")
+                format!("{at} is starting: shows its progress")
             }
-            Advice::AskHowFar { at } => format!("{} is starting: shows how far it is", at.name),
+            Advice::AskHowFar { at } => format!("{} is starting: shows its progress", at.name),
             Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::PutDirectoryBack { at } => format!(
-                "{at} has lost votes or promises; stop it, wait until its process has ended, restore its data \
-                 directory exactly as it last was, and start it: {}",
+                "{at} has lost votes or promises (its election records); stop it, wait until its process has exited, put its data directory back exactly as it last was, and start it: {}",
                 at.start()
             ),
             Advice::ReplaceDisk { at } => format!(
-                "{} has another disk than before. If the old one is gone for good, this lets the new one in",
+                "{} has another disk than before. If the old disk is gone for good, this admits the new one",
                 at.name
             ),
             Advice::SetAddress { at, peer } => format!(
@@ -143,33 +137,28 @@ impl Advice {
             ),
             Advice::AddMember { peer, .. } => {
                 format!(
-                    "a node at {peer} asks to join under this name; without --role, it gets the role in its \
-                    configuration, or voter"
+                    "a node at {peer} asks to join under this name; without --role, it gets the role in its configuration, or else becomes a voter"
                 )
             }
             Advice::VerifyFile { at, why } => format!("{at}: {why}"),
             Advice::KeepRunning { at, why } => format!(
-                "{at}: do not stop it; free enough space for a copy of its data file, and the node restores it: {why}"
+                "{at}: do not stop it; free enough disk space for a copy of its data file, and the node recreates the file: {why}"
             ),
             Advice::LookAtDirectory { at, why } => format!("{at} {why}"),
             Advice::LookAtDisk { at, why } => format!(
-                "{at} is failing: {why}. If there is space, look for a slow disk \
-                in dmesg; `ctl drain` moves the clients away"
+                "{at} is failing: {why}. If the disk is not full, look for a slow disk in dmesg; `ctl drain` moves the clients away"
             ),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(
-                "where the authority's directory certs is; then copy the files in certs/node-{} to {directory} on {}: \
-                 its certificate {why}. --days sets another lifetime. If the node does not run, start it afterwards",
+                "run this on the host that has the CA directory (certs); then copy the files in certs/node-{} to {directory} on {}: its certificate {why}. --days sets another lifetime. If the node is not running, start it afterwards",
                 at.name, at.host
             ),
             Advice::RenewProxyCertificate { name, days_left } => format!(
-                "where the authority's directory certs is; then copy the files in certs/proxy-{name} to that proxy: \
-                 its certificate {}",
+                "run this on the host that has the CA directory (certs); then copy the files in certs/proxy-{name} to that proxy: its certificate {}",
                 expiry_text(*days_left, None)
             ),
             Advice::RenewAuthority { at, why } => format!(
-                "{at}: its certificate {why}. Renew that authority, or \
-                change to a new one: see guides/security.md"
+                "{at}: its certificate {why}. Renew that CA, or change to a new one: see guides/security.md"
             ),
             Advice::InviteAgain { at, why } => format!(
                 "the certificate of {} {why}. Run this command on another member's host. Then run the printed command \
@@ -194,7 +183,7 @@ impl Advice {
             Advice::GoOnWithMajority { away } => format!("commits continue without {away}"),
             Advice::AcceptLoss { name } => {
                 format!(
-                    "only if the last master's disk is gone for good: shows where {name} would continue"
+                    "only if the last master's disk is gone for good: shows from which commit {name} would continue"
                 )
             }
             Advice::Rescue { .. } => {
@@ -204,12 +193,11 @@ impl Advice {
             }
             Advice::ReadLog { why, .. } => why.clone(),
             Advice::CheckClock { at, ahead_s } => format!(
-                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but \
-                 certificates and logs depend on it: set it right"
+                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but certificates and logs depend on this clock: correct it"
             ),
             Advice::PackAgain { why } => {
                 format!(
-                    "the last pack has failed: {why}. No data is harmed. Remove the cause, and then pack again"
+                    "the last pack has failed: {why}. No data is harmed. Fix the cause, and then pack again"
                 )
             }
             Advice::MeasureDisk { at, ms } => format!(
@@ -220,20 +208,16 @@ impl Advice {
                 "{percent} % of recent transactions ended in a conflict: shows the objects that clients compete for"
             ),
             Advice::RepairFromBackup { at } => format!(
-                "{at} must be stopped for this, and no other node: `{}`. BACKUP is a backup or replica made since the \
-                 last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the \
-                 node, and the others repair themselves: `{}`",
+                "{at} must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since the last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
                 at.stop(),
                 at.start()
             ),
             Advice::PackPastDamage { at } => format!(
-                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before \
-                 that: only a running node knows what the damaged blocks held",
+                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before the pack: only a running node knows what the damaged blocks held",
                 at.name
             ),
             Advice::Salvage { at } => format!(
-                "only if no other node and no backup has the blocks that are damaged on {}: shows the objects that may \
-                 be affected, and gives up nothing before the loss is typed",
+                "only if no other node and no backup has the blocks that are damaged on {}: shows the objects that may be affected, and discards nothing until you accept the loss",
                 at.name
             ),
             Advice::ReadHistory => "shows what happened".to_owned(),
@@ -243,14 +227,14 @@ impl Advice {
             }
             Advice::UndoDrain { name } => format!("when the work on {name} is done"),
             Advice::CancelPack { name, phase } => {
-                format!("only if the pack is not to go on without {name}, where it has {phase}")
+                format!("only if the pack should not continue without {name}, where it has {phase}")
             }
             Advice::FollowPack => "follow the pack".to_owned(),
             Advice::ListGenerations => {
                 "shows which older files are kept, and for which nodes".to_owned()
             }
             Advice::PromoteBetter { priority, .. } => {
-                format!("has priority {priority} and is in step")
+                format!("has priority {priority} and is in sync")
             }
         }
     }
@@ -263,7 +247,7 @@ impl fmt::Display for Advice {
         let is_incomplete = command.contains(LEFT_OUT) || why.contains(LEFT_OUT);
         write!(f, "{command}  # {why}")?;
         if is_incomplete {
-            write!(f, ". Replace {LEFT_OUT} by the value, which may be secret")
+            write!(f, ". Replace {LEFT_OUT} with the real value, which is hidden because it may be secret")
         } else {
             Ok(())
         }

@@ -28,7 +28,7 @@ fn heard(view: &mut ClusterView, id: u64) -> &mut LastBeat {
 #[test]
 fn a_single_node_needs_nobody() {
     let status = status(&cluster(1));
-    assert_eq!((is_master(&status), is_ready(&status)), (Ok("open master"), Ok("ready")));
+    assert_eq!((is_master(&status), is_ready(&status)), (Ok("serving master"), Ok("ready")));
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn status(told: &Status) -> String {
 
 fn node(name: &str) -> NodeStatus {
     let json = serde_json::json!({
-        "name": name, "role": "slave", "state": "in step", "epoch": 7, "generation": 3,
+        "name": name, "role": "slave", "state": "in sync", "epoch": 7, "generation": 3,
         "seq": 12, "offset": 99, "chain": "", "durable_seq": 12, "committed_seq": 12,
         "lag": {"transactions": 0, "bytes": 0, "seconds": 0.0}, "verified": null,
         "eligible": true, "why_not": null, "raft": "follower", "clients": 2,
@@ -112,13 +112,13 @@ fn pause_risk_and_dead_nodes_stand_out() {
     }
     assert!(line(&told).contains("n3 down · PAUSED"), "{}", line(&told));
     told.nodes[1].in_step = false;
-    assert!(line(&told).contains("n2 not in step · n3"), "{}", line(&told));
+    assert!(line(&told).contains("n2 not in sync · n3"), "{}", line(&told));
     told.nodes[1].lag.transactions = 7;
     assert!(line(&told).contains("n2 7 tx behind · n3"), "{}", line(&told));
 }
 
 #[test]
-fn the_first_line_says_whether_data_is_safe_and_what_to_type() {
+fn the_first_line_says_whether_data_is_safe_and_what_to_run() {
     let first = |told: &Status| status(told).lines().next().unwrap().to_owned();
     let mut told = three();
     (told.verdict, told.nodes[0].answering) = (Verdict::Degraded, false);
@@ -126,15 +126,25 @@ fn the_first_line_says_whether_data_is_safe_and_what_to_type() {
         vec!["systemctl start packmaster.service  # on 10.0.0.1: n1 does not answer".into()];
     assert_eq!(
         first(&told),
-        "DEGRADED, data is safe. Type on 10.0.0.1: systemctl start packmaster.service"
+        "DEGRADED, data is safe. Run on 10.0.0.1: systemctl start packmaster.service"
     );
     (told.verdict, told.nodes[1].answering) = (Verdict::Unavailable, false);
     told.nodes[1].name = "database-7.frankfurt.example.com".into();
     (told.nodes[1].seq, told.nodes[1].state) = (12_345_678_901, "failing: it is slow ".repeat(9));
-    assert_eq!(first(&told), "UNAVAILABLE, data needs missing nodes. Type what `next` says below.");
+    assert_eq!(first(&told), "UNAVAILABLE, data depends on missing nodes. See `next` below.");
     assert!(status(&told).contains("12345678901"));
     (told.verdict, told.durability, told.next) = (Verdict::Healthy, "local".into(), vec![]);
     assert_eq!(glance::headline(&told, 80), "Healthy, newest commits AT RISK. Nothing to do.");
+}
+
+#[test]
+fn the_summary_does_not_repeat_the_headline() {
+    let summary = "Degraded: n1 is master, but n3 is behind. Data is safe: every acknowledged commit is on a \
+                   majority. The cluster survives one more failure.";
+    let text = status(&Status { verdict: Verdict::Degraded, summary: summary.into(), ..three() });
+    let expected = "DEGRADED, data is safe. Run: packmaster ctl pack\n\
+                    n1 is master, but n3 is behind. The cluster survives one more failure.\n";
+    assert!(text.starts_with(expected), "{text}");
 }
 
 #[test]

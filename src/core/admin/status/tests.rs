@@ -114,16 +114,16 @@ fn all_in_step_is_healthy() {
     let row = status.node("n1").unwrap();
     assert_eq!(
         (row.role.as_str(), row.state.as_str(), row.raft.as_str()),
-        ("master", "open", "follower")
+        ("master", "serving", "follower")
     );
     assert_eq!(row.chain, "ab".repeat(20));
     assert_eq!(status.node("n2").unwrap().raft, "leader");
-    assert_eq!(status.node("n3").unwrap().state, "in step");
+    assert_eq!(status.node("n3").unwrap().state, "in sync");
     let generation = status.generation.unwrap();
     assert_eq!(generation.since.as_deref(), Some("2023-11-14T22:13:20Z"));
 }
 
-/// (Regression: "all nodes are in step", while a whole second site was cut off.)
+/// (Regression: "all nodes are in sync", while a whole second site was cut off.)
 #[test]
 fn the_first_line_names_learners_that_are_not_in_step() {
     let mut view = cluster(5);
@@ -131,12 +131,12 @@ fn the_first_line_names_learners_that_are_not_in_step() {
     view.state.raft_voters = vec![1, 2, 3];
     view.state.members[3..].iter_mut().for_each(|member| member.role = "learner".into());
     let summary = status(&view).summary;
-    assert!(summary.contains("all nodes are in step") && !summary.contains("learner"), "{summary}");
+    assert!(summary.contains("all nodes are in sync") && !summary.contains("learner"), "{summary}");
     silence(&mut view, 5);
     let summary = status(&view).summary;
     assert!(
         summary.starts_with(
-            "Healthy: n1 is master, all voters are in step, but the learner n5 is not."
+            "Healthy: n1 is master, all voters are in sync, but the learner n5 is not."
         ),
         "{summary}"
     );
@@ -155,7 +155,7 @@ fn a_single_node_is_healthy_and_survives_no_failure() {
     let status = status(&cluster(1));
     assert_eq!((status.verdict, status.survives_failures), (Verdict::Healthy, 0));
     assert_eq!(status.if_master_died.winner, None);
-    assert!(status.summary.contains("A single node"), "{}", status.summary);
+    assert!(status.summary.contains("There is no redundancy"), "{}", status.summary);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_dead_slave_degrades_and_keeps_its_row() {
     assert_eq!(why(&status, "n3"), "it does not answer");
     assert_eq!(status.if_master_died.winner, None, "one of three is no majority");
     assert!(why(&status, "n2").contains("too few voters"));
-    assert!(status.summary.contains("n3 is not in step"), "{}", status.summary);
+    assert!(status.summary.contains("n3 is not in sync"), "{}", status.summary);
     assert!(status.next[0].contains("host3"), "{:?}", status.next);
 }
 
@@ -294,7 +294,7 @@ fn quarantined_and_failing_nodes_do_not_count() {
     edit(&mut view, 3).quarantined = Some(Quarantine { cause, why });
     let told = status(&view);
     let row = told.node("n3").unwrap();
-    assert_eq!(row.state, "recovering what its file lost");
+    assert_eq!(row.state, "recovering lost data");
     assert_eq!(row.why_not.as_deref(), Some("it is recovering: its file was damaged"));
 
     let mut view = cluster(3);
