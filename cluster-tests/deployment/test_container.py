@@ -1,4 +1,4 @@
-"""deploy/container: the image, and compose.yaml with the commands of deploy/guides/install.md.
+"""deploy/container: the image, and compose.yaml with the commands of deploy/guides/containers.md.
 
 Needs a running Docker Engine, docker-compose and readelf.
 """
@@ -170,7 +170,7 @@ def with_tokens(scene, tag):
     def wait_healthy():
         wait_for('three voters', lambda: json.loads(compose('exec -T n1 packmaster status --json'))['survives_failures'] == 1)
 
-    guide = (DEPLOY / 'guides/install.md').read_text()
+    guide = (DEPLOY / 'guides/containers.md').read_text()
     try:
         shell(guide[guide.index('    cd deploy/container'):].split('\n\n')[0], cwd=DEPLOY.parent, env=env)
         wait_healthy()

@@ -1,6 +1,7 @@
 """The Debian package and the systemd units, on four blank hosts with real systemd (hosts.py).
 
-The commands of deploy/guides/install.md are read from that file. Stock clients commit throughout, and are checked at the end.
+The commands of deploy/guides/by-hand.md and debian.md are read from those files.
+Stock clients commit throughout, and are checked at the end.
 Needs debootstrap, systemd-container, iproute2 and dpkg-dev. NO_NETWORK_S=600 sets how long the hosts boot without a network.
 """
 import contextlib
@@ -95,7 +96,7 @@ class Site:
 
     def admin(self, lines):
         """Types in the shell that step 6 of the guide leaves."""
-        exports = re.findall('export .*', advised('install.md', '**6.'))
+        exports = re.findall('export .*', advised('by-hand.md', '**6.'))
         return sh(self.app, '\n'.join([*exports, lines]))
 
     def status(self):
@@ -111,21 +112,21 @@ class Site:
 def install(site):
     db1 = site.nodes[0]
     run('cp', site.package(1), site.app.path('/root'))
-    sh(site.app, advised('install.md', '**1.'))
+    sh(site.app, advised('by-hand.md', '**1.'))
     assert 'packmaster' not in sh(db1, 'systemctl list-unit-files --state=enabled; systemctl list-units --state=active,activating')
     assert fails(db1, 'systemctl start packmaster') and show(db1, 'ActiveState') == 'inactive', 'it has no configuration'
     assert sh(db1, 'dpkg --verify packmaster') == ''
     assert 'drain' in sh(db1, 'zcat /usr/share/man/man1/packmaster-ctl-drain.1.gz')
     sh(db1, '. /usr/share/bash-completion/completions/packmaster && complete -p packmaster')
-    sh(site.app, advised('install.md', '**2.'))
+    sh(site.app, advised('by-hand.md', '**2.'))
     # Names, so that they can be missing later.
     sh(site.app, '''sed -i 's/^peer = "10.0.0./peer = "db/' packmaster.toml''')
     for number in 3, 4, 5:
-        sh(site.app, advised('install.md', f'**{number}.'))
+        sh(site.app, advised('by-hand.md', f'**{number}.'))
     site.wait_healthy()
     for host in site.nodes:
         wait_for(f'{host.name} to be ready', lambda: show(host, 'StatusText').startswith('running, serves clients'))
-    site.admin(advised('install.md', '**6.'))
+    site.admin(advised('by-hand.md', '**6.'))
     sh(db1, 'packmaster ctl pause && packmaster ctl resume')
     assert 'root@db1' in sh(db1, 'packmaster ctl history'), 'the unit hides the name of the host'
 
@@ -140,7 +141,7 @@ def sandbox(site):
     assert (show(db1, 'WatchdogUSec'), show(db1, 'TimeoutStartUSec')) == ('1min', 'infinity')
     site.admin('packmaster ctl pack --wait && packmaster ctl verify --wait')
     assert not any('setpriority' in journal(host) for host in site.nodes), 'the pack could not lower its priority'
-    sh(site.app, advised('install.md', '**7.'))
+    sh(site.app, advised('by-hand.md', '**7.'))
     sh(db1, 'packmaster shelf verify /var/backups/packmaster/backup-*.durus')
 
 
@@ -149,8 +150,8 @@ def unix_socket(site):
     with open(db1.path(CONFIG), 'a') as config:
         config.write(f'[listen]\ndurus = ["{db1.address}:2972", "{path}"]\n[listen.unix]\ngroup = "www-data"\numask = "0007"\n')
     assert fails(db1, 'systemctl restart packmaster')
-    wait_for('the reason', lambda: 'install.md' in show(db1, 'StatusText'))
-    drop_in(db1, 'packmaster', advised('install.md', 'For `group = "www-data"`'))
+    wait_for('the reason', lambda: 'debian.md' in show(db1, 'StatusText'))
+    drop_in(db1, 'packmaster', advised('debian.md', 'For `group = "www-data"`'))
     wait_for('the socket', lambda: sh(db1, f'stat --format=%G:%a {path}') == 'www-data:770\n')
     site.wait_healthy()
 
@@ -170,7 +171,7 @@ def reload_and_rotate(site):
 
 def socket_activation(site):
     db2 = site.nodes[1]
-    sh(db2, advised('install.md', '## Socket activation'))
+    sh(db2, advised('debian.md', '## Socket activation'))
     assert "systemd's socket 1" in journal(db2)
     site.wait_healthy()
     # The new process waits until a client has connected.
@@ -223,7 +224,7 @@ def watchdogs_and_proxy(site):
 def replace_host(site):
     site.nodes[2].lose()
     for number in 1, 4, 5:
-        sh(site.app, advised('install.md', f'**{number}.').replace('1 2 3', '3'))
+        sh(site.app, advised('by-hand.md', f'**{number}.').replace('1 2 3', '3'))
     wait_for('the new disk', lambda: 'has a new disk' in site.admin('packmaster ctl status'))
     site.admin(advised('trouble.md', '## A lost disk'))
     site.wait_healthy()
@@ -294,8 +295,8 @@ def join_without_package(site):
     app = site.app
     sh(app, 'cp /usr/bin/packmaster . && apt-get purge -y packmaster')
     run('cp', '--recursive', DEPLOY, app.path('/root'))
-    sh(app, advised('install.md', '## Without the package'))
-    config = advised('install.md', '### Without a list').replace('"10.0.0.2"', f'"{app.address}"')
+    sh(app, advised('debian.md', '## Without the package'))
+    config = advised('by-hand.md', '### Without a list').replace('"10.0.0.2"', f'"{app.address}"')
     app.path(CONFIG).write_text(config + '[tls]\n' + ''.join(f'{it} = "/etc/packmaster/tls/{it}.pem"\n' for it in ('ca', 'cert', 'key')))
     drop_in(app, 'packmaster', f'[Service]\nWatchdogSec={WATCHDOG_S}\n')
     sh(app, """packmaster cert node n4 && cp -r certs/node-n4 /etc/packmaster/tls && chown -R packmaster: /etc/packmaster/tls

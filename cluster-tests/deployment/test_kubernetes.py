@@ -92,7 +92,7 @@ def check_updates() -> None:
     assert update_keeps_majority(SET)
     assert not update_keeps_majority(dict(SET, updateStrategy={'type': 'RollingUpdate'})), 'the check accepts anything'
     assert not list(values_of(POD, 'subPath')), 'such a mount never gets changed files'
-    guide = (DEPLOY / 'guides/install.md').read_text()
+    guide = (DEPLOY / 'guides/kubernetes.md').read_text()
     assert 'rollout status' not in guide, 'it fails with OnDelete'
     assert f'kubectl create secret generic {CRL_SECRET} --from-file=certs/crl.pem' in guide
 

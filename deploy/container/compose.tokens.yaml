@@ -1,4 +1,4 @@
-# Three nodes on one machine that invite each other; see guides/install.md. A token is needed only at the first start.
+# Three nodes on one machine that invite each other; see guides/containers.md. A token is needed only at the first start.
 
 x-node: &node
   image: ${PACKMASTER_IMAGE:-packmaster}

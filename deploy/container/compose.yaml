@@ -1,4 +1,4 @@
-# Three nodes on one machine; see guides/install.md. They need the image, and certificates:
+# Three nodes on one machine; see guides/containers.md. They need the image, and certificates:
 #
 #   packmaster cert init shop
 #   for node in n1 n2 n3; do packmaster cert node $node; done

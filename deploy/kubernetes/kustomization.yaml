@@ -1,4 +1,4 @@
-# For `kubectl apply -k`; see guides/install.md.
+# For `kubectl apply -k`; see guides/kubernetes.md.
 resources: [packmaster.yaml]
 
 images:
@@ -7,7 +7,7 @@ images:
     newTag: 0.4.0
 
 # The files that `packmaster cert` makes in this directory. certs/crl.pem need not exist, so it has a secret of its own,
-# packmaster-crl; see guides/install.md.
+# packmaster-crl; see guides/kubernetes.md.
 secretGenerator:
   - name: packmaster-tls
     # Running nodes take renewed certificates. Under a new name, the secret would reach only new pods.

@@ -1,4 +1,4 @@
-# Three nodes in one namespace; see guides/install.md. They need the image, and the secret packmaster-tls.
+# Three nodes in one namespace; see guides/kubernetes.md. They need the image, and the secret packmaster-tls.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -115,7 +115,7 @@ spec:
   # No node is ready alone, so none may wait for another: not at the first start, nor after all have stopped.
   podManagementPolicy: Parallel
   # With Parallel, a rolling update deletes a pod although one with a lower number is not ready, and so can stop the
-  # majority. It also ignores the PodDisruptionBudget. Evictions obey that, so guides/install.md updates by them.
+  # majority. It also ignores the PodDisruptionBudget. Evictions obey that, so guides/kubernetes.md updates by them.
   updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: packmaster}

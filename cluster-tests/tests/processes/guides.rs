@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use crate::playground::reserve_base;
 
 const README: &str = "README.md";
-const INSTALL: &str = "deploy/guides/install.md";
+const BY_HAND: &str = "deploy/guides/by-hand.md";
 const BACKUP: &str = "deploy/guides/backup.md";
 const TROUBLE: &str = "deploy/guides/trouble.md";
 /// Only a failing test waits that long.
@@ -225,13 +225,13 @@ impl Machines {
 
     fn type_steps(&mut self, steps: std::ops::RangeInclusive<u8>) {
         for step in steps {
-            self.type_in(&block(INSTALL, &format!("**{step}. ")));
+            self.type_in(&block(BY_HAND, &format!("**{step}. ")));
         }
     }
 
     /// Step 6 of the installation.
     fn look_at_the_cluster(&mut self) {
-        let lines = block(INSTALL, "**6. ");
+        let lines = block(BY_HAND, "**6. ");
         let exports = lines.lines().filter(|line| line.starts_with("export "));
         self.exports = Vec::from_iter(exports).join("\n");
         self.wait_for_three_nodes();

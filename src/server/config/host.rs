@@ -89,7 +89,7 @@ impl Config {
         let address = &self.listen.peer;
         match &self.tls {
             Tls::Absent if is_open => found.push(Finding::Wrong(format!(
-                "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the database. Add [tls] to the configuration, with certificates from `packmaster cert` (guides/install.md). If this network is protected in another way: --set tls.mode=unprotected"
+                "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the database. Add [tls] to the configuration, with certificates from `packmaster cert` (guides/by-hand.md). If this network is protected in another way: --set tls.mode=unprotected"
             ))),
             Tls::Unprotected if is_open => found.push(Finding::Odd(format!(
                 "tls.mode: the peer port is unprotected: anyone who can connect to {address} can destroy this cluster. \

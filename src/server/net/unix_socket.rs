@@ -63,7 +63,7 @@ pub fn listen(path: &Path, as_: &UnixSockets) -> Result<(UnixListener, SocketFil
         chown(path, owner, group).map_err(|source| {
             failed(
                 "give it to listen.unix.owner and group",
-                "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/install.md",
+                "root, or remove these settings. Under systemd, see \"Unix sockets\" in guides/debian.md",
                 source,
             )
         })?;

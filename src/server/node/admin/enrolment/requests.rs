@@ -39,7 +39,7 @@ pub(in crate::node) async fn answer_administrator(
     let done = match gateway.enrolment() {
         Some(this) => carry_out(this, gateway, order).await,
         None => refuse(
-            "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` (guides/install.md). Invitations work only in clusters created with `packmaster serve`",
+            "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` (guides/by-hand.md). Invitations work only in clusters created with `packmaster serve`",
         ),
     };
     let reply = AdminReply { id: request.id, ..AdminReply::default() };
