@@ -1,4 +1,4 @@
-//! Reads the nodes' disks and messages, and checks the properties of TESTING.md on them.
+//! Reads the nodes' disks and messages, and checks the properties of PROPERTIES.md on them.
 //!
 //! Nothing here looks into a node. Files are read again whenever more of them becomes durable. Every transaction that
 //! was ever seen is kept under its chain, so any history can be followed back, also through generations whose files no

@@ -1,5 +1,5 @@
 //! Tests of the checkers: they must notice errors, which is shown with a stock server where nothing fails. Also
-//! compares the table of properties in TESTING.md with the code.
+//! compares the table of properties in PROPERTIES.md with the code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -99,12 +99,12 @@ fn sources(below: &Path, text: &mut String) {
     }
 }
 
-/// The table of properties in TESTING.md must have every property that is checked and every mutant, and nothing that
-/// the code does not know.
+/// The table of properties in PROPERTIES.md must have every property that is checked and every mutant, and nothing
+/// that the code does not know.
 #[test]
-fn testing_md_lists_all_properties_and_mutants() {
+fn properties_md_lists_all_properties_and_mutants() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let table = fs::read_to_string(root.join("TESTING.md")).expect("read TESTING.md");
+    let table = fs::read_to_string(root.join("PROPERTIES.md")).expect("read PROPERTIES.md");
     let lines = table.lines().skip_while(|line| !line.starts_with("| property |")).skip(2);
     let rows: Vec<Vec<&str>> = lines
         .take_while(|line| line.starts_with('|'))
@@ -128,12 +128,12 @@ fn testing_md_lists_all_properties_and_mutants() {
     let rules = rules.filter(|name| name.chars().all(char::is_alphanumeric));
     let promised = names(0);
     let missing: Vec<_> = violated.chain(rules).filter(|name| !promised.contains(name)).collect();
-    assert!(missing.is_empty(), "checked but missing in TESTING.md: {missing:?}");
+    assert!(missing.is_empty(), "checked but missing in PROPERTIES.md: {missing:?}");
     let gone: Vec<_> = promised.iter().filter(|name| !code.contains(**name)).collect();
-    assert!(gone.is_empty(), "in TESTING.md but not in the code: {gone:?}");
+    assert!(gone.is_empty(), "in PROPERTIES.md but not in the code: {gone:?}");
     #[cfg(debug_assertions)]
     {
         let all = packmaster::mutants::Mutant::ALL.iter().map(|mutant| mutant.name());
-        assert_eq!(names(3), all.collect(), "the mutants in TESTING.md and in the code");
+        assert_eq!(names(3), all.collect(), "the mutants in PROPERTIES.md and in the code");
     }
 }

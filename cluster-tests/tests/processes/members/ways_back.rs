@@ -1,6 +1,6 @@
 //! Every state of a node or a cluster has a way out: an automatic one, or a command that the status names. Each test
-//! makes one state while stock clients commit, types what the status says, and checks the clients' history. TESTING.md
-//! lists the tests of the other states.
+//! makes one state while stock clients commit, types what the status says, and checks the clients' history. Damage,
+//! moves, clones, full disks and imported files are tested in other modules.
 
 use cluster_tests::damage;
 

@@ -62,7 +62,7 @@ fn attack(builder: Builder, column: usize) {
     found.iter().for_each(|row| println!("{column}| {}", row.join(" | ")));
 
     let page =
-        fs::read_to_string(stock::workspace().join("cluster-tests/TESTING.md")).expect("read it");
+        fs::read_to_string(stock::workspace().join("cluster-tests/ATTACKS.md")).expect("read it");
     let table = page.lines().skip_while(|line| !line.starts_with("| attack |")).skip(2);
     let rows = table.map_while(|line| line.strip_prefix('|')).map(|line| {
         let cells: Vec<&str> = line.split('|').map(|cell| cell.trim_matches([' ', '*'])).collect();
