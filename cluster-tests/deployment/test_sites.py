@@ -137,7 +137,7 @@ print(0)''')
     writers.wait_for_progress()
     wait_for('the page of n4 to show the outage', lambda: not follows(sites, 'n4'))
     summary = sites.status('n1')['summary']
-    assert 'in step, but the learners n4, n5, n6 are not' in summary, summary
+    assert 'in sync, but the learners n4, n5, n6 are not' in summary, summary
     behind = sites.file('n1').stat().st_size - sites.file('n4').stat().st_size
     assert behind > MIB << 20, behind
     sites.line(up=True)
@@ -236,7 +236,7 @@ def first_site_returns(sites, writers, master):
     writers.wait_for_progress()
     time.sleep(OUTAGE_S)
     for name in FIRST:
-        assert 'was given up' not in (sites.home / f'{name}.log').read_text(), f'{name} has given up a cluster that works'
+        assert 'cluster that was replaced' not in (sites.home / f'{name}.log').read_text(), f'{name} has given up a cluster that works'
     assert sites.status(master)['epoch'] == epoch, 'the old cluster has disturbed the new one'
     sites.type(stop)
     orphans = sites.type(rejoin)

@@ -78,7 +78,7 @@ def check_without_scripts(browser, play):
     browser.execute_cdp_cmd('Emulation.setScriptExecutionDisabled', dict(value=True))
     browser.get(play.url('n1'))
     assert browser.value('typeof refresh') == 'undefined'
-    for text in ['Degraded', 'What to type', 'n3.toml', 'master', 'last answer', 'Next pack', 'elected']:
+    for text in ['Degraded', 'What to run', 'n3.toml', 'master', 'last answer', 'Next pack', 'elected']:
         assert text in browser.text('body'), text
     assert browser.value('document.querySelector(".line.mean").getTotalLength()') > 0
     browser.close()

@@ -1,4 +1,4 @@
-"""The attacks in the table of cluster-tests/TESTING.md, in its order. Prints a list of [attack, port, result].
+"""The attacks in the table of cluster-tests/ATTACKS.md, in its order. Prints a list of [attack, port, result].
 
 n1 is master, n2 is a slave, and n3 is down. The attacker knows everything that an administrator can see, but has only the
 certificate that an attack names.
@@ -33,7 +33,7 @@ REFUSALS = {
     "has not proved": "not from its address",
     "certificate is that of": "wrong certificate",
     "belongs to cluster": "other cluster",
-    "is no member": "no member",
+    "is not a member of this cluster. To add it": "no member",
     "needs the role": "role",
 }
 ROWS = []

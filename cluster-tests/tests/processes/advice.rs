@@ -153,7 +153,7 @@ fn advice_promotes_the_preferred_node() {
         cluster.ctl(&["promote", "n1"]).done();
     }
     let asked = cluster.master();
-    let home = line(&cluster, asked, "has priority 5 and is in step");
+    let home = line(&cluster, asked, "has priority 5 and is in sync");
     cluster.type_line(&home).done();
     assert_eq!(cluster.wait_healthy().master.as_deref(), Some("n2"));
     cluster.finish();

@@ -95,7 +95,7 @@ fn long_run_s3_errors_name_their_cause() {
 
     let (_front, port) = with_tls(&standby);
     let https = format!("AWS_ALLOW_HTTP= AWS_ENDPOINT=https://127.0.0.1:{port}");
-    run(&format!("{https} SSL_CERT_FILE=other.pem"), BUCKET).refused("unknown authority");
+    run(&format!("{https} SSL_CERT_FILE=other.pem"), BUCKET).refused("unknown CA");
     run(&format!("{https} SSL_CERT_FILE=/dev/null SSL_CERT_DIR=/none"), BUCKET)
         .refused("no root certificates");
     run(&format!("{https} AWS_CA_BUNDLE=site.durus"), BUCKET)

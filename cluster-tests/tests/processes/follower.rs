@@ -136,7 +136,7 @@ fn long_run_a_changed_replica_is_noticed_and_mended() {
             assert!(told.contains("was damaged or changed"), "offset {offset}: {told}");
             assert!(fs::read(&replica).ok() == fs::read(source).ok(), "offset {offset}: {told}");
         }
-        assert!(standby.run(&line).done().contains("already in step"));
+        assert!(standby.run(&line).done().contains("already in sync"));
         let _follower = standby.follow(&format!("-s {}", source.display()), &[]);
         standby.wait_for("the first round", || standby.metric("source_up") == Some(1.0));
         flip(&replica, 100_000);

@@ -183,7 +183,7 @@ fn an_idle_archive_sends_no_requests_and_an_emptied_one_begins_again_with_a_faul
 
     site.bucket().objects.clear();
     archived(&site.cluster, 3);
-    site.wait_text("fault", "a new copy was begun");
+    site.wait_text("fault", "a new copy was started");
     let archive = site.wait("its verification", |archive| archive["verified"].is_string());
     assert!(archive["fault"].is_string() && !site.bucket().objects.is_empty(), "{archive}");
     follow_advice(&site.cluster, &archive);

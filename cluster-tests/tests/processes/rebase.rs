@@ -203,7 +203,7 @@ fn long_run_a_node_killed_during_a_fetch_then_fetches_only_the_rest() {
     assert!(reused > fixture.base_len / 4);
     assert_eq!(wires(&fixture.cluster, late), [0, 0, rest]);
     let log = fixture.cluster.nodes[late].log_text();
-    assert!(log.contains("fetch: goes on where an earlier process was"));
+    assert!(log.contains("fetch: continues where an earlier process stopped"));
     fixture.cluster.check_files();
     fixture.cluster.finish();
 }

@@ -93,7 +93,7 @@ fn a_cluster_continues_on_the_last_disk_and_old_nodes_do_no_harm() {
     });
     assert_eq!(add(cluster.nodes[old].durus, 5), "1 2 4 5");
     let log = cluster.nodes[old].log_text();
-    assert!(log.contains("belongs to a cluster that was given up"), "the old node has to say so");
+    assert!(log.contains("belongs to a cluster that was replaced"), "the old node has to say so");
     // What only the old node had is kept.
     let orphans = cluster.ctl(&["orphans", "list"]).done().json();
     let of_old = |it: &&Value| it["node"] == cluster.nodes[old].name.as_str();
@@ -194,7 +194,7 @@ fn nodes_that_refuse_the_certificate_are_not_lost() {
     cluster.wait_level();
     cluster.terminate(0);
     assert_others_run(&cluster, Path::new(""), "TLS");
-    assert_others_run(&cluster, &stranger(&cluster), "trusted authority");
+    assert_others_run(&cluster, &stranger(&cluster), "trusted CA");
     cluster.wait_for("the right certificate to show the master", SOON_S, |cluster| {
         let line = format!("packmaster ctl rescue show {:?}", cluster.nodes[0].data);
         cluster.type_line(&line).stdout.contains("has a master").then_some(())

@@ -96,7 +96,7 @@ fn the_list_of_commits_leads_to_a_time() {
         cluster
             .ctl(&["undo", &last["seq"].to_string()])
             .stderr
-            .contains("was given up by a restore")
+            .contains("was discarded by a restore")
     );
     cluster.ctl(&["undo", &good]).done();
     assert_eq!(client.state(), "{}");

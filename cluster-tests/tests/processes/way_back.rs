@@ -74,7 +74,7 @@ fn a_plan_counts_commits_of_all_branches_and_refuses_a_time_before_the_first() {
     assert_eq!(plan["commits_given_up"], 2, "those of the values 2 and 4");
     let early = cluster.ctl(&["restore", "--dry-run", "--at-time", "2020-01-01"]);
     assert!(
-        early.code != Some(0) && format!("{early:?}").contains("began after that time"),
+        early.code != Some(0) && format!("{early:?}").contains("was created after that time"),
         "{early:?}"
     );
     cluster.finish();
@@ -114,7 +114,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     cluster.wait_for("the pack", 60, |cluster| {
         (cluster.ctl(&["pack", "--wait"]).code == Some(0)).then_some(())
     });
-    says("released states from before restores (up to generation 1)");
+    says("deleted the states from before restores (up to generation 1)");
 
     disk.empty();
     let early = seq(&cluster);
@@ -123,7 +123,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     restore_to(&cluster, &early);
     wait_generations(&cluster, &[3, 4]);
     disk.fill(20 << 20);
-    says("released states from before restores (up to generation 3)");
+    says("deleted the states from before restores (up to generation 3)");
     cluster.finish();
 }
 

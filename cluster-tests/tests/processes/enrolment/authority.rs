@@ -95,7 +95,7 @@ fn long_run_a_lost_authority_is_replaced_while_clients_commit() {
     hosts.type_in(1, refusal.split_once("is lost: ").unwrap().1);
 
     let refusal = hosts.attempt(0, &format!("{exports}; packmaster status")).unwrap_err();
-    assert!(refusal.contains("trusted authority"), "{refusal}");
+    assert!(refusal.contains("trusted CA"), "{refusal}");
     for file in [
         hosts.path(2, "site-n3.packmaster/tls/ca.pem"),
         hosts.path(APP, "site-proxy1.proxy/tls/ca.pem"),

@@ -51,7 +51,7 @@ fn the_five_lines_of_the_readme_survive_the_first_host() {
         let printed = hosts.type_in(0, invite);
         assert_eq!(join.replace("TOKEN", printed.rsplit(' ').next().unwrap()), printed);
         others.push(hosts.start(host, &printed));
-        others[host - 1].wait_for_text("as a voter, and is in step");
+        others[host - 1].wait_for_text("as a voter, and is in sync");
         let summary = hosts.wait_healthy(0, host + 1).summary;
         assert_eq!(summary.contains("Two voters are not safer than one"), host == 1, "{summary}");
     }

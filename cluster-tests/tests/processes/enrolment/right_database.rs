@@ -145,7 +145,7 @@ fn an_imported_file_is_not_served_again_by_a_slightly_different_command() {
     for file in ["site.durus", "other/site.durus", "other/../site.durus"] {
         let printed =
             hosts.refuses(0, &format!("packmaster serve --file {file}"), "lacks all commits since");
-        let node = start(&mut hosts, 0, after(&printed, "To serve the present data: "));
+        let node = start(&mut hosts, 0, after(&printed, "To serve the current data: "));
         assert_eq!(hosts.type_in(0, &get("2972")), "new");
         node.stop();
     }
@@ -167,7 +167,7 @@ fn the_copy_of_a_first_start_that_has_failed_is_not_served_once_the_file_is_newe
     drop(other);
     hosts.type_in(0, &set("site.durus", "'friday'"));
     let printed = hosts.refuses(0, SERVE, "has never served");
-    hosts.type_in(0, after(&printed, "command after: "));
+    hosts.type_in(0, after(&printed, "command after you run: "));
     let _node = hosts.serve();
     assert_eq!(hosts.type_in(0, &get("2972")), "friday");
 }
@@ -178,7 +178,7 @@ fn leave_tries_the_disk_first_and_serve_comes_back_from_the_old_name() {
     hosts.type_in(0, &set("site.durus", "os.urandom(2000000)"));
     let _nodes = (hosts.serve(), hosts.join(0, 1));
     let limited = "trap '' XFSZ; ulimit -f 1000; packmaster leave --yes";
-    assert!(hosts.attempt(0, limited).unwrap_err().contains("the cluster goes on"));
+    assert!(hosts.attempt(0, limited).unwrap_err().contains("the cluster continues to run"));
     hosts.wait_healthy(0, 2);
 
     hosts.type_in(
@@ -189,7 +189,7 @@ fn leave_tries_the_disk_first_and_serve_comes_back_from_the_old_name() {
         ),
     );
     let printed = hosts.refuses(0, SERVE, "`packmaster leave` has written");
-    hosts.type_in(0, after(&printed, "name, first: "));
+    hosts.type_in(0, after(&printed, "name, first run: "));
     let node = start(&mut hosts, 0, SERVE);
     assert_eq!(hosts.type_in(0, &get("2972")), "stock");
     assert!(!node.text().contains("OLD data"), "{}", node.text());

@@ -65,7 +65,7 @@ fn an_archive_begins_a_new_cluster_and_stays_as_it_is() {
     assert_eq!(hosts.type_in(1, &add_a_key), "3");
     node.stop();
     let printed = hosts.refuses(1, &line, "nothing is restored");
-    let node = hosts.start(1, printed.split("To start that one: ").last().unwrap());
+    let node = hosts.start(1, printed.split("To start the existing node: ").last().unwrap());
     node.wait_for_text("serving as master");
     assert_eq!(hosts.type_in(1, &add_a_key), "4");
     assert_eq!(sums(&hosts), before);
@@ -113,7 +113,7 @@ fn the_options_of_a_stock_server_work() {
     hosts.refuses(0, "packmaster serve --file notes.durus", "notes.durus");
     assert!(!hosts.path(0, "notes.packmaster").exists());
     hosts.refuses(0, "packmaster serve --file moved/site.old", "name another directory");
-    hosts.refuses(0, "packmaster serve --file nowhere/site.durus", "no directory that exists");
+    hosts.refuses(0, "packmaster serve --file nowhere/site.durus", "site.durus does not exist");
     hosts.refuses(
         0,
         "packmaster serve --file x --storage-class durus.sqlite_storage.SqliteStorage",

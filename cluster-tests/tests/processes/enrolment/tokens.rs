@@ -23,7 +23,7 @@ fn wrong_used_expired_and_withdrawn_tokens_are_refused() {
     hosts.refuses(
         1,
         &changed(&line, |token| token.authority = vec![0; 32].into()),
-        "does not have the authority",
+        "does not have the CA",
     );
     hosts.refuses(1, &changed(&line, |token| token.issuer = "n9".into()), "it is not n9");
     hosts.refuses(1, &line.replace("join", "proxy --join"), "use it with `packmaster join`");
@@ -82,7 +82,7 @@ fn learners_and_witnesses_get_their_roles() {
             &format!("packmaster invite --{role} >'{}'", hosts.path(host, "token").display()),
         );
         more.push(hosts.start(host, "packmaster join --token-file token"));
-        more.last().unwrap().wait_for_text(&format!("as a {role}, and is in step"));
+        more.last().unwrap().wait_for_text(&format!("as a {role}, and is in sync"));
     }
     assert_eq!(hosts.wait_healthy(0, 4).survives_failures, 1);
 }

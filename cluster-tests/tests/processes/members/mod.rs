@@ -79,7 +79,7 @@ fn a_new_disk_takes_the_place_of_a_lost_one() {
     cluster.launch(slave);
     let typed = cluster.advice(other, &format!("ctl member replace {name}"));
     let told = cluster.type_line(&format!("{typed} --dry-run")).done().stdout;
-    assert!(told.contains("would be let in"), "{told}");
+    assert!(told.contains("would be admitted"), "{told}");
     cluster.type_line(&typed).done();
     wait_back(&cluster);
     let again = cluster.ctl(&["member", "replace", &name]);
@@ -117,7 +117,7 @@ fn long_run_the_command_for_a_new_disk_waits_until_the_others_are_in_step() {
     let name = cluster.nodes[lost].name.clone();
     cluster.advice(master, &format!("ctl member replace {name}"));
     cluster.stop(late);
-    let is_behind = format!("{} is not in step", cluster.nodes[late].name);
+    let is_behind = format!("{} is not in sync", cluster.nodes[late].name);
     cluster.wait_for("a refusal", BACK_WITHIN_S, |cluster| {
         let tried = cluster.ctl(&["member", "replace", &name, "--dry-run", "--timeout", "1s"]);
         (tried.code == Some(1) && tried.stderr.contains(&is_behind)).then_some(())
@@ -215,7 +215,7 @@ fn an_older_copy_of_a_directory_comes_back_by_itself() {
     put_back(&cluster, slave, &older);
     cluster.launch(slave);
     // Its file may catch up before it notices what its Raft log lacks.
-    cluster.wait_logged(slave, "lacks what this node has said", 1);
+    cluster.wait_logged(slave, "lacks what this node has reported", 1);
     // It does not read its file twice.
     cluster.wait_logged(slave, "starting again with the verified file", 1);
     cluster.wait_logged(slave, "takes part again", 1);

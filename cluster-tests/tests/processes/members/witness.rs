@@ -125,7 +125,7 @@ fn what_was_given_up_is_kept_if_its_disk_returns() {
     commit(&cluster, master, b"given up");
     wait_alone(&cluster, master);
     let early = cluster.ctl(&["promote", &cluster.nodes[slave].name, "--accept-loss"]);
-    assert!(early.stderr.contains("nothing needs to be given up"), "{early:?}");
+    assert!(early.stderr.contains("nothing needs to be discarded"), "{early:?}");
     cluster.kill(master);
     // The node has to start again by itself below. Before that, its program is replaced, as by the upgrade of a
     // package.

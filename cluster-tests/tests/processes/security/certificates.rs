@@ -43,7 +43,7 @@ fn a_chain_ends_with_its_earliest_certificate() {
     );
     cluster.protect_with(0, &cluster.dir().join("own"), "both");
     cluster.launch(0);
-    let check = line(&cluster, 0, "depends on the authority CN=middle, which expires in 1 day");
+    let check = line(&cluster, 0, "depends on the CA CN=middle, which expires in 1 day");
     assert!(cluster.type_line(&check).done().stdout.contains("CN=middle"));
     let expires = UNIX_EPOCH
         + Duration::from_secs(cluster.metric(0, "packmaster_certificate_expires_seconds").unwrap());
@@ -78,7 +78,7 @@ fn files_of_other_tools_are_taken_or_refused_in_words() {
         ("alone", "lacks an intermediate"),
         ("binary", "convert it to PEM"),
         ("hashed", "signed with an algorithm that is not supported"),
-        ("issuing", "make one with CA:false"),
+        ("issuing", "issue one with CA:false"),
         ("curved", "the algorithm of this key is not supported"),
     ] {
         let said = load(name).unwrap_err();

@@ -430,13 +430,13 @@ fn long_run_the_authority_changes_node_by_node_while_clients_commit() {
     // Connections that began with the old certificates are replaced.
     cluster.wait_for("the old authority to count no longer", 60, |cluster| {
         let log = cluster.nodes[0].log_text();
-        log.contains("its certificate was not made by a trusted authority").then_some(())
+        log.contains("its certificate was not issued by a trusted CA").then_some(())
     });
     cluster.wait_healthy();
     let new = std::mem::replace(&mut cluster.certificate, old);
     let refused = cluster.ctl(&["status"]);
     assert!(
-        refused.code != Some(0) && refused.stderr.contains("an authority that it trusts"),
+        refused.code != Some(0) && refused.stderr.contains("a CA that it trusts"),
         "{refused:?}"
     );
     cluster.certificate = new;
