@@ -30,7 +30,10 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The state at the wanted time is unknown: it is the state after one of the transactions from `first` to `last`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), or this host's clock is wrong. Choose the state with --at-seq {first} (the last commit with a trusted time) up to --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and `packmaster shelf log` list the commits",
+    "the state at that time is unknown: either the commits from then on have timestamps from a wrong clock ({time}), \
+     or this host's clock is wrong. Choose the state with --at-seq {first} (the last commit with a trusted time) up to \
+     --at-seq {last}, or a later seq if a pack or a restore has followed. `packmaster ctl history --commits` and \
+     `packmaster shelf log` list the commits",
     time = rfc3339(*false_us).unwrap_or_default()
 )]
 pub struct FalseTimes {

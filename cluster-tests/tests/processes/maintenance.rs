@@ -70,8 +70,7 @@ fn a_paused_master_is_replaced_when_its_pause_ends() {
     cluster.kill(old);
     let resume = cluster.wait_for("the first line to say what to type", 20, |cluster| {
         let status = cluster.type_line("packmaster ctl status").stdout;
-        let (_, command) =
-            status.lines().next()?.split_once("UNAVAILABLE, data is safe. Run: ")?;
+        let (_, command) = status.lines().next()?.split_once("UNAVAILABLE, data is safe. Run: ")?;
         command.contains("resume").then(|| command.to_owned())
     });
     cluster.type_line(&resume).done();

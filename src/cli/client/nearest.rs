@@ -180,7 +180,8 @@ fn of_one_cluster(nodes: Vec<Candidate>) -> Result<Vec<String>> {
             )
         };
         bail!(
-            "nodes of several clusters run on this host. Run the command in the directory of one node, or choose a node with --config DIR/packmaster.toml, or with:{}",
+            "nodes of several clusters run on this host. Run the command in the directory of one node, or choose a \
+             node with --config DIR/packmaster.toml, or with:{}",
             String::from_iter(nodes.iter().map(choice))
         );
     }

@@ -74,7 +74,11 @@ pub(crate) fn stop(home: &Home) -> Result<bool> {
             }
             std::thread::sleep(POLL);
         }
-        errln!("process {} has not exited within {} s", pid.as_raw_nonzero(), STOP_WITHIN.as_secs());
+        errln!(
+            "process {} has not exited within {} s",
+            pid.as_raw_nonzero(),
+            STOP_WITHIN.as_secs()
+        );
     }
     bail!("it cannot be killed, so it probably waits for a disk: see `dmesg`")
 }

@@ -114,7 +114,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         for name in left_behind {
             let name = quoted(&name);
             next += &format!(
-                "\n{name} needs a new invitation: packmaster invite --name {name}\n  If that node is gone for good, remove it once the others are back: packmaster ctl member remove {name}"
+                "\n{name} needs a new invitation: packmaster invite --name {name}\n  If that node is gone for good, \
+                 remove it once the others are back: packmaster ctl member remove {name}"
             );
         }
     }
@@ -135,7 +136,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 fn read(client: &Client) -> Result<AuthorityStatus, Failure> {
     client.status()?.authority.ok_or_else(|| {
         refused(
-            "this cluster was configured by hand, and has no certificate authority (CA) of its own: see `packmaster cert show`",
+            "this cluster was configured by hand, and has no certificate authority (CA) of its own: see `packmaster \
+             cert show`",
         )
     })
 }

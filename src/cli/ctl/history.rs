@@ -93,7 +93,9 @@ fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
         }
     }
     if left_out > 0 {
-        errln!("{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file");
+        errln!(
+            "{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file"
+        );
     }
     Ok(Answer { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
 }

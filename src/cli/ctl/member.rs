@@ -319,7 +319,8 @@ fn refuse_new_disk(client: &Client, node: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::Refused(format!(
-        "the change is made, but {node} runs on a disk that the cluster does not know. If its earlier data directory is gone for good: packmaster ctl member replace {} --wait",
+        "the change is made, but {node} runs on a disk that the cluster does not know. If its earlier data directory \
+         is gone for good: packmaster ctl member replace {} --wait",
         quoted(node)
     )))
 }
@@ -332,7 +333,10 @@ fn progress(row: &NodeStatus, status: &Status) -> String {
     };
     format!(
         "{} ({}): {}, {} transactions behind{waits}",
-        row.name, row.role, row.state, row.lag.transactions
+        row.name,
+        row.role,
+        row.state_in_words(),
+        row.lag.transactions
     )
 }
 

@@ -37,7 +37,8 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     // Otherwise another node would answer for a dead one.
     if !client.has_one_node() {
         return Err(refused(
-            "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once it has opened its socket",
+            "probe asks one node: name exactly one with --node HOST:PORT. The default is the node on this host, once \
+             it has opened its socket",
         ));
     }
     let judge = |question: fn(&Status) -> Judgement| {

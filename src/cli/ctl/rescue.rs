@@ -105,11 +105,13 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
                 lost.text()
             );
             if !found.missing.is_empty() {
-                text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections while it verifies its file at the start.";
+                text += "\nMake sure that the missing nodes are gone: a node of version 0.2.0 also refuses connections \
+                    while it verifies its file at the start.";
             }
             let command = command(remains, best, &lost);
             if let RunState::Running { .. } = best.is {
-                let _ = write!(text, "\nStop {} first, and run this command on its host.", best.name);
+                let _ =
+                    write!(text, "\nStop {} first, and run this command on its host.", best.name);
             }
             let _ = write!(text, "\nnext: {command}");
             (loss, next) = (lost.json(), Some(command));
@@ -217,7 +219,8 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
         None => "with EMPTY data directories, since their old ones could continue the old cluster",
     };
     let text = format!(
-        "Start {}: it creates the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the command that admits each of them.",
+        "Start {}: it creates the new cluster. Then start the other nodes, {disks}. `packmaster ctl status` shows the \
+         command that admits each of them.",
         chosen.name
     );
     let json = json!({"outcome": "done", "message": text});

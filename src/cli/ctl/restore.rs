@@ -153,7 +153,8 @@ fn plan_from(
 fn confirm() -> Result<(), Failure> {
     if !io::stdin().is_terminal() {
         return Err(refused(format!(
-            "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: {}",
+            "nothing was restored, since there is no terminal to confirm on. To restore without confirmation:\nnext: \
+             {}",
             command_with("--yes")
         )));
     }

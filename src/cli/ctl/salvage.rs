@@ -72,8 +72,9 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let mut listing = Preview::of(&chosen.name, chosen.report());
     listing.json["missing"] = json!(members.missing_names());
     if chosen.report().damage.is_empty() && !chosen.report().is_aside {
-        return Ok(listing
-            .needless("No salvage is needed: the other nodes can get all data from it."));
+        return Ok(
+            listing.needless("No salvage is needed: the other nodes can get all data from it.")
+        );
     }
     if !chosen.report().damage.is_empty() && members.can_repair(&chosen) {
         return Ok(listing.needless(
@@ -135,7 +136,8 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
     for other in &others {
         if !matches!(client.status_of(&other.peer), Err(NoStatus::Absent(_))) {
             return Err(Failure::Refused(format!(
-                "{} is running, and may have more data than {name}. Start {name}, and run: packmaster ctl salvage --node {}",
+                "{} is running, and may have more data than {name}. Start {name}, and run: packmaster ctl salvage \
+                 --node {}",
                 other.name,
                 quoted(&other.peer)
             )));
@@ -147,7 +149,8 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
         return Ok(listing.needless("No salvage is needed: start the node."));
     }
     if !others.is_empty() {
-        listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. If they can be started, start all nodes, and run this command without the directory.";
+        listing.text += "\nThe other members were not compared, and commits that only they have would be lost as well. \
+            If they can be started, start all nodes, and run this command without the directory.";
         listing.is_harmless = false;
     }
     if let Some(answer) = listing.unless_accepted(args)? {

@@ -58,8 +58,11 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     }
     add("summary.txt", format!("{}\n{}\n", status.summary, missing.join("\n")).as_bytes())?;
     archive.finish().map_err(refused)?;
-    let has =
-        if args.with_data { "It contains data of objects" } else { "It contains no data of objects" };
+    let has = if args.with_data {
+        "It contains data of objects"
+    } else {
+        "It contains no data of objects"
+    };
     let text = format!("Saved {}. {has}.\n{}", args.to.display(), missing.join("\n"))
         .trim_end()
         .to_owned();

@@ -56,7 +56,9 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
     }
     // Objects that the session has loaded keep their oids. Before the loads, a pack may have freed an oid for reuse.
     if client.status()?.generation.is_none_or(|now| now.number != undo.generation) {
-        return Err(refused("nothing was changed, since a pack has finished meanwhile: repeat the command"));
+        return Err(refused(
+            "nothing was changed, since a pack has finished meanwhile: repeat the command",
+        ));
     }
     let records = Vec::from_iter(
         undo.objects.iter().filter_map(|(oid, object)| Some((*oid, object.before.as_deref()?))),
@@ -109,7 +111,9 @@ fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
         if !matches!(session.load(*oid)?, LoadOutcome::Record(loaded) if loaded == *record) {
             undo.obstacles.insert(
                 *oid,
-                format!("oid {oid}, a node of the same BTree, has just been changed: repeat the command"),
+                format!(
+                    "oid {oid}, a node of the same BTree, has just been changed: repeat the command"
+                ),
             );
         }
     }

@@ -12,7 +12,8 @@ use serde::Serialize;
 use super::{Answer, POLL};
 use crate::client::{Client, Failure};
 
-const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack --wait";
+const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
+    --wait";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
@@ -78,7 +79,8 @@ fn check(status: &Status, program: &str) -> Check {
         others.iter().filter_map(|node| incompatibility(node, program)).collect();
     if status.command_level > COMMAND_LEVEL {
         obstacles.push(format!(
-            "The cluster has used commands of level {}, and {program} knows only level {COMMAND_LEVEL}. To go back to {program}, create a new cluster from `packmaster ctl backup`.",
+            "The cluster has used commands of level {}, and {program} knows only level {COMMAND_LEVEL}. To go back to \
+             {program}, create a new cluster from `packmaster ctl backup`.",
             status.command_level
         ));
     }
@@ -110,13 +112,15 @@ fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     }
     let Some(formats) = node.formats else {
         return Some(format!(
-            "{name} runs {version}. Mixing that version with newer nodes stalls all clients. Stop all nodes first, install {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
+            "{name} runs {version}. Mixing that version with newer nodes stalls all clients. Stop all nodes first, \
+             install {program} on each host, and start them again: see \"From 0.1.0\" in guides/operate.md."
         ));
     };
     let theirs = Protocols { oldest: formats.protocol_oldest, newest: formats.protocol_newest };
     if formats.directory > DIRECTORY_FORMAT {
         return Some(format!(
-            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, create a new cluster from `packmaster ctl backup`.",
+            "The data directory of {name} has format {}, which {program} cannot read. To go back to {program}, create \
+             a new cluster from `packmaster ctl backup`.",
             formats.directory
         ));
     }

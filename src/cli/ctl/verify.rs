@@ -144,7 +144,9 @@ fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
     let text = match row.rot.repaired_blocks {
         0 => text,
         blocks => {
-            format!("{text}; damaged blocks repaired since the node started: {blocks}. Check its disk")
+            format!(
+                "{text}; damaged blocks repaired since the node started: {blocks}. Check its disk"
+            )
         }
     };
     Some(Ok(text))

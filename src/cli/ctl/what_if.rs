@@ -149,7 +149,7 @@ fn imitate(
         live.nodes.iter().filter(|node| !node.answering || (!node.in_step && !is_cut(&node.name)))
     {
         world.kill(world.index(&node.name));
-        assumed.push(format!("{} stays away ({})", node.name, node.state));
+        assumed.push(format!("{} stays away ({})", node.name, node.state_in_words()));
     }
     live.broken_links
         .iter()
@@ -236,7 +236,8 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
     );
     let clients = world.seen_by_clients();
     if clients.iter().all(|client| client.still_waiting || client.disconnected) {
-        at_risk.insert(0, "no commit is accepted until nodes return or an administrator acts".into());
+        at_risk
+            .insert(0, "no commit is accepted until nodes return or an administrator acts".into());
     }
     Ok(Forecast {
         simulation: true,

@@ -117,9 +117,9 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
         lines.push(format!("    {}", printable(&encryption_text(&range.encryption))));
         match &range.fault {
             Some(fault) => lines.push(format!("    NOT WHOLE: {fault}")),
-            None if reads_all && range.needs_identity => {
-                lines.push("    its checksums are correct. Add --identity to test decryption too".to_owned())
-            }
+            None if reads_all && range.needs_identity => lines.push(
+                "    its checksums are correct. Add --identity to test decryption too".to_owned(),
+            ),
             None if reads_all => lines.push("    verified: can be restored".to_owned()),
             None => {}
         }
@@ -128,7 +128,8 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
     lines.extend(found.remarks.iter().map(|remark| format!("note: {remark}")));
     if found.ranges.last().is_some_and(|newest| newest.fault.is_some()) {
         lines.push(format!(
-            "Each range above ends before its first fault. To write the newest folder again, run `replicate --archive {}` on its replica with --verify-all.",
+            "Each range above ends before its first fault. To write the newest folder again, run `replicate --archive \
+             {}` on its replica with --verify-all.",
             quoted(place)
         ));
     }

@@ -85,7 +85,8 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
     let mut home = Home::empty("drill", args.data.as_deref())?;
     let path = args.report.clone();
     let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
-    let unwritable = || format!("cannot write {} (choose another file with --report)", path.display());
+    let unwritable =
+        || format!("cannot write {} (choose another file with --report)", path.display());
     let mut file = File::create(&path).with_context(unwritable)?;
 
     let durus_version = python.durus_version.clone();
@@ -114,8 +115,9 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
 }
 
 fn old_program(given: &Path) -> Result<PathBuf> {
-    let unusable =
-        || format!("--from needs the path of a packmaster binary, but {} is not one", given.display());
+    let unusable = || {
+        format!("--from needs the path of a packmaster binary, but {} is not one", given.display())
+    };
     let path = fs::canonicalize(given).with_context(unusable)?;
     let version = Command::new(&path).arg("--version").output().with_context(unusable)?;
     ensure!(version.stdout.starts_with(b"packmaster "), unusable());

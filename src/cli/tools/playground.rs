@@ -306,7 +306,8 @@ impl Supervisor<'_> {
         if !self.opened && self.waiting_since.elapsed() > STILL_WAITING {
             self.waiting_since = Instant::now();
             let home = self.plan.nodes[0].log.display();
-            self.screen.event(&format!("still waiting for the cluster to start serving; see {home}"));
+            self.screen
+                .event(&format!("still waiting for the cluster to start serving; see {home}"));
         }
     }
 }

@@ -203,7 +203,8 @@ fn check(args: &Args) -> anyhow::Result<()> {
     check_file(&args.dest)?;
     if args.dest.is_symlink() {
         bail!(
-            "{} is a link to a file that does not exist: mount the disk that it points to, or name the target file directly",
+            "{} is a link to a file that does not exist: mount the disk that it points to, or name the target file \
+             directly",
             args.dest.display()
         );
     }
@@ -227,7 +228,8 @@ fn check(args: &Args) -> anyhow::Result<()> {
     }
     if args.identity.identity.is_some() && archived(args).is_none() {
         bail!(
-            "--identity needs an archive as the source. To encrypt an archive, give a public key with --archive-recipient"
+            "--identity needs an archive as the source. To encrypt an archive, give a public key with \
+             --archive-recipient"
         );
     }
     if args.allow_stale && node(args).is_none() {

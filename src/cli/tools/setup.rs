@@ -92,7 +92,9 @@ fn refuse_if_removed(home: &Home) -> Result<()> {
 fn refuse_if_left(home: &Home) -> Result<()> {
     anyhow::ensure!(
         !home.left().exists(),
-        "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: {}\nTo start this node as it was: mv {} {}",
+        "`packmaster leave` has written the data of {} into a file for stock Durus, which may have newer commits. To \
+         use packmaster again, give that file to `packmaster serve --file`. If it has the old file's name, first run: \
+         {}\nTo start this node as it was: mv {} {}",
         home.path().display(),
         imported::move_away(home),
         word(&home.left()),

@@ -60,7 +60,8 @@ pub(super) fn originals_used(view: &ClusterView) -> impl Iterator<Item = String>
     view.state.members.iter().filter_map(|member| {
         let file = &report(view, NodeId(member.id))?.original_used;
         (!file.is_empty()).then(|| format!(
-            " Somebody still uses {}, which {} has imported: what is written to that file does NOT reach the cluster.", printable(file), member.name))
+            " Somebody still uses {}, which {} has imported: what is written to that file does NOT reach the \
+             cluster.", printable(file), member.name))
     })
 }
 

@@ -24,9 +24,8 @@ pub fn expiry_text(days_left: i64, authority: Option<&str>) -> String {
         1 => "expires in 1 day".to_owned(),
         days => format!("expires in {days} days"),
     };
-    authority.map_or(when.clone(), |authority| {
-        format!("depends on the CA {authority}, which {when}")
-    })
+    authority
+        .map_or(when.clone(), |authority| format!("depends on the CA {authority}, which {when}"))
 }
 
 /// The node's certificate, as the node last reported it; `None` without TLS.

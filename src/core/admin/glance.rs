@@ -99,6 +99,6 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
         or_dash(node.answering.then(|| node.clients.to_string())),
         or_dash(recent_latency_ms(node).map(milliseconds)),
         or_dash(node.seen_ms_ago.map(age)),
-        printable(&node.state),
+        printable(node.state_in_words()),
     ]
 }

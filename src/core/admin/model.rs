@@ -220,7 +220,7 @@ pub struct Loser {
 }
 
 /// The `state` of a member that waits for `ctl member replace`.
-pub const NEW_DISK: &str = "has a new disk, and waits to be admitted";
+pub const NEW_DISK: &str = "has a new disk, which waits to be let in";
 
 /// Why a node that has no core yet refuses connections.
 pub const STARTING: &str = "it is starting";

@@ -49,7 +49,8 @@ pub(super) fn warnings(view: &ClusterView) -> String {
         let evicted = beat.report().evicted_generation;
         if ways_back(view, beat).iter().any(|way| way.generations.contains(&evicted)) {
             text += &format!(
-                " {name} was short of disk space, and has deleted the states from before restores (up to generation {evicted})."
+                " {name} was short of disk space, and has deleted the states from before restores (up to generation \
+                 {evicted})."
             );
         }
     }

@@ -178,7 +178,7 @@ pub fn is_slave(status: &Status, lag_bytes: Option<u64>) -> Judgement {
         return Err(Unavailable::Drained);
     }
     if !own.in_step {
-        return Err(Unavailable::NotInStep(own.state.clone()));
+        return Err(Unavailable::NotInStep(own.state_in_words().to_owned()));
     }
     if let Some(isolation) = status.readiness.isolation {
         return Err(Unavailable::Isolated(isolation));
@@ -197,7 +197,7 @@ pub fn is_ready(status: &Status) -> Judgement {
         _ if is_drained(status) => Err(Unavailable::Drained),
         Some(isolation) => Err(Unavailable::Isolated(isolation)),
         None if status.master.is_none() => Err(Unavailable::NoMaster),
-        None if !own.in_step => Err(Unavailable::NotInStep(own.state.clone())),
+        None if !own.in_step => Err(Unavailable::NotInStep(own.state_in_words().to_owned())),
         None => Ok("ready"),
     }
 }
@@ -206,7 +206,7 @@ pub fn is_ready(status: &Status) -> Judgement {
 pub fn is_sound(status: &Status) -> Judgement {
     let own = own(status)?;
     match own.quarantined.as_ref().or(own.failing.as_ref()) {
-        Some(_) => Err(Unavailable::Unsound(own.state.clone())),
+        Some(_) => Err(Unavailable::Unsound(own.state_in_words().to_owned())),
         None => Ok("sound"),
     }
 }

@@ -228,7 +228,8 @@ fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
 fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
     let odd = view.state.odd_builds.iter().find(|odd| odd.node == member.id)?;
     Some(format!(
-        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and memory",
+        "for generation {} it built base {}, but two other nodes built a different one: check or replace its disk and \
+         memory",
         odd.generation,
         hex(&odd.base_hash)
     ))
@@ -374,9 +375,9 @@ fn state(view: &ClusterView, id: NodeId) -> String {
         return "comparing its disk with what the others remember".to_owned();
     }
     let words = match (view.open_master() == Some(id), view.in_step(id)) {
-        (true, _) => "serving",
-        (false, true) => "in sync",
-        (false, false) => "not in sync",
+        (true, _) => "open",
+        (false, true) => "in step",
+        (false, false) => "not in step",
     };
     words.to_owned()
 }

@@ -88,7 +88,8 @@ fn postponed_election(view: &ClusterView, status: &Status) -> Option<String> {
     };
     let name = quoted(&status.nodes.iter().find(can_work)?.name);
     Some(format!(
-        " An election follows, after a pause if the last elections have not helped. To elect a master at once: packmaster ctl promote {name}."
+        " An election follows, after a pause if the last elections have not helped. To elect a master at once: \
+         packmaster ctl promote {name}."
     ))
 }
 
@@ -96,7 +97,8 @@ fn interrupted_pack(view: &ClusterView) -> Option<String> {
     let count = view.pack_interruptions();
     let seconds = patience::patience_ms(count)?.max(view.silence_ms) as f64 / 1000.0;
     Some(format!(
-        " Elections have interrupted the pack {count} times, so until it finishes a silent master is replaced only after {seconds} s."
+        " Elections have interrupted the pack {count} times, so until it finishes a silent master is replaced only \
+         after {seconds} s."
     ))
 }
 
@@ -112,7 +114,8 @@ fn imported(view: &ClusterView) -> Option<String> {
         return is_recent.then(|| format!(" {name} serves an imported copy of {file}."));
     }
     Some(format!(
-        " {name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it serves OLD data now: stop it, and mount its disk or put its directory back."
+        " {name} started with an empty data directory, and imported {file}: {doubt}. If {name} had data before, it \
+         serves OLD data now: stop it, and mount its disk or put its directory back."
     ))
 }
 
@@ -165,9 +168,14 @@ fn healthy(status: &Status) -> String {
     let master = status.master.as_deref().unwrap_or("nobody");
     if status.nodes.len() == 1 && !status.has_durability(Durability::Local) {
         // Only a cluster with its own CA can invite.
-        let remedy =
-            if status.authority.is_some() { " yet: run `packmaster invite` to add a host" } else { "" };
-        return format!("Healthy: {master} is master, and the only node. There is no redundancy{remedy}.");
+        let remedy = if status.authority.is_some() {
+            " yet: run `packmaster invite` to add a host"
+        } else {
+            ""
+        };
+        return format!(
+            "Healthy: {master} is master, and the only node. There is no redundancy{remedy}."
+        );
     }
     let all = if status.nodes.iter().all(|node| node.in_step) { "nodes" } else { "voters" };
     let but = learners_apart(status).map(|apart| format!(", but {apart}")).unwrap_or_default();
@@ -196,7 +204,7 @@ fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
     let text = |shortfall: &Shortfall| match shortfall {
         Shortfall::NotInStep(node) => {
             let name = view.name(*node);
-            let state = status.node(&name).map_or("unknown", |node| node.state.as_str());
+            let state = status.node(&name).map_or("unknown", NodeStatus::state_in_words);
             format!("{name} is not in sync ({state})")
         }
         Shortfall::NotCounted(node) => {
@@ -268,7 +276,8 @@ fn what_holds(status: &Status) -> String {
             )
         }
         _ if is_majority_damaged(status) => {
-            "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be read.".to_owned()
+            "Most nodes have unrepaired damaged blocks. A block that is damaged on every node cannot be \
+             read.".to_owned()
         }
         _ if status.nodes.len() == 1 || is_alone(status) => "There is no second copy: only the master has all \
             data.".to_owned(),
@@ -313,7 +322,8 @@ fn not_begun(status: &Status) -> String {
 fn unavailable(view: &ClusterView, status: &Status) -> String {
     if has_successor(view) {
         return format!(
-            "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster without this node. The node's data is kept.",
+            "Unavailable: the cluster of {} was abandoned, and `packmaster ctl rescue` has created a new cluster \
+             without this node. The node's data is kept.",
             status.answered_by
         );
     }
@@ -330,7 +340,8 @@ fn unavailable(view: &ClusterView, status: &Status) -> String {
             "Repair the network".to_owned()
         };
         return format!(
-            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. {remedy}, or continue with a majority: packmaster ctl config set durability majority."
+            "Commits wait for {away}{since}: durability is all. Reads continue, and no acknowledged commit is lost. \
+             {remedy}, or continue with a majority: packmaster ctl config set durability majority."
         );
     }
     let state = &view.state;

@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::model::{Disbelieved, NodeStatus, PackNode, Status};
+use super::model::{Disbelieved, NEW_DISK, NodeStatus, PackNode, Status};
 use crate::replication::quorum::Durability;
 
 /// What a member does at present.
@@ -59,6 +59,18 @@ impl Status {
 }
 
 impl NodeStatus {
+    /// `state` as people read it. The JSON keeps the values that scripts and older versions compare.
+    pub fn state_in_words(&self) -> &str {
+        match self.state.as_str() {
+            "open" => "serving",
+            "elected, opening" => "elected, not serving yet",
+            "in step" => "in sync",
+            "not in step" => "not in sync",
+            NEW_DISK => "has a new disk, and waits to be admitted",
+            other => other,
+        }
+    }
+
     /// Whether it has this role.
     pub fn is(&self, role: NodeRole) -> bool {
         self.role == role.name()

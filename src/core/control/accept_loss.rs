@@ -36,7 +36,8 @@ impl State {
         let may_lead = member.role == Role::Voter && member.may_be_master && !self.is_leaving(node);
         refuse_if(!may_lead || remain.count() < majority(self.raft_voters.len()), || {
             format!(
-                "{name} must be a voter that may be master, and must form a majority with the witnesses. Otherwise see `packmaster ctl rescue show --help`"
+                "{name} must be a voter that may be master, and must form a majority with the witnesses. Otherwise see \
+                 `packmaster ctl rescue show --help`"
             )
         })?;
         let why = because(&format!("commits that {name} lacks are discarded"), &accepted.reason);

@@ -463,7 +463,8 @@ impl State {
         refuse_if(
             lacks_copies && name == settings::DURABILITY && value.as_deref() == Some("all"),
             || {
-                "commits would not wait for a voter that was dropped: try again when `packmaster ctl status` reports healthy".into()
+                "commits would not wait for a voter that was dropped: try again when `packmaster ctl status` reports \
+                 healthy".into()
             },
         )?;
         let before = self.settings.get(name).cloned();

@@ -30,7 +30,9 @@ impl State {
         let node = NodeId(named.node);
         self.known(node)?;
         refuse_if(self.is_witness(node), || "a witness has nothing to archive".into())?;
-        refuse_if(named.after != self.archiver.index, || "another archiver was chosen in the meantime".into())?;
+        refuse_if(named.after != self.archiver.index, || {
+            "another archiver was chosen in the meantime".into()
+        })?;
         self.archiver = pb::Archiver { node: node.0, index: self.applied };
         let about = HistoryDetails { what: "archiver", why: &named.why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: AUTOMATIC, node: Some(node), ..about });

@@ -76,7 +76,8 @@ impl Member {
         };
         refuse_if((role == Role::Witness) != (self.role == Role::Witness), || {
             format!(
-                "a witness has no data, so a role cannot change to or from witness: remove {}, and add it again with an empty data directory and --role {}",
+                "a witness has no data, so a role cannot change to or from witness: remove {}, and add it again with \
+                 an empty data directory and --role {}",
                 self.name,
                 role.name()
             )
@@ -182,7 +183,9 @@ impl State {
         let name = &present.name;
         let member = present.after_change(set.change.as_ref().ok_or("no change was specified")?)?;
         let changes = present.changes(&member);
-        refuse_if(changes.is_empty(), || format!("nothing to change: {name} already has these values"))?;
+        refuse_if(changes.is_empty(), || {
+            format!("nothing to change: {name} already has these values")
+        })?;
         let is_new_role = member.role != present.role;
         refuse_if(is_new_role && self.leaving.contains(&node), || {
             format!("{name} is leaving the cluster, so its role cannot change")

@@ -148,7 +148,8 @@ settings! {
         "limit for what a verification reads on each node; 0: no limit"
         => scrub_rate: u64 = |given| given.number();
     REPLACED_DISK, level 0, Kind::Choice(&["manual", AUTOMATIC]), "", "manual",
-        "manual: a member's new disk waits for `ctl member replace`; automatic: it is admitted while all other voters are in sync";
+        "manual: a member's new disk waits for `ctl member replace`; automatic: it is admitted while all other voters \
+         are in sync";
     "repair.replace_after", level 0, Kind::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
@@ -159,7 +160,8 @@ settings! {
          local: the master alone; commits of its own clients that no majority has yet are LOST if mastership moves"
         => durability: Durability = |given| Durability::from_name(given.word()).unwrap_or(Durability::Majority);
     ARCHIVE_URL, level 2, Kind::Place, "", "",
-        "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one node writes every commit; empty: no archive"
+        "s3://BUCKET/PREFIX, or a directory that all nodes reach, to which one node writes every commit; empty: no \
+         archive"
         => archive_url: String = |given| given.text();
     "archive.every", level 2, Kind::Duration, "time", "10s",
         "time between two updates of the archive; at least 1s"

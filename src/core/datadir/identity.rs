@@ -34,7 +34,9 @@ const COPY: &str = "# not to be edited: ";
 const BYTES_MAX: u64 = 4096;
 
 /// Advice for a lost identity, which is the only proof that the votes and promises in the directory are this node's.
-const REMEDY: &str = "copy that file back from any copy of this directory. Without a copy, move the directory away, start the node, and admit it with `packmaster ctl member replace`. If no other node has the data: packmaster ctl rescue show DIRECTORY";
+const REMEDY: &str = "copy that file back from any copy of this directory. Without a copy, move the directory away, \
+    start the node, and admit it with `packmaster ctl member replace`. If no other node has the data: packmaster ctl \
+    rescue show DIRECTORY";
 
 /// Why a directory has no usable identity.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +51,8 @@ pub enum IdentityError {
     )]
     Lost,
     #[error(
-        "{NAME} and {SECOND} in the data directory are from different disks, so its other files may be, too: move the directory away, start the node, and admit it with `packmaster ctl member replace`"
+        "{NAME} and {SECOND} in the data directory are from different disks, so its other files may be, too: move the \
+         directory away, start the node, and admit it with `packmaster ctl member replace`"
     )]
     Mixed,
     #[error("{NAME} in the data directory is damaged ({0}): {REMEDY}")]

@@ -164,7 +164,8 @@ pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(),
         None => {
             warn!(
                 log,
-                "rescue: the Raft log is lost, and with it the settings and the history; the members are taken from the configuration"
+                "rescue: the Raft log is lost, and with it the settings and the history; the members are taken from \
+                 the configuration"
             );
             let members = me.members.iter().cloned();
             (State::first(members).map_err(|error| RescueError::Refused(error.to_string()))?, 0, 0)

@@ -159,7 +159,8 @@ impl Survivors {
         let runs = |node: &Survivor| node.directory().is_none();
         match self.survivors.iter().find(|node| runs(node)) {
             Some(node) if self.is_majority_of(runs) => Err(Refusal(format!(
-                "the running nodes are a majority, and could elect their own master beside the new cluster. See `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
+                "the running nodes are a majority, and could elect their own master beside the new cluster. See \
+                 `packmaster ctl status --node {}`. To abandon those nodes anyway, stop them first",
                 node.place
             ))),
             _ => Ok(()),

@@ -88,7 +88,8 @@ pub enum CloseReason {
     },
     /// After a restore, the client may hold an object whose oid now belongs to a different object.
     #[error(
-        "a restore has reassigned oids to their earlier objects, and this client may still cache newer objects with those oids"
+        "a restore has reassigned oids to their earlier objects, and this client may still cache newer objects with \
+         those oids"
     )]
     Restored,
     /// The session holds an oid that belongs to another session now.

@@ -306,7 +306,8 @@ fn decide_first(
             .map(|(id, report)| format!("{} has {}", name(state, **id), report.position.base_hash))
             .collect();
         return ElectionOutcome::Alarm(format!(
-            "the nodes were started with different files ({}): keep one file, and empty the data directories of the other nodes",
+            "the nodes were started with different files ({}): keep one file, and empty the data directories of the \
+             other nodes",
             files.join(", ")
         ));
     }

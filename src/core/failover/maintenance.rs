@@ -31,7 +31,8 @@ pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
-            "no node can take over from {} now: a node must be in sync, and neither drained nor paused. See `packmaster ctl status`",
+            "no node can take over from {} now: a node must be in sync, and neither drained nor paused. See \
+             `packmaster ctl status`",
             name(view, node)
         )
         .into());

@@ -419,7 +419,8 @@ fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
         matches!(damage_of_master(view), Some(DamageContent::Garbage | DamageContent::Needed));
     if is_lasting && voters.len() - old.len() < majority(voters.len()) {
         return Err(format!(
-            "the files of {} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl status`",
+            "the files of {} are damaged, and their packmaster version cannot pack a damaged file; see `packmaster ctl \
+             status`",
             old.join(", ")
         )
         .into());

@@ -72,7 +72,8 @@ use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
 
 /// `REMEDY` for the only node of a cluster.
-const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
+const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
+    node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
@@ -109,12 +110,15 @@ pub enum StartError {
     },
     /// This file is missing, although the directory has had data.
     #[error(
-        "{0} is missing, but other files show that this directory held data. Put the data directory back as it was, or copy {CURRENT} from a backup. With an empty directory, the node creates an empty database"
+        "{0} is missing, but other files show that this directory held data. Put the data directory back as it was, or \
+         copy {CURRENT} from a backup. With an empty directory, the node creates an empty database"
     )]
     DataLost(String),
     /// The link to the current file is a plain file. The text is the name that this file should have.
     #[error(
-        "{CURRENT} in the data directory is not a symbolic link, as after a copy that followed links, and no other file in the directory is equal to it. If it is the newest data file, run: mv {CURRENT} {0} && ln -s {0} {CURRENT}"
+        "{CURRENT} in the data directory is not a symbolic link, as after a copy that followed links, and no other \
+         file in the directory is equal to it. If it is the newest data file, run: mv {CURRENT} {0} && ln -s {0} \
+         {CURRENT}"
     )]
     Copied(String),
     /// The [`Setup`] is inconsistent, or does not fit the data directory.
@@ -452,7 +456,8 @@ fn quarantine_at_start(
     let what_to_do = if others { REMEDY } else { ALONE };
     if let Some(why) = &lost.raft_log {
         return Ok(forgotten(format!(
-            "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and acknowledged. {what_to_do}"
+            "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and \
+             acknowledged. {what_to_do}"
         )));
     }
     let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);

@@ -42,7 +42,9 @@ pub enum RaftLogError {
     Disk(#[from] DiskError),
     /// The log cannot be recovered from its two copies.
     #[error(
-        "the Raft log (raft-a.log, raft-b.log) is damaged at byte {offset}: {why}. Keep both files. If you have an exact copy of either from when this node last ran, put it back and start the node again; with an older copy the node could vote twice"
+        "the Raft log (raft-a.log, raft-b.log) is damaged at byte {offset}: {why}. Keep both files. If you have an \
+         exact copy of either from when this node last ran, put it back and start the node again; with an older copy \
+         the node could vote twice"
     )]
     Corrupt {
         /// Where the damage begins, in bytes.

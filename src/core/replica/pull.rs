@@ -67,7 +67,9 @@ impl PullOutcome {
                 tip.seq
             )),
             Moment::Time(_) if self.is_stopped || is_newest_file => None,
-            _ => Some(format!("the source lacks that point in time: the last state before it is {state}")),
+            _ => Some(format!(
+                "the source lacks that point in time: the last state before it is {state}"
+            )),
         }
     }
 }

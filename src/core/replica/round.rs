@@ -168,7 +168,8 @@ impl Replica {
                 return self.replace(source, &offers[0], &have);
             }
             return Err(ReplicaError::Refused(format!(
-                "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under another name",
+                "{}\n{} is unchanged. With --rebase the source is copied again, and the current file is kept under \
+                 another name",
                 have.damage.unwrap_or_default(),
                 self.name
             )));
@@ -211,7 +212,8 @@ impl Replica {
         if is_rolled_back {
             let name = &self.name;
             self.remark = Some(format!(
-                "the cluster has discarded commits in a rescue or an accepted loss, and {name} may have had some of them"
+                "the cluster has discarded commits in a rescue or an accepted loss, and {name} may have had some of \
+                 them"
             ));
         }
         is_rolled_back

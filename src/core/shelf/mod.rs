@@ -99,7 +99,9 @@ pub enum ShelfError {
         what: crate::replay_log::Literal,
     },
     /// The file has no seal, and must be adopted first.
-    #[error("{name} is a plain Durus file without a hash chain; next: packmaster shelf adopt {name}")]
+    #[error(
+        "{name} is a plain Durus file without a hash chain; next: packmaster shelf adopt {name}"
+    )]
     Plain {
         /// The file's name.
         name: String,

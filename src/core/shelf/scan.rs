@@ -561,7 +561,9 @@ impl Scan {
             return Err(self.corrupt(&why));
         }
         if tip.epoch < last.epoch || meta.time_us < self.time_us {
-            return Err(self.corrupt("its epoch or time is lower than that of the previous transaction"));
+            return Err(
+                self.corrupt("its epoch or time is lower than that of the previous transaction")
+            );
         }
         if self.summing != ChecksumMode::Off {
             self.sums.push(bytes);

@@ -78,7 +78,8 @@ pub enum DiskError {
     },
     /// The bytes differ from those that were there when the file was verified.
     #[error(
-        "read {name} at {offset}: the disk returns different bytes than when the file was verified; check the disk, and restart this node to have the file verified and repaired"
+        "read {name} at {offset}: the disk returns different bytes than when the file was verified; check the disk, \
+         and restart this node to have the file verified and repaired"
     )]
     Changed {
         /// The file's name on the disk.
@@ -106,7 +107,8 @@ pub enum DiskError {
     },
     /// The disk is full.
     #[error(
-        "no space on its disk: it needs {needed} bytes and {free} are free ({what}). Free up space on the file system of the data directory"
+        "no space on its disk: it needs {needed} bytes and {free} are free ({what}). Free up space on the file system \
+         of the data directory"
     )]
     NoSpace {
         /// The operation that has failed.

@@ -173,7 +173,8 @@ impl Keys {
         let mut reader = age::Decryptor::new_buffered(payload).and_then(|object|
             object.decrypt(identities)).map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SourceError::Refused(format!(
-                "{name} is encrypted to another key than the one in --identity. `packmaster archive list` shows which key each range needs; the identity file may contain several keys")).into(),
+                "{name} is encrypted to another key than the one in --identity. `packmaster archive list` shows which \
+                 key each range needs; the identity file may contain several keys")).into(),
             _ => damaged(),
         })?;
         let mut bytes = Vec::new();

@@ -176,7 +176,8 @@ impl Reader {
             (&survey.folders[self.offered.first()?.0].name, &survey.folders.last()?.name);
         if chosen.timeline < newest.timeline {
             return Some(format!(
-                "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last commits of this state",
+                "this state belongs to timeline {}; a rollback has since started timeline {}, which may lack the last \
+                 commits of this state",
                 chosen.timeline, newest.timeline
             ));
         }
@@ -184,7 +185,10 @@ impl Reader {
         let later = later.filter(|_| {
             self.restore_point.moment.is_none() && self.restore_point.up_to.is_none()
         })?;
-        Some(format!("the database has later states, whose upload to {} has not finished", later.name))
+        Some(format!(
+            "the database has later states, whose upload to {} has not finished",
+            later.name
+        ))
     }
 }
 

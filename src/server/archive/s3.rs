@@ -76,7 +76,9 @@ impl S3 {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
         let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
-            return Err("write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT".into());
+            return Err(
+                "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT".into(),
+            );
         };
         let settings = Settings::of_environment()?;
         let endpoint = settings.endpoint()?;
@@ -190,7 +192,8 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
         ("NoSuchBucket", "the bucket does not exist: create it first"),
         (
             "AccessDenied",
-            "access is denied: the keys must be allowed to list, get and put objects, and also to delete objects if old folders are to be removed",
+            "access is denied: the keys must be allowed to list, get and put objects, and also to delete objects if \
+             old folders are to be removed",
         ),
         ("edirect", "the bucket is in another region: set AWS_REGION"),
         ("Connection refused", "cannot connect to the server: check AWS_ENDPOINT"),

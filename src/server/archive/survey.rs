@@ -36,7 +36,8 @@ impl Survey {
         })?;
         if let Some(version) = later {
             return Err(SourceError::Refused(format!(
-                "the archive has format {version}, but this packmaster reads only formats up to {VERSION}: upgrade packmaster"
+                "the archive has format {version}, but this packmaster reads only formats up to {VERSION}: upgrade \
+                 packmaster"
             )));
         }
         let is_empty =

@@ -200,7 +200,8 @@ impl Writer {
             && super::prune::would_remove(&self.store, now.wall_us.saturating_sub(keep_us))?
         {
             self.remarks.push(format!(
-                "some folders stay for now: only this host's clock shows them as expired, and no commit or earlier update confirms a time after {}",
+                "some folders stay for now: only this host's clock shows them as expired, and no commit or earlier \
+                 update confirms a time after {}",
                 words::time(ages_us)
             ));
         }
@@ -287,7 +288,9 @@ impl Writer {
                 return Ok(WriteOutcome::Undecided);
             }
             if self.archived.is_some() {
-                self.remarks.push("the archive's objects were removed, so a new copy is started".to_owned());
+                self.remarks.push(
+                    "the archive's objects were removed, so a new copy is started".to_owned(),
+                );
             }
             let name = FolderName::new(1, 1, base.clone(), file.database());
             return self.begin(survey, name, update);
@@ -298,7 +301,8 @@ impl Writer {
         }
         let summary = newest.furthest().1;
         if summary.encrypted && !self.store.keys().encrypts() {
-            let why = "it is encrypted, so unencrypted data cannot be added: give its public key with --archive-recipient, or in the setting archive.recipient";
+            let why = "it is encrypted, so unencrypted data cannot be added: give its public key with \
+                --archive-recipient, or in the setting archive.recipient";
             return Err(SourceError::Refused(why.to_owned()).into());
         }
         let origins = held.origin.map(|origin| origin.to_string()).zip(summary.origin.clone());

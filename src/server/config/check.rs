@@ -177,7 +177,8 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
     let files = || {
         let given = |name: &str, path: Option<PathBuf>| {
             path.filter(|path| !path.as_os_str().is_empty()).ok_or_else(|| {
-                let why = "is missing: name the PEM file. `packmaster cert` creates all three files";
+                let why =
+                    "is missing: name the PEM file. `packmaster cert` creates all three files";
                 invalid(format!("tls.{name}"), why)
             })
         };

@@ -17,7 +17,9 @@ pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > BYTES_MAX {
-        return Err(failed(io::Error::other("it is larger than 1 MiB, the limit for a configuration file")));
+        return Err(failed(io::Error::other(
+            "it is larger than 1 MiB, the limit for a configuration file",
+        )));
     }
     let text = String::from_utf8(bytes)
         .map_err(|_| failed(io::Error::other("it is not UTF-8 text: save it as UTF-8")))?;

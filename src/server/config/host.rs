@@ -89,7 +89,9 @@ impl Config {
         let address = &self.listen.peer;
         match &self.tls {
             Tls::Absent if is_open => found.push(Finding::Wrong(format!(
-                "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the database. Add [tls] to the configuration, with certificates from `packmaster cert` (guides/by-hand.md). If this network is protected in another way: --set tls.mode=unprotected"
+                "listen.peer: other hosts can connect to {address}, and anyone who connects could read and destroy the \
+                 database. Add [tls] to the configuration, with certificates from `packmaster cert` \
+                 (guides/by-hand.md). If this network is protected in another way: --set tls.mode=unprotected"
             ))),
             Tls::Unprotected if is_open => found.push(Finding::Odd(format!(
                 "tls.mode: the peer port is unprotected: anyone who can connect to {address} can destroy this cluster. \
@@ -118,7 +120,8 @@ impl Config {
         let cert = files.cert.display();
         if (identity.role, &identity.cluster, &identity.name) != (Role::Node, &self.cluster, me) {
             found.push(Finding::Wrong(format!(
-                "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To issue the right certificate: packmaster cert node {me}",
+                "tls.cert: {cert} is the certificate of {identity}, but this is node {me} of cluster {}. To issue the \
+                 right certificate: packmaster cert node {me}",
                 self.cluster
             )));
         }
@@ -182,7 +185,8 @@ impl Config {
             let address = host_and_port(peer).and_then(|(host, _)| host.parse().ok());
             if address.is_some_and(|address| !self.listen.allow.peer.contains(address)) {
                 found.push(Finding::Wrong(format!(
-                    "listen.allow.peer: does not contain the address of {name} ({peer}), so that node cannot connect: add the address"
+                    "listen.allow.peer: does not contain the address of {name} ({peer}), so that node cannot connect: \
+                     add the address"
                 )));
             }
         }

@@ -130,7 +130,8 @@ fn check_queue_fits(limits: &durus::Limits, queue: u64, members: usize) -> Resul
     let waiting = limits.commits_waiting_bytes_max;
     if members > 1 && waiting.saturating_add(waiting / 2) > queue {
         let why = format!(
-            "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), so waiting commits may not fit into the queue: raise the first limit or lower the second"
+            "{queue} is less than one and a half times limits.commits_waiting_bytes_max ({waiting}), so waiting \
+             commits may not fit into the queue: raise the first limit or lower the second"
         );
         return Err(invalid("limits.peer_queue_bytes_max", why));
     }

@@ -65,7 +65,8 @@ impl Config {
             let key = ca.with_file_name("ca.key");
             if key.exists() {
                 found.push(Finding::Odd(format!(
-                    "tls: anyone who reads {} can issue certificates, and no node needs this file: move it to a safe machine",
+                    "tls: anyone who reads {} can issue certificates, and no node needs this file: move it to a safe \
+                     machine",
                     key.display()
                 )));
             }
@@ -104,7 +105,8 @@ fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> O
     };
     (!host.is_loopback(name)).then(|| {
         Finding::Odd(format!(
-            "{key}: is missing, so anyone who reaches {address} can {can}. List the networks of your applications, such as [\"10.0.0.0/24\"]"
+            "{key}: is missing, so anyone who reaches {address} can {can}. List the networks of your applications, \
+             such as [\"10.0.0.0/24\"]"
         ))
     })
 }

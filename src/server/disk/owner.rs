@@ -27,7 +27,8 @@ impl Owner {
         let (id, mut seen) = ((directory.dev(), directory.ino()), lock(&self.0));
         if seen.as_ref().is_some_and(|(own_id, own_disk)| *own_id != id && own_disk != disk) {
             return Err(io::Error::other(
-                "another node's directory has appeared at this path, perhaps because a disk was mounted late. It was not changed: restart this node to use that directory",
+                "another node's directory has appeared at this path, perhaps because a disk was mounted late. It was \
+                 not changed: restart this node to use that directory",
             ));
         }
         *seen = Some((id, disk.to_owned()));

@@ -84,7 +84,9 @@ fn handshake(
         return Err(io::Error::other(format!("the node at that address is not {name}")));
     }
     if connection.alpn_protocol() != Some(PROTOCOL) {
-        return Err(io::Error::other("it was configured by hand, and does not support invitations"));
+        return Err(io::Error::other(
+            "it was configured by hand, and does not support invitations",
+        ));
     }
     Ok(StreamOwned::new(connection, socket))
 }

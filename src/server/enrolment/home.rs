@@ -126,7 +126,9 @@ impl Home {
         let directory = quoted(&self.0.to_string_lossy());
         self.removal_marker().exists().then(|| {
             format!(
-                "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. To use this host again, move that directory away, and join with a new invitation. If the node runs as a service: packmaster service --remove {directory}"
+                "the node in {directory} was removed from its cluster, so it does not start. Its data is out of date. \
+                 To use this host again, move that directory away, and join with a new invitation. If the node runs as \
+                 a service: packmaster service --remove {directory}"
             )
         })
     }

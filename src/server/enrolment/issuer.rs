@@ -178,8 +178,7 @@ impl Issuer {
         // The new host checks this node's certificate by the CA in the token.
         if !CertificateFields::read(&self.home.files().cert)?.is_from(bundle.newest()) {
             return Err(EnrolmentError::NotNow(
-                "the CA is being replaced: `packmaster ctl authority` shows the progress"
-                    .into(),
+                "the CA is being replaced: `packmaster ctl authority` shows the progress".into(),
             ));
         }
         if !(1..=VALID_S_MAX).contains(&invite.valid_s) {
@@ -251,7 +250,8 @@ impl Issuer {
             }
             match ledger.invitations.iter().rfind(|invitation| invitation.name == name) {
                 Some(used) if used.key.is_some() => refuse(format!(
-                    "this invitation was already used. To remove a member, run `packmaster ctl member remove {name}`. For anybody else: packmaster ctl authority --revoke {name}"
+                    "this invitation was already used. To remove a member, run `packmaster ctl member remove {name}`. \
+                     For anybody else: packmaster ctl authority --revoke {name}"
                 )),
                 ended => Ok(ended.is_some()),
             }
@@ -345,7 +345,8 @@ impl Issuer {
             member_of(status, old).is_some_and(|node| ledger.is_current(node.id, &old.serial));
         if !is_current || !old.is_from(bundle.newest()) || ledger.revoked.contains(&old.serial) {
             return refuse(format!(
-                "this certificate cannot be renewed, because it is not known to belong to a member. For a new certificate: packmaster invite --name {}",
+                "this certificate cannot be renewed, because it is not known to belong to a member. For a new \
+                 certificate: packmaster invite --name {}",
                 quoted(&old.identity.name)
             ));
         }
@@ -397,7 +398,9 @@ impl Issuer {
         let others = || status.nodes.iter().filter(|node| node.name != status.answered_by);
         if let Some(away) = others().find(|node| !node.answering && !force) {
             return refuse(format!(
-                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, and the cluster has a majority: packmaster ctl member remove {0} --wait. To continue now, and invite it again later: packmaster ctl authority --replace --force",
+                "{0} does not answer, and would be locked out. If it has the CA key, start it instead. If it is lost, \
+                 and the cluster has a majority: packmaster ctl member remove {0} --wait. To continue now, and invite \
+                 it again later: packmaster ctl authority --replace --force",
                 quoted(&away.name)
             ));
         }

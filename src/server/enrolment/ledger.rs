@@ -227,7 +227,8 @@ impl Ledger {
         }
         if open.len() >= OPEN_MAX {
             return refuse(format!(
-                "the limit of {OPEN_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw some"
+                "the limit of {OPEN_MAX} unused invitations is reached: see `packmaster invite --list`, and withdraw \
+                 some"
             ));
         }
         self.invitations.push(invitation);

@@ -141,7 +141,8 @@ fn ask(token: &Token, redeem: Redeem) -> Result<(Reply, IpAddr)> {
         match answer {
             Err(EnrolmentError::NotNow(why)) if began.elapsed() >= PATIENCE => {
                 return Err(EnrolmentError::NotNow(format!(
-                    "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, and repeat the command",
+                    "cannot reach {} ({why}). Check that the node is running and that no firewall blocks this port, \
+                     and repeat the command",
                     token.issuer
                 )));
             }

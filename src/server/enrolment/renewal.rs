@@ -54,8 +54,7 @@ pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
 /// Asks the known members until one has the CA key. Returns whether there is a new certificate.
 fn refresh(home: &Home) -> Result<bool> {
     let (mut waiting, mut asked) = (VecDeque::from(home.note()?.nodes), Vec::new());
-    let mut failure =
-        EnrolmentError::NotNow("no reachable member has the CA key".to_owned());
+    let mut failure = EnrolmentError::NotNow("no reachable member has the CA key".to_owned());
     while let Some(address) = waiting.pop_front().filter(|_| asked.len() < ADDRESSES_MAX) {
         match ask(home, &address) {
             Ok(mut reply) => {

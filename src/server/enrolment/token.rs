@@ -77,7 +77,8 @@ pub fn read(given: &str) -> Result<Token> {
         Ok(file) => read_from(file, path),
         // The error does not quote `given`, which may be most of a token.
         Err(error) => refuse(format!(
-            "this is neither a token, which begins with {PREFIX}, nor a readable file ({error}): `packmaster invite` prints a token"
+            "this is neither a token, which begins with {PREFIX}, nor a readable file ({error}): `packmaster invite` \
+             prints a token"
         )),
     }
 }

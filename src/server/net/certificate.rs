@@ -88,7 +88,8 @@ impl CertificateWatch {
                         "valid_days" => self.keys.get().days_left());
                 }
                 CertificateChange::Unusable => {
-                    error!(log, "cannot use the changed files of the certificate; the previous certificate stays in use";
+                    error!(log, "cannot use the changed files of the certificate; the previous certificate stays in \
+                        use";
                         "why" => &self.unused);
                 }
             }

@@ -52,7 +52,8 @@ pub async fn handshake(
             Ok(Err(why)) => why.to_string(),
             Err(_) => format!("no TLS handshake within {} s", HELLO_WITHIN.as_secs()),
         },
-        _ = place => "too many TLS handshakes are in progress, and newer connections have displaced this connection".to_owned(),
+        _ = place => "too many TLS handshakes are in progress, and newer connections have displaced this \
+            connection".to_owned(),
     };
     admission.deny(port, from, &why);
     None

@@ -75,7 +75,11 @@ const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
 
 /// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\nOn SIGTERM or SIGINT, a master hands over to another node, and then the node stops. A second signal stops it at once.\nSIGHUP reopens the log file (for logrotate), and reloads the certificate.")]
+#[command(
+    after_help = "Example: packmaster node --config /etc/packmaster.toml --set node=n2\n\nOn SIGTERM or SIGINT, \
+    a master hands over to another node, and then the node stops. A second signal stops it at once.\nSIGHUP reopens \
+    the log file (for logrotate), and reloads the certificate."
+)]
 pub struct Args {
     /// Configuration file; `packmaster config example` prints one
     #[arg(long, value_name = "FILE")]
@@ -109,7 +113,8 @@ pub(super) enum NodeError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error(
-        "{error}. If no backup has these bytes, this command lists what is lost, and keeps the rest: packmaster ctl salvage {dir}"
+        "{error}. If no backup has these bytes, this command lists what is lost, and keeps the rest: packmaster ctl \
+         salvage {dir}"
     )]
     Damaged { error: StartError, dir: String },
     #[error(transparent)]

@@ -21,7 +21,12 @@ use crate::telemetry;
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
     /// Create a cluster with this node as its only member; run it once, as the user that runs the node
-    #[command(after_help = "The configuration must have `join`. The command sets up the empty data directory, imports the file in `import` if there\nis one, and exits.\nThen start this node and the others, and add each of the others with `packmaster ctl member add NODE`.\nExample: packmaster cluster init --config /etc/packmaster/packmaster.toml")]
+    #[command(
+        after_help = "The configuration must have `join`. The command sets up the empty data directory, imports \
+        the file in `import` if there\nis one, and exits.\nThen start this node and the others, and add each of the \
+        others with `packmaster ctl member add NODE`.\nExample: packmaster cluster init --config \
+        /etc/packmaster/packmaster.toml"
+    )]
     Init {
         /// Configuration file of the first node
         #[arg(long, value_name = "FILE")]
@@ -42,7 +47,8 @@ pub fn run(Verb::Init { config, overrides }: Verb) -> ExitCode {
             let sets: String =
                 overrides.iter().map(|setting| format!(" --set {}", quoted(setting))).collect();
             outln!(
-                "The cluster is created. Start its first node, with systemd or with: packmaster node --config {}{sets}\nThen start the other nodes. `packmaster ctl status` shows the command that adds each node.",
+                "The cluster is created. Start its first node, with systemd or with: packmaster node --config \
+                 {}{sets}\nThen start the other nodes. `packmaster ctl status` shows the command that adds each node.",
                 quoted(&config.to_string_lossy())
             );
             ExitCode::SUCCESS
@@ -62,7 +68,8 @@ pub fn import_now(config: &Config) -> Result<()> {
 fn init(config: &Config) -> Result<()> {
     ensure!(
         config.join.is_some(),
-        "this configuration has a list of members, so the cluster is created as soon as all of them run: start them with `packmaster node`"
+        "this configuration has a list of members, so the cluster is created as soon as all of them run: start them \
+         with `packmaster node`"
     );
     ensure!(
         config.me().role == packmaster_core::control::Role::Voter,

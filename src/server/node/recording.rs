@@ -132,7 +132,8 @@ impl RecordedCore {
             Verb::NodeConfig(_) => self.config.clone(),
             Verb::Record(_) if !self.is_on => refusal(
                 0,
-                "flight recording is off on this node: remove limits.recording_bytes_max from its configuration, and restart the node",
+                "flight recording is off on this node: remove limits.recording_bytes_max from its configuration, and \
+                 restart the node",
             ),
             Verb::Record(record) => self.part(record, now),
             _ => return None,

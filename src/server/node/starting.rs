@@ -174,8 +174,12 @@ async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
         return frame::send(frames.stream(), &reply).await.ok();
     }
     let is_stranger = listener::identify(guard, cluster, &socket).is_err();
-    answer(socket, is_stranger.then_some("details are shown only to holders of a certificate"), cluster)
-        .await
+    answer(
+        socket,
+        is_stranger.then_some("details are shown only to holders of a certificate"),
+        cluster,
+    )
+    .await
 }
 
 /// Answers a hello with the stage of the start. A 0.2.0 program gets no answer: it would see a permanent refusal.

@@ -21,7 +21,8 @@ use crate::runtime::backoff::Backoff;
 use crate::security::{Guard, Keys, Role, Socket, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
-const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer includes this host";
+const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
+    includes this host";
 
 /// Why there is no link, as a message for the user.
 #[derive(Clone, PartialEq, thiserror::Error, Debug)]
@@ -111,7 +112,9 @@ impl Dialer {
                 Ok((_, hello)) if origin.is_empty() || format!("{:x}", hello.origin) == origin => {
                     return Ok(());
                 }
-                Ok(_) => format!("{address} is in another cluster, and changing clusters needs a restart"),
+                Ok(_) => format!(
+                    "{address} is in another cluster, and changing clusters needs a restart"
+                ),
                 Err(why) => format!("{address}: {why}"),
             });
         }
@@ -161,10 +164,13 @@ impl Dialer {
         }
         let opened = match answer {
             Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(format!("it {why}")),
-            Ok(Some(hello)) if hello.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's host. If the cluster was configured by hand, issue a certificate with `packmaster cert proxy NAME`, and name its directory with --tls".into()),
+            Ok(Some(hello)) if hello.needs_tls => Err("it requires TLS: run `packmaster invite --proxy` on a node's \
+                host. If the cluster was configured by hand, issue a certificate with `packmaster cert proxy NAME`, \
+                and name its directory with --tls".into()),
             Ok(Some(hello)) if !hello.refused.is_empty() =>
                 Err(format!("it refuses this proxy: {}", printable(&hello.refused))),
-            Ok(Some(hello)) if !hello.proxy => Err("its version does not support proxies: upgrade all nodes first".into()),
+            Ok(Some(hello)) if !hello.proxy => Err("its version does not support proxies: upgrade all nodes \
+                first".into()),
             Ok(Some(hello)) => Ok((frames, hello)),
             Err(FrameError::Io(error)) => Err(explain(&error).unwrap_or_else(|| NO_NODE.into())),
             Ok(None) | Err(_) => Err(NO_NODE.into()),

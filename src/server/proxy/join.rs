@@ -24,7 +24,8 @@ pub fn join(
 ) -> Result<Infallible, EnrolmentError> {
     if token.role() != Role::Proxy {
         return refuse(format!(
-            "this token is for a {}: use it with `packmaster join`, or get a token for a proxy with `packmaster invite --proxy`",
+            "this token is for a {}: use it with `packmaster join`, or get a token for a proxy with `packmaster invite \
+             --proxy`",
             role_name(token.role())
         ));
     }

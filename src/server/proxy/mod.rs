@@ -28,7 +28,11 @@ use crate::system::fail;
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "In a cluster created with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.\nExample: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972\n\nSIGTERM and SIGINT close the listeners at once, so that another proxy can take the addresses. Clients may stay for\nthe time set in `drain`, and are then disconnected between two commands. SIGHUP reopens the log and reloads the\ncertificate."
+    after_help = "In a cluster created with `serve`, use `packmaster invite --proxy` and `packmaster join` instead.\n\
+        Example: packmaster proxy --listen /tmp/proxy.sock --nodes db1:3972,db2:3972,db3:3972\n\nSIGTERM and SIGINT \
+        close the listeners at once, so that another proxy can take the addresses. Clients may stay for\nthe time set \
+        in `drain`, and are then disconnected between two commands. SIGHUP reopens the log and reloads the\n\
+        certificate."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -64,7 +68,8 @@ pub struct Args {
 enum Verb {
     /// Show the proxies of this host
     #[command(
-        after_help = "Exit status: 0 all proxies are ready; 1 a proxy is not ready, or none is running.\nExample: packmaster proxy status /tmp/proxy.sock"
+        after_help = "Exit status: 0 all proxies are ready; 1 a proxy is not ready, or none is running.\nExample: \
+            packmaster proxy status /tmp/proxy.sock"
     )]
     Status {
         /// Only the proxy that listens here
@@ -75,7 +80,8 @@ enum Verb {
     },
     /// Switch this host's proxies to the installed program and the current configuration; clients stay connected
     #[command(
-        after_help = "Exit status: 0 all proxies are reloaded; 1 a proxy continues unchanged (the reason is printed), or is no longer ready.\nExample: packmaster proxy reload"
+        after_help = "Exit status: 0 all proxies are reloaded; 1 a proxy continues unchanged (the reason is printed), \
+            or is no longer ready.\nExample: packmaster proxy reload"
     )]
     Reload {
         /// Only the proxy that listens here

@@ -142,7 +142,8 @@ fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
         let place = address
             .map_or("runs on this host".to_owned(), |it| format!("of this host listens on {it}"));
         errors.push(format!(
-            "no proxy {place}. A proxy with a systemd socket starts when its first client connects. To start a proxy, see: packmaster proxy --help"
+            "no proxy {place}. A proxy with a systemd socket starts when its first client connects. To start a proxy, \
+             see: packmaster proxy --help"
         ));
     }
     found.sort_by_key(|(it, _)| it.pid);

@@ -156,9 +156,11 @@ fn log_if_long(machine: &impl Machine, kind: &str, took: Duration, log: &Logger)
     }
     let (took_ms, work) = (took.as_millis() as u64, machine.work());
     if took > SLOW_STEP {
-        warn!(log, "one input kept the node's main loop busy for a long time"; "input" => kind, "took_ms" => took_ms, "work" => ?work);
+        warn!(log, "one input kept the node's main loop busy for a long time";
+            "input" => kind, "took_ms" => took_ms, "work" => ?work);
     } else {
-        debug!(log, "one input kept the node's main loop busy for a long time"; "input" => kind, "took_ms" => took_ms, "work" => ?work);
+        debug!(log, "one input kept the node's main loop busy for a long time";
+            "input" => kind, "took_ms" => took_ms, "work" => ?work);
     }
 }
 

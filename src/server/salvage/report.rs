@@ -126,7 +126,8 @@ impl Report {
             format!("{subject} is damaged:")
         };
         for Damage { from, to, is_restored } in self.damage.iter().take(PLACES_SHOWN) {
-            let harm = if *is_restored { ", where every record is intact nevertheless" } else { "" };
+            let harm =
+                if *is_restored { ", where every record is intact nevertheless" } else { "" };
             let _ = write!(text, "\n  between byte {from} and byte {to}{harm}");
         }
         if self.damage.len() > PLACES_SHOWN {

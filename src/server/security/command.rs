@@ -138,7 +138,9 @@ fn init(dir: &Path, cluster: &str) -> Result<String, SecurityError> {
     Authority::create(dir, cluster)?;
     let (name, option) = (dir.display(), option(dir));
     Ok(format!(
-        "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node NAME\n  packmaster cert{option} admin NAME --role viewer|operator|admin"
+        "{name} has the certificate authority (CA) of cluster {cluster}. Anyone who reads {name}/ca.key can access the \
+         cluster: keep it on a safe machine.\nNext, for each member and administrator:\n  packmaster cert{option} node \
+         NAME\n  packmaster cert{option} admin NAME --role viewer|operator|admin"
     ))
 }
 
@@ -188,7 +190,8 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
     let identity = &owner.identity;
     if identity.cluster != authority.cluster() {
         return Err(SecurityError::Name(format!(
-            "this is the certificate of {identity}, but {} has the CA of cluster {}: name the right directory with --dir",
+            "this is the certificate of {identity}, but {} has the CA of cluster {}: name the right directory with \
+             --dir",
             dir.display(),
             authority.cluster()
         )));
@@ -209,7 +212,8 @@ fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
         _ => authority.revoke_serials(&serials)?,
     };
     Ok(format!(
-        "All certificates of {} are revoked. The nodes fetch the revocation list within seconds, as long as this node is running.",
+        "All certificates of {} are revoked. The nodes fetch the revocation list within seconds, as long as this node \
+         is running.",
         quoted(of)
     ))
 }
@@ -227,7 +231,8 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
         _ => format!("{count} certificates are revoked."),
     };
     Ok(format!(
-        "{identity}: {all}\nNow copy the revocation list to every node, which then closes the affected connections within a minute:\n  scp {} HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
+        "{identity}: {all}\nNow copy the revocation list to every node, which then closes the affected connections \
+         within a minute:\n  scp {} HOST:/etc/packmaster/tls/\nFor a new certificate: packmaster cert{option} renew {}",
         quoted(&list.to_string_lossy()),
         quoted(of)
     ))

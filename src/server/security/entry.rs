@@ -90,9 +90,8 @@ impl ServerCertVerifier for PinnedVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let authority = others.iter().find(|other| sha256(other) == self.authority);
-        let authority = authority.ok_or_else(|| {
-            wrong_name("it does not have the CA that the token names".to_owned())
-        })?;
+        let authority = authority
+            .ok_or_else(|| wrong_name("it does not have the CA that the token names".to_owned()))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone())?;
         let nodes =

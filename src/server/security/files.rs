@@ -185,7 +185,8 @@ fn replacement(owner: &Identity, is_invited: bool) -> String {
         role => format!(" --role {}", role.name()),
     };
     format!(
-        "Run this on a member's host, then run the command that it prints on this host: packmaster invite --name {name}{role}"
+        "Run this on a member's host, then run the command that it prints on this host: packmaster invite --name \
+         {name}{role}"
     )
 }
 

@@ -146,7 +146,8 @@ impl PortTls {
             return Ok((socket, Some(identity)));
         }
         Err(HandshakeError::Refused(format!(
-            "its certificate is that of {identity}, not of {wanted} of cluster {}. To issue one: packmaster cert {verb}",
+            "its certificate is that of {identity}, not of {wanted} of cluster {}. To issue one: packmaster cert \
+             {verb}",
             self.cluster
         )))
     }

@@ -168,7 +168,8 @@ impl Authority {
         }
         if serials.is_empty() {
             Err(SecurityError::Name(format!(
-                "this certificate was issued by {}, so the CA in {} cannot revoke it: add the revocation list of the issuer to {LISTS} beside the nodes' ca.pem",
+                "this certificate was issued by {}, so the CA in {} cannot revoke it: add the revocation list of the \
+                 issuer to {LISTS} beside the nodes' ca.pem",
                 all.first().map_or_else(
                     || Ok("nobody".into()),
                     |it| parse(it).map(|it| it.issuer().to_string())

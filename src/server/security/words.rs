@@ -44,7 +44,8 @@ pub fn of_own(error: &Error) -> String {
 fn of_list(why: &CertRevocationListError) -> String {
     match why {
         CertRevocationListError::UnsupportedCrlVersion => {
-            "this revocation list has version 1: create one with version 2 (openssl: crl_extensions in its configuration)"
+            "this revocation list has version 1: create one with version 2 (openssl: crl_extensions in its \
+             configuration)"
                 .to_owned()
         }
         CertRevocationListError::BadSignature => {
@@ -65,7 +66,8 @@ fn of_certificate(why: &CertificateError) -> String {
         NotValidYet | NotValidYetContext { .. } => {
             "is not valid yet: check the clocks of both hosts".to_owned()
         }
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not issued by a trusted CA, or its file lacks an intermediate certificate".to_owned(),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => "was not issued by a trusted CA, or its \
+            file lacks an intermediate certificate".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not allowed for this purpose: a node needs the extended key usages serverAuth and clientAuth, an \
              administrator clientAuth"

@@ -78,7 +78,8 @@ fn way_on(content: Content) -> &'static str {
              repair them. If none can:\nnext: packmaster ctl salvage"
         }
         Content::Repairing | Content::Examining | Content::Unknown => {
-            "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: packmaster ctl status"
+            "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
+             packmaster ctl status"
         }
     }
 }

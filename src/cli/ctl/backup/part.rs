@@ -43,7 +43,8 @@ impl Part {
         remove_abandoned(&path);
         Part::create(dest)?.ok_or_else(|| {
             refused(format!(
-                "{} is being written by another process: choose another name, or remove the file if no backup is running",
+                "{} is being written by another process: choose another name, or remove the file if no backup is \
+                 running",
                 path.display()
             ))
         })

@@ -49,7 +49,8 @@ pub(super) fn why_not_now(
         Some("the clock of this host disagrees with the cluster's: check both with `date -u`")
     } else if time.wall_us.saturating_sub(time.ages_wall_us) > CLOCKS_APART_US_MAX {
         Some(
-            "the cluster's clock has jumped, or is not confirmed since a restart; a later backup will remove the old ones",
+            "the cluster's clock has jumped, or is not confirmed since a restart; a later backup will remove the old \
+             ones",
         )
     } else {
         None

@@ -53,7 +53,8 @@ pub(super) fn revoke(
         }
     }
     Some(format!(
-        "Its certificate is still valid{failure}. When the node has left, run this on the host that has the CA directory (certs):\n  packmaster cert revoke {}",
+        "Its certificate is still valid{failure}. When the node has left, run this on the host that has the CA \
+         directory (certs):\n  packmaster cert revoke {}",
         quoted(name)
     ))
 }

@@ -152,6 +152,10 @@ fn refusal(unread: &[SilentNode]) -> Failure {
         let at = if name == address { String::new() } else { format!(" at {address}") };
         let _ = write!(text, "\n  {name}{at}: {why}");
     }
-    text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat this command:\n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS); for nodes without TLS, give none;\n  a node of another version needs the ctl of that version, and a node that is starting needs time;\n  a process that hangs, or is no longer a node of this cluster, must be stopped on its host.";
+    text += "\nThey may have a master, and a rescue would create a second cluster beside it. Fix the cause, and repeat \
+        this command:\n  nodes with TLS need a valid administrator's certificate (--tls DIR or PACKMASTER_TLS); for \
+        nodes without TLS, give none;\n  a node of another version needs the ctl of that version, and a node that is \
+        starting needs time;\n  a process that hangs, or is no longer a node of this cluster, must be stopped on its \
+        host.";
     Failure::Refused(text)
 }

@@ -269,7 +269,8 @@ impl PreparedRestore {
                 .to_owned(),
         };
         if self.upload.is_some() && self.owner.is_none() && !self.is_damaged {
-            text += "\nNo node has that state: it is older than their files, or from another database. More commits may be discarded.";
+            text += "\nNo node has that state: it is older than their files, or from another database. More commits \
+                may be discarded.";
         }
         text += &self.changes_text();
         text.extend(self.warnings.iter().map(|warning| format!("\nwarning: {warning}")));

@@ -63,7 +63,8 @@ pub(super) fn space(plan: &Plan, status: &Status) -> Vec<String> {
             return None;
         };
         Some(format!(
-            "{name} has only {} of free disk space, so it cannot keep the present state for a day, and deletes that state {when}. To be able to undo the restore, free disk space or run `packmaster ctl backup` first.",
+            "{name} has only {} of free disk space, so it cannot keep the present state for a day, and deletes that \
+             state {when}. To be able to undo the restore, free disk space or run `packmaster ctl backup` first.",
             HumanBytes(free)
         ))
     };

@@ -90,7 +90,9 @@ impl Members {
                 Err(NoStatus::Absent(why)) => missing.push((row.name.clone(), why)),
                 Err(NoStatus::Running(why)) => {
                     return Err(refused(format!(
-                        "{} is running, but cannot be asked: {why}. This command must reach the peer port of each running member; with TLS, it needs an administrator's certificate (--tls). If a node hangs, stop it",
+                        "{} is running, but cannot be asked: {why}. This command must reach the peer port of each \
+                         running member; with TLS, it needs an administrator's certificate (--tls). If a node hangs, \
+                         stop it",
                         row.name
                     )));
                 }
@@ -119,7 +121,8 @@ impl Members {
             are_majority(|row| row.raft_voter) || are_majority(|row| row.is_data_voter());
         is_stuck.then(|| {
             format!(
-                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give the data directory of the node with the most data: packmaster ctl salvage DIR",
+                "Too few members answer: start {}. If their disks are gone for good, stop the other nodes, and give \
+                 the data directory of the node with the most data: packmaster ctl salvage DIR",
                 missing.join(" and ")
             )
         })
@@ -176,8 +179,10 @@ impl Members {
                 && status.master.is_some()
                 && self.answering.iter().all(counts)
         };
-        let what =
-            format!("{} has accepted the salvage, but not all nodes are in sync with it yet", chosen.name);
+        let what = format!(
+            "{} has accepted the salvage, but not all nodes are in sync with it yet",
+            chosen.name
+        );
         self.wait(&what, || chosen.client.status().is_ok_and(is_whole))
     }
 

@@ -46,7 +46,8 @@ impl Session {
     ) -> Result<(), Failure> {
         let conflict = || {
             refused(
-                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove it. Repeat the command to see which object",
+                "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove \
+                 it. Repeat the command to see which object",
             )
         };
         let changed = self.send(b"C").and_then(|()| self.oids());
@@ -71,7 +72,8 @@ impl Session {
             Ok([b'O']) => Ok(()),
             Ok(_) => Err(conflict()),
             Err(error) => Err(Failure::Unknown(format!(
-                "{error}\nIt is unknown whether the transaction was taken back. Repeat the command: if it was, its objects are reported as changed."
+                "{error}\nIt is unknown whether the transaction was taken back. Repeat the command: if it was, its \
+                 objects are reported as changed."
             ))),
         }
     }

@@ -108,7 +108,10 @@ impl Report {
         let mut text: String = self.summary.lines().map(|line| paragraph(line, WIDTH)).collect();
         text += &format!("\n{}\n\n", self.table());
         text += &paragraph(
-            "LONGEST PAUSE is the longest time that any client had to wait from one commit to its next. ACKNOWLEDGED commits are those that a client was told are stored; FOUND are those that every node had after the step. CLIENT ERRORS are broken connections, after which the client connected to another node; `packmaster proxy` hides these from applications, except in the steps that create a new cluster.",
+            "LONGEST PAUSE is the longest time that any client had to wait from one commit to its next. ACKNOWLEDGED \
+             commits are those that a client was told are stored; FOUND are those that every node had after the step. \
+             CLIENT ERRORS are broken connections, after which the client connected to another node; `packmaster \
+             proxy` hides these from applications, except in the steps that create a new cluster.",
             WIDTH,
         );
         text += "\nWhat happened\n\n";
@@ -184,7 +187,11 @@ impl Report {
     fn conditions(&self) -> String {
         let Tally { conflicts, unanswered, unanswered_found, .. } = self.total;
         format!(
-            "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} s. Besides the acknowledged commits, {conflicts} were refused because another client was faster, and {unanswered} got no answer because their connection broke; {unanswered_found} of those are stored. All nodes ran on one machine, and a program ran the commands: the times do not include a network, or a person who must notice a failure and decide.",
+            "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} \
+             s. Besides the acknowledged commits, {conflicts} were refused because another client was faster, and \
+             {unanswered} got no answer because their connection broke; {unanswered_found} of those are stored. All \
+             nodes ran on one machine, and a program ran the commands: the times do not include a network, or a person \
+             who must notice a failure and decide.",
             if self.short { "short" } else { "long" },
             self.version,
             self.durus_version,

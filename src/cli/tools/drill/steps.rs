@@ -250,7 +250,8 @@ fn rotate_certificates(drill: &mut Drill) -> Result<String> {
             wait.pause(&ended.stderr)?;
         }
     }
-    Ok("The certificates of all nodes were renewed. Then the certificate authority (CA) was replaced, as after the theft of its key. No node was restarted, and every node refuses the administrator's old certificate."
+    Ok("The certificates of all nodes were renewed. Then the certificate authority (CA) was replaced, as after the \
+        theft of its key. No node was restarted, and every node refuses the administrator's old certificate."
         .to_owned())
 }
 
@@ -336,7 +337,8 @@ fn upgrade(drill: &mut Drill) -> Result<String> {
     archive::wait_until_current(&mut drill.site, drill.clients.checked_until)?;
     Ok(match drill.old_program {
         None => format!(
-            "No upgrade was tested: its commands were run, but the nodes were restarted on the same version, {NEW}. `--from OLD_BINARY` tests a real upgrade."
+            "No upgrade was tested: its commands were run, but the nodes were restarted on the same version, {NEW}. \
+             `--from OLD_BINARY` tests a real upgrade."
         ),
         Some(_) if old == NEW => format!(
             "The nodes were restarted one after the other with this program in place of the one from `--from`. Both \
@@ -375,7 +377,9 @@ fn rescue(drill: &mut Drill) -> Result<String> {
     }
     let name = drill.site.name(last);
     Ok(format!(
-        "{name} was killed, and {behind:.1} s later the other two nodes were destroyed with their disks. A new cluster was created from the disk of {name}, which lacks the commits made in between. The command warned of a possible loss, and had to be confirmed."
+        "{name} was killed, and {behind:.1} s later the other two nodes were destroyed with their disks. A new cluster \
+         was created from the disk of {name}, which lacks the commits made in between. The command warned of a \
+         possible loss, and had to be confirmed."
     ))
 }
 
@@ -397,7 +401,9 @@ fn restore(drill: &mut Drill) -> Result<String> {
     drill.site.wait_until_healthy()?;
     drill.archive.begin(&mut drill.site)?;
     Ok(format!(
-        "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new cluster was created from the backup alone, which lacks the commits made in between. That cluster got a new archive."
+        "A backup was made and verified while the clients worked. {age:.1} s later all nodes were stopped, and a new \
+         cluster was created from the backup alone, which lacks the commits made in between. That cluster got a new \
+         archive."
     ))
 }
 

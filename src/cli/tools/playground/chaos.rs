@@ -159,7 +159,8 @@ impl Chaos {
         }
         let Tally { acknowledged, found, stored_twice } = tally;
         self.print(
-            format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} were stored twice. Rounds: {done}."),
+            format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} were stored \
+                twice. Rounds: {done}."),
             json!({"rounds": done, "acknowledged": acknowledged, "found": found, "stored_twice": stored_twice}),
         );
         check_tally(tally)

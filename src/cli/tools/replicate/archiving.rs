@@ -180,7 +180,8 @@ impl Archiver {
         errln!("packmaster replicate: {why}");
         let advice = match error {
             WriteError::NeedsRebase(_) => format!(
-                "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the archive; the old timeline is kept:\nnext: {}",
+                "The replica was not archived. If the source was rolled back on purpose, start a new timeline in the \
+                 archive; the old timeline is kept:\nnext: {}",
                 command_with("--rebase")
             ),
             WriteError::OtherDatabase(_) => "The replica was not archived.".to_owned(),

@@ -47,8 +47,10 @@ pub(super) fn run(
     // A file may merely lag behind another source of the replica. A majority cannot lag, and no archive may continue
     // from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
-        let why =
-            format!("{} is older than the replica: it lacks the replica's last transactions", args.source);
+        let why = format!(
+            "{} is older than the replica: it lacks the replica's last transactions",
+            args.source
+        );
         return Err(ReplicaError::Diverged(why).into());
     }
     tell(args, &report, locked(&source).provenance().as_ref(), current.at.elapsed());
@@ -90,7 +92,8 @@ fn no_majority(args: &Args, causes: &str) -> Failure {
     let why = format!("no node provides a current copy ({causes})");
     errln!("packmaster replicate: {why}");
     let advice = format!(
-        "Try again when a majority of the nodes is running. If that is not possible, copy the data of one running node, which may be out of date{unarchived}:\nnext: {}",
+        "Try again when a majority of the nodes is running. If that is not possible, copy the data of one running \
+         node, which may be out of date{unarchived}:\nnext: {}",
         command_replacing(&["--archive"], "--allow-stale")
     );
     Failure::Advised { why, advice }

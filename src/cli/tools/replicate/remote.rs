@@ -278,7 +278,8 @@ fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) ->
     };
     match status {
         Some(127) => SourceError::Refused(format!(
-            "{packmaster} was not found on {host}: install it there, or give its path with --remote-command /PATH/packmaster"
+            "{packmaster} was not found on {host}: install it there, or give its path with --remote-command \
+             /PATH/packmaster"
         )),
         Some(1 | 2 | 126) => {
             SourceError::Refused(format!("{packmaster} on {host} refused, see above"))

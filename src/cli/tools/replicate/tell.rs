@@ -67,7 +67,8 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     ));
     if report.way == UpdateMethod::Ahead && !args.allow_stale {
         errln!(
-            "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new one:\nnext: {}",
+            "if the source was rolled back on purpose, copy it again, and keep the current replica beside the new \
+             one:\nnext: {}",
             command_with("--rebase")
         );
     }
@@ -80,7 +81,9 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
         );
     }
     if let Some(cut) = &report.cut {
-        errln!("the end of the replica differed from its source; the replica's old bytes are kept as {cut}");
+        errln!(
+            "the end of the replica differed from its source; the replica's old bytes are kept as {cut}"
+        );
     }
 }
 

@@ -111,7 +111,8 @@ impl ArchiveQueue {
             .flatten()
         {
             errln!(
-                "packmaster replicate: too many files from before packs are waiting to be archived, so the oldest is discarded: the archive may have a gap"
+                "packmaster replicate: too many files from before packs are waiting to be archived, so the oldest is \
+                 discarded: the archive may have a gap"
             );
             oldest.unlink();
         }

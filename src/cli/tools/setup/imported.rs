@@ -97,7 +97,8 @@ pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
     ensure!(
         !(note.is_private && has_changed && has_never_served(home)?),
-        "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat this command after you run: {}",
+        "{} has changed since it was copied into {}, and that node has never served. To import the file again, repeat \
+         this command after you run: {}",
         file.display(),
         home.path().display(),
         move_away(home)

@@ -94,7 +94,8 @@ fn leave(args: &Args) -> Result<()> {
     let members = Vec::from_iter(state.iter().flat_map(|state| state.members()));
     ensure!(
         matches!(members[..], [only] if only.answers_to(&raw.node)),
-        "{} is not known to be the only member, so others may have newer commits. Start the node and repeat this command, or run `packmaster leave` on another host",
+        "{} is not known to be the only member, so others may have newer commits. Start the node and repeat this \
+         command, or run `packmaster leave` on another host",
         raw.node
     );
     let described = write(&home.path().join(CURRENT), &file)?;
@@ -169,9 +170,9 @@ fn try_writing(home: &Home, file: &Path) -> Result<()> {
     let _ = std::fs::remove_file(&trial);
     let written = write(&home.path().join(CURRENT), &trial);
     let _ = std::fs::remove_file(&trial);
-    written
-        .map(drop)
-        .with_context(|| format!("the cluster continues to run, since {} cannot be written", file.display()))
+    written.map(drop).with_context(|| {
+        format!("the cluster continues to run, since {} cannot be written", file.display())
+    })
 }
 
 fn check_others(node: &RunningNode, is_confirmed: bool) -> Result<()> {

@@ -60,7 +60,8 @@ impl Restore {
         .replace(" --take-over-archive", "");
         ensure!(
             self.restore.is_none(),
-            "nothing is restored, since {} already has a node. To restore into a new node, name another --file. To start the existing node: {again}",
+            "nothing is restored, since {} already has a node. To restore into a new node, name another --file. To \
+             start the existing node: {again}",
             data.display()
         );
         Ok(())

@@ -294,7 +294,8 @@ fn stop(single: &Single) -> Result<()> {
         }
         Some(_) => bail!("no such node runs on this host, or it belongs to another user"),
         None => bail!(
-            "no node of this user answers at that address: name the node's directory with --data, or its file with --file"
+            "no node of this user answers at that address: name the node's directory with --data, or its file with \
+             --file"
         ),
     }
     Ok(())

@@ -64,7 +64,8 @@ pub(super) fn check_systemd() -> Result<()> {
     ensure!(
         geteuid().is_root()
             || (own_user_units().is_some() && probe.status().is_ok_and(|status| status.success())),
-        "this user has no systemd instance here, which is usual after `su`. Log in as this user, or install a system service: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
+        "this user has no systemd instance here, which is usual after `su`. Log in as this user, or install a system \
+         service: repeat the command with `sudo \"$(command -v packmaster)\"` in place of `packmaster`"
     );
     Ok(())
 }
@@ -172,7 +173,8 @@ pub(super) fn check_directory(home: &Home) -> Result<()> {
     let is_copy = |unit: &Unit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
-            "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: {}",
+            "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: \
+             {}",
             home.title(),
             original.home.path().display(),
             home.path().display(),

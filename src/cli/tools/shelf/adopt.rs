@@ -24,7 +24,9 @@ pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
             errln!("{len} bytes from offset {offset} on were cut off and kept as {keep_as}");
             match shelf::adopt(&disk, name) {
                 Err(ShelfError::AlreadyChained { .. }) => {
-                    outln!("{name}: cut off the incomplete transaction; the file already has its hash chain");
+                    outln!(
+                        "{name}: cut off the incomplete transaction; the file already has its hash chain"
+                    );
                     return Ok(());
                 }
                 adopted => adopted?,
@@ -40,7 +42,8 @@ pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
     );
     if tip.seq != Seq(0) {
         errln!(
-            "From seq {} on, the file's history differs from that of its old cluster: use the file only to create a new cluster.",
+            "From seq {} on, the file's history differs from that of its old cluster: use the file only to create a \
+             new cluster.",
             tip.seq
         );
     }

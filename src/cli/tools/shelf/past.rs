@@ -53,7 +53,8 @@ impl PointInTime {
         }
         let [own, cluster] = [before_us, cluster_us].map(|us| rfc3339(us).unwrap_or_default());
         Err(refused(format!(
-            "this host's clock shows {own}, but the cluster's shows {cluster}, so a relative time is ambiguous. Correct the clock, or give a date and time, or use --at-seq"
+            "this host's clock shows {own}, but the cluster's shows {cluster}, so a relative time is ambiguous. \
+             Correct the clock, or give a date and time, or use --at-seq"
         )))
     }
 
@@ -84,7 +85,8 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
             )
         }
         _ if reached.foreign.is_some() => bail!(
-            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: give an earlier point in time, or none"
+            "continues after seq {seq} with transactions of stock Durus, which have neither seqs nor times: give an \
+             earlier point in time, or none"
         ),
         _ => Ok(()),
     }

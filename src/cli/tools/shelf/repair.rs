@@ -32,7 +32,9 @@ pub fn repair(args: &Args) -> Result<()> {
     let disk = if is_of_node { disk.private() } else { disk.for_copies() };
     if is_of_node && args.from.is_none() {
         bail!(
-            "{shown} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If all nodes have the same damage, stop this node, and add --from BACKUP. Without a backup: packmaster ctl salvage"
+            "{shown} is in the data directory of a node. Start the node: it repairs the file from the other nodes. If \
+             all nodes have the same damage, stop this node, and add --from BACKUP. Without a backup: packmaster ctl \
+             salvage"
         );
     }
     let _lock = is_of_node.then(|| disk.lock()).transpose().context("stop the node first")?;
@@ -52,7 +54,8 @@ pub fn repair(args: &Args) -> Result<()> {
             quoted(&shown.to_string())
         ),
         (ShelfError::Corrupt { .. }, Some(copy)) => anyhow!(
-            "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, `packmaster shelf salvage` lists what is lost",
+            "{error}\n{} has no bytes that match the hashes at that offset: try another copy. Without a copy, \
+             `packmaster shelf salvage` lists what is lost",
             copy.display()
         ),
         _ => error.into(),

@@ -304,7 +304,8 @@ fn tell_base(path: &Path, file: &Arc<dyn DiskFile>, seal: &Range<u64>) -> Result
     let disk = CheckedDisk::new(Arc::new(PosixDisk::read_only(dir)));
     let Ok(Some(shelf)) = Shelf::open_with_bad_base(&disk, name) else {
         return Ok(format!(
-            "{packed}. The file {name}.crc, which a node keeps beside its data file, would locate the damage, but it is missing or too short"
+            "{packed}. The file {name}.crc, which a node keeps beside its data file, would locate the damage, but it \
+             is missing or too short"
         ));
     };
     let blocks = shelf.take_doubts();

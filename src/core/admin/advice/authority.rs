@@ -22,7 +22,8 @@ pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Ad
         let nodes = status.nodes.iter().filter(|node| is_left_behind(status, authority, node));
         let left = Vec::from_iter(nodes.filter_map(|node| at(view, node)));
         given.retain(|advice| !matches!(advice, Advice::InviteAgain { .. }));
-        let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other nodes work without this host, run `packmaster invite` on one of them for this host instead";
+        let why = "is from the CA that was replaced. If the node is gone for good, remove it instead. If the other \
+            nodes work without this host, run `packmaster invite` on one of them for this host instead";
         given.splice(..0, left.into_iter().map(|at| Advice::InviteAgain { at, why: why.into() }));
     } else if has_key {
         given.extend(second_copy(view, status, authority));

@@ -97,7 +97,8 @@ pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> 
     }
     let name = member.name.clone();
     let why = format!(
-        "{name}'s file was damaged or lost, and no master has an undamaged file. The log shows what {name} has found, and whether the other nodes can reconstruct the file"
+        "{name}'s file was damaged or lost, and no master has an undamaged file. The log shows what {name} has found, \
+         and whether the other nodes can reconstruct the file"
     );
     Some(Advice::ReadLog { name, why })
 }

@@ -36,8 +36,10 @@ pub(super) fn signs(view: &ClusterView, status: &Status) -> Vec<Advice> {
             .iter()
             .find(|oddity| oddity.is(OddityKind::Stranger) && oddity.seconds_ago < TWIN_SEEN_S_MAX)
         {
-            let why =
-                format!("shows where a second process claims to be {}: stop that process", node.name);
+            let why = format!(
+                "shows where a second process claims to be {}: stop that process",
+                node.name
+            );
             given.push(Advice::ReadLog { name: oddity.seen_by.clone(), why });
         }
     }
@@ -72,7 +74,8 @@ fn endless_pack(view: &ClusterView) -> Option<Advice> {
     let count = Some(view.pack_interruptions()).filter(|count| *count >= INTERRUPTIONS_ALARMING)?;
     let name = view.name(view.own);
     let why = format!(
-        "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or raise pack.rate so that the pack takes less time, or run `packmaster ctl pause` until it has finished"
+        "the pack cannot finish: elections have interrupted it {count} times. The log shows why. Fix that cause, or \
+         raise pack.rate so that the pack takes less time, or run `packmaster ctl pause` until it has finished"
     );
     Some(Advice::ReadLog { name, why })
 }

@@ -91,7 +91,8 @@ impl Advice {
         match self {
             Advice::FreeSpaceToStart { at, why } => {
                 format!(
-                    "{at} has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such as systemd has restarted it, run: {}",
+                    "{at} has stopped: {why}. It waits for free disk space when it restarts. Unless a supervisor such \
+                     as systemd has restarted it, run: {}",
                     at.start()
                 )
             }
@@ -99,23 +100,27 @@ impl Advice {
                 format!("{} is not running, and the playground will start it again", at.name)
             }
             Advice::Start { at } if at.process.is_none() => format!(
-                "{at} does not answer. Run this on its host, in the node's directory unless it is a service: the output shows how to start the node"
+                "{at} does not answer. Run this on its host, in the node's directory unless it is a service: the \
+                 output shows how to start the node"
             ),
             Advice::Start { at } => {
                 format!("{at} does not answer: its port refuses connections, so it is not running")
             }
             Advice::Restart { at } => {
                 format!(
-                    "{at} does not answer: it hangs, or its host or the network is down. If `{}` works on that host, check the network instead",
+                    "{at} does not answer: it hangs, or its host or the network is down. If `{}` works on that host, \
+                     check the network instead",
                     at.ask()
                 )
             }
             Advice::AskIt { at } if at.process.is_some() => format!(
-                "{at} does not answer the node that was asked, which may itself be cut off: if this command works, check the network"
+                "{at} does not answer the node that was asked, which may itself be cut off: if this command works, \
+                 check the network"
             ),
             Advice::AskIt { at } => {
                 format!(
-                    "{at} does not answer, and has not answered since the node that was asked started: check whether it runs"
+                    "{at} does not answer, and has not answered since the node that was asked started: check whether \
+                     it runs"
                 )
             }
             Advice::AskHowFar { at } if at.is_enrolled() => {
@@ -124,7 +129,8 @@ impl Advice {
             Advice::AskHowFar { at } => format!("{} is starting: shows its progress", at.name),
             Advice::Watch { at } => format!("{} recovers automatically", at.name),
             Advice::PutDirectoryBack { at } => format!(
-                "{at} has lost votes or promises (its election records); stop it, wait until its process has exited, put its data directory back exactly as it last was, and start it: {}",
+                "{at} has lost votes or promises (its election records); stop it, wait until its process has exited, \
+                 put its data directory back exactly as it last was, and start it: {}",
                 at.start()
             ),
             Advice::ReplaceDisk { at } => format!(
@@ -137,24 +143,30 @@ impl Advice {
             ),
             Advice::AddMember { peer, .. } => {
                 format!(
-                    "a node at {peer} asks to join under this name; without --role, it gets the role in its configuration, or else becomes a voter"
+                    "a node at {peer} asks to join under this name; without --role, it gets the role in its \
+                     configuration, or else becomes a voter"
                 )
             }
             Advice::VerifyFile { at, why } => format!("{at}: {why}"),
             Advice::KeepRunning { at, why } => format!(
-                "{at}: do not stop it; free enough disk space for a copy of its data file, and the node recreates the file: {why}"
+                "{at}: do not stop it; free enough disk space for a copy of its data file, and the node recreates the \
+                 file: {why}"
             ),
             Advice::LookAtDirectory { at, why } => format!("{at} {why}"),
             Advice::LookAtDisk { at, why } => format!(
-                "{at} is failing: {why}. If the disk is not full, look for a slow disk in dmesg; `ctl drain` moves the clients away"
+                "{at} is failing: {why}. If the disk is not full, look for a slow disk in dmesg; `ctl drain` moves the \
+                 clients away"
             ),
             Advice::LookAtKernelLog { at, why } => format!("{at}'s file is damaged: {why}"),
             Advice::RenewCertificate { at, directory, why } => format!(
-                "run this on the host that has the CA directory (certs); then copy the files in certs/node-{} to {directory} on {}: its certificate {why}. --days sets another lifetime. If the node is not running, start it afterwards",
+                "run this on the host that has the CA directory (certs); then copy the files in certs/node-{} to \
+                 {directory} on {}: its certificate {why}. --days sets another lifetime. If the node is not running, \
+                 start it afterwards",
                 at.name, at.host
             ),
             Advice::RenewProxyCertificate { name, days_left } => format!(
-                "run this on the host that has the CA directory (certs); then copy the files in certs/proxy-{name} to that proxy: its certificate {}",
+                "run this on the host that has the CA directory (certs); then copy the files in certs/proxy-{name} to \
+                 that proxy: its certificate {}",
                 expiry_text(*days_left, None)
             ),
             Advice::RenewAuthority { at, why } => format!(
@@ -193,7 +205,8 @@ impl Advice {
             }
             Advice::ReadLog { why, .. } => why.clone(),
             Advice::CheckClock { at, ahead_s } => format!(
-                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but certificates and logs depend on this clock: correct it"
+                "{at}'s clock differs from the others by {ahead_s:+} s. The cluster uses the majority's time, but \
+                 certificates and logs depend on this clock: correct it"
             ),
             Advice::PackAgain { why } => {
                 format!(
@@ -208,16 +221,20 @@ impl Advice {
                 "{percent} % of recent transactions ended in a conflict: shows the objects that clients compete for"
             ),
             Advice::RepairFromBackup { at } => format!(
-                "{at} must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since the last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the node, and the others repair themselves: `{}`",
+                "{at} must be stopped for this, but no other node: `{}`. BACKUP is a backup or replica made since the \
+                 last pack (without one, salvage the file: see \"Damaged files\" in guides/trouble.md). Then start the \
+                 node, and the others repair themselves: `{}`",
                 at.stop(),
                 at.start()
             ),
             Advice::PackPastDamage { at } => format!(
-                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before the pack: only a running node knows what the damaged blocks held",
+                "{}'s damage holds only garbage, and a pack removes it without loss. Do not restart a node before the \
+                 pack: only a running node knows what the damaged blocks held",
                 at.name
             ),
             Advice::Salvage { at } => format!(
-                "only if no other node and no backup has the blocks that are damaged on {}: shows the objects that may be affected, and discards nothing until you accept the loss",
+                "only if no other node and no backup has the blocks that are damaged on {}: shows the objects that may \
+                 be affected, and discards nothing until you accept the loss",
                 at.name
             ),
             Advice::ReadHistory => "shows what happened".to_owned(),
@@ -247,7 +264,10 @@ impl fmt::Display for Advice {
         let is_incomplete = command.contains(LEFT_OUT) || why.contains(LEFT_OUT);
         write!(f, "{command}  # {why}")?;
         if is_incomplete {
-            write!(f, ". Replace {LEFT_OUT} with the real value, which is hidden because it may be secret")
+            write!(
+                f,
+                ". Replace {LEFT_OUT} with the real value, which is hidden because it may be secret"
+            )
         } else {
             Ok(())
         }

@@ -114,7 +114,9 @@ pub(super) fn blocked(
     let each: Vec<String> =
         voters.iter().map(|id| reported_by(state, *id, reports.get(id), counted)).collect();
     Some(format!(
-        "{missing}: {}. Start every member: the nodes reconstruct damaged files from each other, if every byte is intact on some node. Otherwise you need a backup, or `packmaster ctl salvage`. Data that a node has set aside is in orphans/",
+        "{missing}: {}. Start every member: the nodes reconstruct damaged files from each other, if every byte is \
+         intact on some node. Otherwise you need a backup, or `packmaster ctl salvage`. Data that a node has set aside \
+         is in orphans/",
         each.join("; ")
     ))
 }

@@ -278,9 +278,10 @@ fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<Admin
             Some(data_reply(request.id, &told))
         }
         Some(_) => None,
-        None => {
-            Some(refusal(request.id, "the request contains no known command: is this packmaster newer than the node?"))
-        }
+        None => Some(refusal(
+            request.id,
+            "the request contains no known command: is this packmaster newer than the node?",
+        )),
     }
 }
 
@@ -395,7 +396,10 @@ fn ask_other(
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
         Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
-        _ => Err("the Raft leader does not know this command: is this packmaster newer than the node?".into()),
+        _ => Err(
+            "the Raft leader does not know this command: is this packmaster newer than the node?"
+                .into(),
+        ),
     }
 }
 
@@ -471,7 +475,8 @@ fn ask_pack(
                 return Err("no pack is in progress".into());
             }
             if seen.pack == 0 {
-                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel again".into());
+                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel \
+                    again".into());
             }
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let (pack, generation) = (seen.pack, current.number.next().0);
@@ -530,7 +535,8 @@ impl Admin {
                     open.forward(number, leader, cx)
                 }
                 None if free && waited_ms >= LEADER_WAIT_MS => {
-                    let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the missing nodes; `packmaster ctl status` lists them";
+                    let why = "the nodes have no Raft leader: fewer than a majority can reach each other. Start the \
+                        missing nodes; `packmaster ctl status` lists them";
                     self.tell(number, Err(Rejection::soon(why)), cx);
                 }
                 _ => {}
@@ -614,10 +620,13 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
             added.member.as_ref().map_or("", |member| &member.name)
         ),
         CommandKind::MemberLeaves(_) => {
-            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows its progress".into()
+            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows \
+             its progress".into()
         }
         CommandKind::MemberSet(set) => what_was_set(set),
-        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its progress"
+        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
+            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
+            progress"
             .into(),
         CommandKind::Setting(Setting { name, value, .. }) => {
             let checked = settings::check(name, value).ok().flatten();
@@ -625,7 +634,9 @@ fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
             match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
                 Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
                 None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states are not encrypted again, so keep their key: `packmaster archive list` shows which key each range needs"
+                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
+                     are not encrypted again, so keep their key: `packmaster archive list` shows which key each range \
+                     needs"
                 ),
                 None => format!("{name} is {shown:?}"),
             }

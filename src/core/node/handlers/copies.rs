@@ -189,9 +189,7 @@ impl Copies {
         };
         let len = len.saturating_sub(read.offset).min(read.len.min(FETCH_BYTES_MAX).into());
         match len {
-            0 => {
-                Err(format!("there is no committed data at offset {}", read.offset).into())
-            }
+            0 => Err(format!("there is no committed data at offset {}", read.offset).into()),
             len => Ok(Read { name, offset: read.offset, len }),
         }
     }
@@ -249,7 +247,8 @@ fn listed(id: u64, extent: Extent, files: Files<'_>, cx: &Context) -> AdminReply
 }
 
 fn too_many(cx: &Context) -> Refusal {
-    format!("too many copies of the files of {} are in progress: try again", cx.setup.me.name).into()
+    format!("too many copies of the files of {} are in progress: try again", cx.setup.me.name)
+        .into()
 }
 
 /// Refuses a request that another node could answer, or that this node could answer later.

@@ -131,7 +131,9 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
         cx.heartbeat_soon();
     }
     if let Some(why) = nameless.as_ref().filter(|_| !was) {
-        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node was running, and can't be put back: until it is back, nothing that this node writes counts. Do not stop this node: its open file may be the last copy"; "file" => cx.file.shelf().name(), "why" => why);
+        slog::crit!(cx.log, "the data file was removed, renamed or replaced while this node was running, and can't be \
+            put back: until it is back, nothing that this node writes counts. Do not stop this node: its open file may \
+            be the last copy"; "file" => cx.file.shelf().name(), "why" => why);
     }
     if let Some((generation, tip)) = cx.file.note_nameless(nameless) {
         cx.file.on_appended(generation, tip);

@@ -61,7 +61,8 @@ impl Heartbeats {
     /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
     pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
         if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
-            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
+            slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
+                the old disk is gone for good, admit the new disk: packmaster ctl member replace"; "node" => from.0);
         }
     }
 }

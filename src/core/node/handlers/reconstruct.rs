@@ -314,9 +314,9 @@ impl Reconstruction {
             Ok(JobOutcome::Restore(ReconstructOutcome::Merged(MergeOutcome::Lacks(offset)))) => {
                 self.on_lacks(offset, cx)
             }
-            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => {
-                cx.start_again("its damaged file has been reconstructed, and is used from the next start")
-            }
+            Ok(JobOutcome::Restore(ReconstructOutcome::Saved(true))) => cx.start_again(
+                "its damaged file has been reconstructed, and is used from the next start",
+            ),
             Ok(_) => self.fail(cx),
             Err(error) => {
                 slog::warn!(cx.log, "cannot reconstruct the damaged file; trying again"; "error" => %error);
@@ -333,7 +333,8 @@ impl Reconstruction {
         {
             pause.useless = Some(*checksum);
             if cx.voter.note_unrestored_at(Some(offset)) {
-                slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes intact. Nothing is deleted; `packmaster ctl status` shows what to do";
+                slog::crit!(cx.log, "the damaged file cannot be reconstructed: no node that answers has these bytes \
+                    intact. Nothing is deleted; `packmaster ctl status` shows what to do";
                     "offset" => offset, "kept_as" => &kept.pieces[0].name);
                 cx.heartbeat_soon();
             }
@@ -380,7 +381,9 @@ impl Reconstruction {
         if !matches!(result, TaskDone::Mended(RepairOutcome::Done)) {
             return self.fail(cx);
         }
-        slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are kept in orphans/"; "generation" => damaged.generation().0, "offset" => blocks.first(), "blocks" => blocks.len());
+        slog::warn!(cx.log, "damaged blocks are reconstructed from the damaged files of other nodes; the old bytes are \
+            kept in orphans/"; "generation" => damaged.generation().0, "offset" => blocks.first(),
+            "blocks" => blocks.len());
         cx.damage.count_repaired(blocks.len() as u64);
         cx.damage.made_right(damaged.generation(), blocks.iter().copied(), cx.now);
         cx.damage.retry_now(cx.now);

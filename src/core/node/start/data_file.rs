@@ -121,7 +121,9 @@ pub(super) fn open_current(
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
             None => "ends with an earlier transaction",
         };
-        slog::warn!(log, "the file has lost bytes that were synced, and {}. Unless an older copy was put here on purpose, acknowledged commits are missing. This is the only node, so it continues with the remaining data", ends;
+        slog::warn!(log, "the file has lost bytes that were synced, and {}. Unless an older copy was put here on \
+            purpose, acknowledged commits are missing. This is the only node, so it continues with the remaining \
+            data", ends;
             "synced_bytes" => noted, "proved" => %tip, "kept_as" => torn.as_ref().map(|_| &keep_as));
     } else if let Some(torn) = &torn {
         slog::warn!(log, "the file ends inside its last transaction: cut there, the piece is kept";
@@ -153,7 +155,8 @@ fn check_file_end(
         && tip.offset >= noted
         && lacks_a_sector(&*file, &tip)?
     {
-        slog::warn!(log, "the end of the file is not recorded as synced, and a part of it never reached the disk, as after a power failure"; "offset" => offset, "what" => why);
+        slog::warn!(log, "the end of the file is not recorded as synced, and a part of it never reached the disk, as \
+            after a power failure"; "offset" => offset, "what" => why);
         return Ok(None);
     }
     // Data that was synced is missing, even if the rest looks as if an append was interrupted. If the file is too

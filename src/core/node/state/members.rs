@@ -19,7 +19,8 @@ use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now};
 
 /// Why the process of a removed node exits.
-pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
+pub const REMOVED: &str = "this node was removed from the cluster, or has an id that was used before. Its data \
+    directory still has its data. To join, it needs an empty directory, and an id that no node has ever had";
 
 /// Why a peer's message is ignored instead of being given to a handler.
 pub enum IgnoreReason {

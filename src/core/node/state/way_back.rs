@@ -42,6 +42,7 @@ pub fn release(cx: &mut Context) -> String {
     };
     cx.releases.asked_here = newest.restore;
     cx.heartbeat_soon();
-    "released: the states from before restores are now kept only as the keep.* settings require. `packmaster ctl generations` shows which files stay"
+    "released: the states from before restores are now kept only as the keep.* settings require. `packmaster ctl \
+     generations` shows which files stay"
         .to_owned()
 }

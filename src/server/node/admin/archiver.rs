@@ -412,7 +412,8 @@ impl Uploads {
         match self.offer(term, files, file, end, current) {
             Ok(written) => Ok(written != WriteOutcome::Undecided),
             Err(WriteError::NeedsRebase(why)) => bail!(
-                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue the existing archive"
+                "{why}: set archive.url to a new place. Only `serve --restore` with --take-over-archive can continue \
+                 the existing archive"
             ),
             Err(error) => Err(error.into()),
         }

@@ -51,7 +51,9 @@ pub enum PrepareError {
     )]
     ImportInUse { path: PathBuf },
     #[error(
-        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all commits since the import. Mount the disk, or put the directory back. To import the file again on purpose: rm {mark}", data.display(), path.display()
+        "the data directory {} is missing or empty, although {} was imported into it before. That file lacks all \
+         commits since the import. Mount the disk, or put the directory back. To import the file again on purpose: rm \
+         {mark}", data.display(), path.display()
     )]
     ImportedBefore { path: PathBuf, data: PathBuf, mark: String },
 }

@@ -66,7 +66,8 @@ pub enum HelloError {
     #[error("it belongs to cluster {theirs:?}, but this node to {ours:?}")]
     OtherCluster { theirs: String, ours: String },
     #[error(
-        "one of the two nodes has the data directory of another cluster of the same name. Stop the node that all others refuse, and start it with its own directory or an empty one"
+        "one of the two nodes has the data directory of another cluster of the same name. Stop the node that all \
+         others refuse, and start it with its own directory or an empty one"
     )]
     OtherOrigin,
     #[error("it claims to be node {0}, which is this node")]
@@ -86,7 +87,8 @@ pub enum HelloError {
     #[error("its certificate is that of {shown}, not of node {name} of cluster {cluster}")]
     NotThatNode { shown: Identity, name: String, cluster: String },
     #[error(
-        "this certificate is that of {shown}, not of an administrator of cluster {cluster}. To issue one: packmaster cert admin NAME --role ROLE"
+        "this certificate is that of {shown}, not of an administrator of cluster {cluster}. To issue one: packmaster \
+         cert admin NAME --role ROLE"
     )]
     NotAdministrator { shown: Identity, cluster: String },
     #[error(

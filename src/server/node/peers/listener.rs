@@ -161,7 +161,9 @@ pub(in crate::node) enum ProtocolError {
     WrongCertificate(String),
     #[error("the message is of an unknown kind")]
     UnknownKind,
-    #[error("too many connections from non-members are open, and newer ones have displaced this connection")]
+    #[error(
+        "too many connections from non-members are open, and newer ones have displaced this connection"
+    )]
     Crowded,
 }
 
@@ -438,7 +440,9 @@ pub(in crate::node) fn identify(
 ) -> Result<Option<Identity>, (String, bool)> {
     match socket.identity() {
         Ok(None) if guard.is_strict() => Err((
-            "this node accepts only connections with TLS and a certificate: for ctl, name the certificate's directory with --tls DIR or in PACKMASTER_TLS. In a cluster created with `serve`, `packmaster invite --role operator` gives you a certificate"
+            "this node accepts only connections with TLS and a certificate: for ctl, name the certificate's directory \
+             with --tls DIR or in PACKMASTER_TLS. In a cluster created with `serve`, `packmaster invite --role \
+             operator` gives you a certificate"
                 .to_owned(),
             true,
         )),
@@ -477,7 +481,8 @@ fn turned_away(
         port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
     } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
         let what = format!(
-            "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a node of another cluster with the same name, or a node configured with another address",
+            "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
+             node of another cluster with the same name, or a node configured with another address",
             from.ip()
         );
         port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
@@ -491,7 +496,8 @@ fn turned_away(
         ));
     }
     Some(format!(
-        "{me} accepts connections of {name} only from the process that answers at {address}, and this process has not proved that it answers at that address"
+        "{me} accepts connections of {name} only from the process that answers at {address}, and this process has not \
+         proved that it answers at that address"
     ))
 }
 

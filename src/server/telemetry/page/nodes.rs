@@ -50,7 +50,7 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                     }
                 }
             }
-            p.state { (state(node)) }
+            p.state { (node.state_in_words()) }
             @if !node.is(NodeRole::Witness) && node.seen_ms_ago.is_some() {
                 (position(node, status))
                 dl.facts {
@@ -65,15 +65,6 @@ fn card(node: &NodeStatus, status: &Status) -> Markup {
                 p { "Its certificate expires in " (certificate.days_left) " days." }
             }
         }
-    }
-}
-
-/// The node's state in plain words. The values "open" and "in step" are fixed, since scripts compare them in the JSON.
-fn state(node: &NodeStatus) -> &str {
-    match node.state.as_str() {
-        "open" => "serving",
-        "in step" => "in sync",
-        other => other,
     }
 }
 

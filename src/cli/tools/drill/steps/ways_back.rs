@@ -26,7 +26,9 @@ pub fn undo(drill: &mut Drill) -> Result<String> {
     drill.type_line(format!("packmaster ctl undo {seq}"))?;
     ensure!(digest(drill)? == before, "`ctl undo` has not brought the deleted data back");
     Ok(format!(
-        "The clients moved to a proxy. An application deleted data by mistake, and the others kept working. That one transaction, number {seq}, was found in the history and undone. The data is as before, and all later commits are kept."
+        "The clients moved to a proxy. An application deleted data by mistake, and the others kept working. That one \
+         transaction, number {seq}, was found in the history and undone. The data is as before, and all later commits \
+         are kept."
     ))
 }
 
@@ -50,7 +52,9 @@ pub fn go_back(drill: &mut Drill) -> Result<String> {
     drill.type_line(format!("packmaster ctl restore --at-seq {seq} --yes"))?;
     drill.clients.note_restore(Restore { state, asked, done: now() });
     Ok(format!(
-        "The drill paused the clients briefly, to record the state after transaction {seq}. {:.1} s later the running cluster was told to restore that state. The clients stayed connected and kept working. Exactly the commits between that state and the restore are gone.",
+        "The drill paused the clients briefly, to record the state after transaction {seq}. {:.1} s later the running \
+         cluster was told to restore that state. The clients stayed connected and kept working. Exactly the commits \
+         between that state and the restore are gone.",
         (asked - state) as f64 / 1e9
     ))
 }
@@ -74,6 +78,8 @@ pub fn lose_all_hosts(drill: &mut Drill) -> Result<String> {
     drill.type_line(format!("packmaster invite {node} --proxy --advertise 127.0.0.1 >token"))?;
     drill.site.start_proxy("--join token --data app")?;
     Ok(format!(
-        "All nodes were destroyed with their disks, certificates and backups. One command on a new host created a cluster from the archive, which was updated every {EVERY_S} s and was at most {behind:.1} s behind. The new cluster has all older commits. A new proxy was invited, and the clients connected again."
+        "All nodes were destroyed with their disks, certificates and backups. One command on a new host created a \
+         cluster from the archive, which was updated every {EVERY_S} s and was at most {behind:.1} s behind. The new \
+         cluster has all older commits. A new proxy was invited, and the clients connected again."
     ))
 }

@@ -31,7 +31,7 @@ fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
         Some(own) if own.has_its_role() && node.status.master.is_some() => None,
         Some(own) => {
             let bytes = own.rebases.now.as_ref().map_or(own.offset, |now| now.bytes);
-            Some(format!("{}, with {}", own.state, HumanBytes(bytes)))
+            Some(format!("{}, with {}", own.state_in_words(), HumanBytes(bytes)))
         }
         None => Some(state.text.clone()),
     }

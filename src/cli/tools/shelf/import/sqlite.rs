@@ -72,7 +72,9 @@ pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Resu
         );
     }
     bail!(
-        "it was changed during each of {ATTEMPTS_MAX} attempts to read it, and locking it could make its server exit. Stop the server, or import from the server while it runs, with its address as the source: packmaster shelf import HOST:PORT FILE"
+        "it was changed during each of {ATTEMPTS_MAX} attempts to read it, and locking it could make its server exit. \
+         Stop the server, or import from the server while it runs, with its address as the source: packmaster shelf \
+         import HOST:PORT FILE"
     )
 }
 

@@ -35,7 +35,8 @@ pub(super) fn ask_replace_disk(
             peers::is_heard(id, cx) && cx.peers.health().beat(id).is_some() || id == cx.setup.id;
         let now = if runs { "runs on the disk that the cluster knows" } else { "does not answer" };
         let why = format!(
-            "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, start {name} with an empty data directory, and repeat this command"
+            "no new disk of {name} is waiting to be admitted: {name} {now}. To replace its disk, start {name} with an \
+             empty data directory, and repeat this command"
         );
         return Err(if runs {
             why.into()
@@ -47,7 +48,8 @@ pub(super) fn ask_replace_disk(
     };
     if !disk.can_replace {
         return Err(Rejection::soon(format!(
-            "{name}'s disk still has a Raft log that the cluster does not know: {name} will set that log aside automatically. Repeat this command in a few seconds"
+            "{name}'s disk still has a Raft log that the cluster does not know: {name} will set that log aside \
+             automatically. Repeat this command in a few seconds"
         )));
     }
     if seen.other_disk[..] != disk.uuid {
@@ -66,7 +68,9 @@ pub(super) fn ask_replace_disk(
     }
     if !behind.is_empty() && !replace.force {
         return Err(Rejection::soon(format!(
-            "{} is not in sync, so the old disk of {name} may have transactions that only one other node has. Wait until `packmaster ctl status` shows all others in sync. If the old disk is gone for good, use --force --reason TEXT: nothing that a majority has is lost",
+            "{} is not in sync, so the old disk of {name} may have transactions that only one other node has. Wait \
+             until `packmaster ctl status` shows all others in sync. If the old disk is gone for good, use --force \
+             --reason TEXT: nothing that a majority has is lost",
             behind.join(" and ")
         )));
     }
@@ -78,7 +82,8 @@ pub(super) fn ask_replace_disk(
         try_change(
             kind,
             format!(
-                "{name}'s new disk would be admitted, and fetch all data from the others. The old disk could not come back without this command"
+                "{name}'s new disk would be admitted, and fetch all data from the others. The old disk could not come \
+                 back without this command"
             ),
             seen,
             cx,
@@ -103,7 +108,11 @@ pub(super) fn ask_accept_loss(
         |id: NodeId| view.beat(id).filter(|beat| view.is_alive(id) && beat.quarantined.is_none());
     if let Some(voter) = cx.control.voters().into_iter().find(|id| sound(*id).is_some()) {
         let voter = cx.control.name_of(voter);
-        return Err(format!("{voter} is running and counts as a voter, so nothing needs to be discarded: see `packmaster ctl status`").into());
+        return Err(format!(
+            "{voter} is running and counts as a voter, so nothing needs to be discarded: see \
+            `packmaster ctl status`"
+        )
+        .into());
     }
     if seen.epoch != cx.control.epoch().0 {
         return Err(
@@ -138,7 +147,8 @@ pub(super) fn ask_accept_loss(
         cx.control.voters().into_iter().find(may_run).filter(|_| !promote.force && !promote.dry_run)
     {
         return Err(format!(
-            "{} is silent, so it may just be cut off or suspended, and would continue to acknowledge commits. Make sure that it has stopped, and repeat this with --force",
+            "{} is silent, so it may just be cut off or suspended, and would continue to acknowledge commits. Make \
+             sure that it has stopped, and repeat this with --force",
             cx.control.name_of(silent)
         ).into());
     }
@@ -177,7 +187,8 @@ pub(super) fn ask_add_member(
     };
     let Some((member, _)) = cx.members.newcomers().values().find(asks) else {
         return Err(Rejection::until_it_runs(format!(
-            "no node named {name:?} is asking to join. Put the peer address of a member into `join` in the new node's configuration, and start that node with an empty data directory. Then repeat this command"
+            "no node named {name:?} is asking to join. Put the peer address of a member into `join` in the new node's \
+             configuration, and start that node with an empty data directory. Then repeat this command"
         )));
     };
     if !add.peer.is_empty() && add.peer != member.peer {
@@ -251,7 +262,8 @@ pub(super) fn ask_set_member(
         cx.control.members().find(is_away).filter(|_| change.name.is_some() && !set.force)
     {
         return Err(format!(
-            "{} does not answer. With TLS, it would refuse a certificate with the new name until it learns of the change. Start that node first, or use --force --reason TEXT",
+            "{} does not answer. With TLS, it would refuse a certificate with the new name until it learns of the \
+             change. Start that node first, or use --force --reason TEXT",
             away.name
         )
         .into());
@@ -259,7 +271,8 @@ pub(super) fn ask_set_member(
     let moves = change.peer.as_ref().is_some_and(|peer| *peer != member.peer);
     if moves && (id == cx.setup.id || peers::is_heard(id, cx)) && !set.force {
         return Err(format!(
-            "{name} is still running, and answers at {}. Two processes of one member would endanger the data: stop it first. If both addresses lead to the same process, use --force --reason TEXT",
+            "{name} is still running, and answers at {}. Two processes of one member would endanger the data: stop it \
+             first. If both addresses lead to the same process, use --force --reason TEXT",
             member.peer
         )
         .into());
@@ -351,7 +364,9 @@ const CAN_BE_SET: &str = "use --name, --role, --priority, --may-be-master, --pee
 pub(super) fn what_was_set(set: &MemberSet) -> String {
     if let Some(name) = set.change.as_ref().and_then(|change| change.name.as_deref()) {
         return format!(
-            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until it starts with the new name. Also correct the name in the other nodes' [[member]] lists: a node with a new disk relies on that list"
+            "the member is called {name} now. Its old name stays valid in its configuration and its certificate until \
+             it starts with the new name. Also correct the name in the other nodes' [[member]] lists: a node with a \
+             new disk relies on that list"
         );
     }
     match set.change.as_ref().and_then(|change| change.role.as_deref()) {

@@ -269,7 +269,8 @@ impl Generations {
         let Some(fetch) = &mut self.base_fetch else { return };
         if fetch.record.block_root.is_some_and(|agreed| agreed != list.blocks.root()) {
             let ms = fetch.sources.refuse(list.from, now);
-            slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; that peer is skipped for a while";
+            slog::error!(cx.log, "fetch: a peer's list of blocks is not the agreed one; that peer is skipped for a \
+                while";
                 "peer" => list.from.0, "ms" => ms);
             return self.poll_listing(cx);
         }
@@ -468,7 +469,8 @@ impl Generations {
             let ms = sources.refuse(from, now);
             plan.bad(from, block);
             self.rebase_stats.refused(len);
-            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: check its disk. That peer is skipped for a while";
+            slog::error!(cx.log, "fetch: a peer sent a bad block of the base: check its disk. That peer is skipped for \
+                a while";
                 "peer" => from.0, "block" => block, "ms" => ms);
         } else {
             plan.proved(sources, from, block);
@@ -514,7 +516,8 @@ impl Generations {
             && *base == record.base_hash
         {
             let ms = sources.refuse(lister, cx.now);
-            slog::error!(cx.log, "fetch: a peer's list of blocks does not match the base: check its disk. That peer is skipped for a while"; "peer" => lister.0, "ms" => ms);
+            slog::error!(cx.log, "fetch: a peer's list of blocks does not match the base: check its disk. That peer is \
+                skipped for a while"; "peer" => lister.0, "ms" => ms);
         }
     }
 }

@@ -302,7 +302,8 @@ impl Generations {
         let ours = self.pack.mine.map(|mine| mine.base_hash).unwrap_or_default();
         let agreed = pack.base_hash.unwrap_or_default();
         let why = format!(
-            "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory returned wrong bytes. Check or replace the hardware; the node fetches the agreed base",
+            "this node has built the base {ours}, but {} nodes have built {agreed}: this node's disk or memory \
+             returned wrong bytes. Check or replace the hardware; the node fetches the agreed base",
             pack.agreed().map_or(0, |base| pack.votes(&base))
         );
         slog::crit!(cx.log, "pack: this node's base was outvoted; it will fetch the agreed one"; "why" => &why);

@@ -154,7 +154,8 @@ impl Follower {
                 self.feed.begin_with_gap(self.proved_from);
             }
             Proof::Lost => {
-                slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: the proxy's clients are disconnected. Were the disks put back to an earlier state?";
+                slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: the proxy's \
+                    clients are disconnected. Were the disks put back to an earlier state?";
                         "proxy" => &self.name, "seq" => claim.seq.0);
             }
         }

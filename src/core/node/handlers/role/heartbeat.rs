@@ -21,7 +21,8 @@ impl Role {
         }
         // If this node were elected, it would never learn of it.
         if cx.peers.claims().stands(Claim::OtherLog, cx.now) {
-            return Some("its Raft log and the Raft leader's differ in what is committed, so it learns of no decision: the disk of one of the two nodes was reset"
+            return Some("its Raft log and the Raft leader's differ in what is committed, so it learns of no decision: \
+                the disk of one of the two nodes was reset"
                 .into());
         }
         if self.is_master_of_rot(cx) {

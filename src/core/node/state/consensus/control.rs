@@ -451,7 +451,8 @@ fn tell_of_configuration(cx: &mut Context) {
     let me = cx.control.member(cx.setup.id).expect("this node is a member");
     let differs = me.differs_from_configuration();
     if !differs.is_empty() {
-        slog::info!(cx.log, "`ctl member set` changed this node after its configuration was edited, so it overrides the configuration";
+        slog::info!(cx.log, "`ctl member set` changed this node after its configuration was edited, so it overrides \
+            the configuration";
             "changes" => differs);
     }
 }

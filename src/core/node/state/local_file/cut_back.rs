@@ -35,7 +35,8 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
             point.seq, cx.file.committed
         );
         cx.voter.change(Change::Contradicted(why));
-        slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator must investigate";
+        slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator must \
+            investigate";
             "why" => cx.voter.why_quarantined());
         cx.heartbeat_soon();
         return;

@@ -110,7 +110,8 @@ impl Damage {
             }
             Some(_) if !self.hopeless(generation, &error.blocks()) => ReadError::Damaged,
             Some(_) => ReadError::Failed(format!(
-                "{error}: this is the only node, so no other node can repair the file: replace the data directory from a backup, or see `packmaster ctl status` if you have no backup"
+                "{error}: this is the only node, so no other node can repair the file: replace the data directory from \
+                 a backup, or see `packmaster ctl status` if you have no backup"
             )),
             None => ReadError::Failed(error.to_string()),
         }

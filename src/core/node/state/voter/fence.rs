@@ -30,7 +30,8 @@ impl Voter {
             (None, None) => return None,
             (None, Some(_)) if self.awaits_epoch.is_some() => (
                 QuarantineCause::AwaitsEpoch,
-                "recovering: its file has all lost data back. It counts again from the next epoch on, which the Raft leader starts within a minute",
+                "recovering: its file has all lost data back. It counts again from the next epoch on, which the Raft \
+                 leader starts within a minute",
             ),
             (None, Some(_)) => (
                 QuarantineCause::Recovering,
@@ -79,7 +80,9 @@ pub fn other_file(cx: &Context) -> Option<String> {
     }
     let command = begin_anew(&cx.setup.process);
     Some(format!(
-        "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with base {}): the file was packed, adopted or replaced while the node was stopped. To start again from this file, with all that it holds: {command}",
+        "its data file is not the one that it had (generation {} with base {}; the node's own is generation {} with \
+         base {}): the file was packed, adopted or replaced while the node was stopped. To start again from this file, \
+         with all that it holds: {command}",
         file.generation, file.base_hash, current.number, current.base_hash
     ))
 }

@@ -26,7 +26,10 @@ use crate::types::{BootId, Epoch, NodeId};
 
 /// What an administrator can do about a node whose disk has forgotten its promises or its votes. Messages add this
 /// after a full stop.
-pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a Raft leader. If they have a leader and this node does not recover, move its data directory away, start the node with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see `packmaster ctl status`";
+pub const REMEDY: &str = "Leave this node running: it usually comes back by itself as soon as the other nodes have a \
+    Raft leader. If they have a leader and this node does not recover, move its data directory away, start the node \
+    with an empty one, and admit it with `packmaster ctl member replace`. If they have no leader, see `packmaster ctl \
+    status`";
 
 /// What this node has promised, and the reasons why it may not vote or acknowledge at present.
 #[derive(Serialize, Deserialize)]

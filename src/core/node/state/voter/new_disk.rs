@@ -84,7 +84,8 @@ pub fn on_founded(cx: &mut Context) {
 pub fn on_cluster_found(name: &str, cx: &mut Context) {
     if cx.voter.raft_log == RaftMemory::New {
         cx.voter.change(Change::ClusterFound);
-        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be admitted"; "found" => name);
+        slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be \
+            admitted"; "found" => name);
     }
 }
 

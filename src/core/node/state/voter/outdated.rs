@@ -64,7 +64,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     let is_there = |id: NodeId| id == cx.setup.id || peers::is_heard(id, cx) && leads(id);
     // A Raft leader does not prove that the old cluster works: nodes that have lost their data may still vote.
     if cx.raft.driver().leader().is_some_and(is_there) && can_elect_without(from, cx) {
-        let what = "it belongs to a cluster that `packmaster ctl rescue` has created from this cluster's data. Clients must use only one of the two clusters: stop the nodes of the other one";
+        let what = "it belongs to a cluster that `packmaster ctl rescue` has created from this cluster's data. Clients \
+            must use only one of the two clusters: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
     }
     let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
@@ -74,7 +75,8 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));
     let why = format!(
-        "its cluster was replaced: {name} has created a new one with `packmaster ctl rescue`. This node keeps its data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
+        "its cluster was replaced: {name} has created a new one with `packmaster ctl rescue`. This node keeps its \
+         data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
     );
     slog::crit!(cx.log, "this node belongs to a cluster that was replaced"; "why" => &why);
     cx.voter.change(Change::GivenUp(why));

@@ -95,7 +95,8 @@ pub fn on_rejoining_ended(cx: &mut Context) {
     } else {
         slog::warn!(
             cx.log,
-            "this disk's Raft log was missing or out of date; the other nodes have everything that was in it, and this node takes part again"
+            "this disk's Raft log was missing or out of date; the other nodes have everything that was in it, and this \
+             node takes part again"
         )
     }
     voter::take_part(Change::Rejoined, cx);

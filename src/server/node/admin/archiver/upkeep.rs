@@ -95,7 +95,8 @@ impl ArchiveMaintenance<'_> {
             return;
         }
         let report = term.health.report();
-        warn!(term.log, "the archive is incomplete or damaged, or can't be read back"; "why" => failure.unwrap_or(report.fault));
+        warn!(term.log, "the archive is incomplete or damaged, or can't be read back";
+            "why" => failure.unwrap_or(report.fault));
         if may_verify {
             self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
         }

@@ -43,7 +43,9 @@ pub(in crate::node) async fn run_background(
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
         {
             if report.original_used != reported.original_used && !report.original_used.is_empty() {
-                warn!(this.log, "a program still uses the imported file: what it writes to that file does NOT reach the cluster. Stop that program. Renaming the file ends this warning"; "file" => &report.original_used);
+                warn!(this.log, "a program still uses the imported file: what it writes to that file does NOT reach \
+                    the cluster. Stop that program. Renaming the file ends this warning";
+                    "file" => &report.original_used);
             }
             if report.key_error != reported.key_error && !report.key_error.is_empty() {
                 warn!(this.log, "this node cannot use its copy of the CA key"; "why" => &report.key_error);
@@ -157,9 +159,7 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
             status,
         )?)?;
     } else if others.is_empty() {
-        return Err(EnrolmentError::NotNow(
-            "no reachable member has the CA key".to_owned(),
-        ));
+        return Err(EnrolmentError::NotNow("no reachable member has the CA key".to_owned()));
     }
     let ask = |node: &&NodeStatus| {
         let reply = renewal::ask(&this.home, &node.addresses.peer)?;

@@ -75,11 +75,7 @@ fn ask(home: &Home, peer: &str) -> Result<()> {
             Err(error) => _ = failure.get_or_insert(error),
         }
     }
-    let none = || {
-        EnrolmentError::NotNow(
-            "the inviting node no longer has the CA key".to_owned(),
-        )
-    };
+    let none = || EnrolmentError::NotNow("the inviting node no longer has the CA key".to_owned());
     if note.is_joining { Err(failure.unwrap_or_else(none)) } else { Ok(()) }
 }
 

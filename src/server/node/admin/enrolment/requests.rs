@@ -39,7 +39,8 @@ pub(in crate::node) async fn answer_administrator(
     let done = match gateway.enrolment() {
         Some(this) => carry_out(this, gateway, order).await,
         None => refuse(
-            "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` (guides/by-hand.md). Invitations work only in clusters created with `packmaster serve`",
+            "this node was configured by hand, and has no CA of its own: issue certificates with `packmaster cert` \
+             (guides/by-hand.md). Invitations work only in clusters created with `packmaster serve`",
         ),
     };
     let reply = AdminReply { id: request.id, ..AdminReply::default() };
@@ -164,7 +165,8 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
     let is_needed = status.node(name).is_some_and(|node| node.answering && node.raft_voter);
     if is_needed && status.survives_failures == 0 && !force {
         return refuse(format!(
-            "commits would stop without {name}, until it has joined again with `packmaster invite --name {name}`. To revoke its certificate anyway, add --force"
+            "commits would stop without {name}, until it has joined again with `packmaster invite --name {name}`. To \
+             revoke its certificate anyway, add --force"
         ));
     }
     let name = status.node(name).map_or(name, certified_name);
@@ -172,7 +174,8 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
         && running_holders(status).all(|node| certified_name(node) == name)
     {
         return refuse(format!(
-            "{name} alone has the CA key, so nobody could invite it again. Copy the key first: packmaster ctl authority --copy-to NODE"
+            "{name} alone has the CA key, so nobody could invite it again. Copy the key first: packmaster ctl \
+             authority --copy-to NODE"
         ));
     }
     sharing::share(this, status, true)?;
@@ -198,9 +201,11 @@ fn no_holder(status: &Status) -> Result<Value> {
         others(status).filter(|node| !node.answering).map(|node| quoted(&node.name)),
     );
     let problem = match holders {
-        [] => "no reachable member has the CA key. Start the member that has the key, or run this command on its host".to_owned(),
+        [] => "no reachable member has the CA key. Start the member that has the key, or run this command on its \
+            host".to_owned(),
         names => {
-            format!("the CA key is on {}, which this node cannot reach. Start that member, or run this command on its host", names.join(" and "))
+            format!("the CA key is on {}, which this node cannot reach. Start that member, or run this command on its \
+                host", names.join(" and "))
         }
     };
     let removal = match &silent[..] {
@@ -249,7 +254,8 @@ async fn become_reachable(
     let host = match advertise {
         "" if is_usable => present.to_owned(),
         "" => address::reachable().map(|ip| ip.to_string()).map_or_else(
-            || refuse("this host has only a loopback address. To try several nodes on this host: packmaster invite --advertise 127.0.0.1"), Ok)?,
+            || refuse("this host has only a loopback address. To try several nodes on this host: packmaster invite \
+                --advertise 127.0.0.1"), Ok)?,
         given => address::advertised_host(given)?,
     };
     if status.nodes.len() > 1 {
@@ -257,7 +263,8 @@ async fn become_reachable(
             Ok(())
         } else {
             refuse(format!(
-                "the other members know {name} at {present}. To change its address, repeat its `serve` or `join` command with --advertise"
+                "the other members know {name} at {present}. To change its address, repeat its `serve` or `join` \
+                 command with --advertise"
             ))
         };
     }

@@ -25,7 +25,8 @@ const PAUSE_MS_MAX: u64 = 200;
 
 /// Merges another member's ledger into this node's. Handles both a `merge_ledger` request and the reply to one.
 pub(super) fn merge(this: &Enrolment, json: &[u8]) -> Result<Reply> {
-    let theirs = serde_json::from_slice(json).or_else(|_| refuse("the list of invitations cannot be read"))?;
+    let theirs = serde_json::from_slice(json)
+        .or_else(|_| refuse("the list of invitations cannot be read"))?;
     Ledger::change(&this.home, |ledger| {
         ledger.merge(theirs, now_s());
         Ok(Reply { json: ledger.shared().into(), ..Reply::default() })

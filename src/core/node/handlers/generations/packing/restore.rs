@@ -96,7 +96,10 @@ impl Generations {
                     self.pack.begin(cx.now);
                     self.pack.building = BuildState::making(base);
                 }
-                None => self.pack.lacks_source = Some("it has no file that contains the requested state".into()),
+                None => {
+                    self.pack.lacks_source =
+                        Some("it has no file that contains the requested state".into())
+                }
             }
             return cx.heartbeat_soon();
         }
