@@ -7,6 +7,7 @@ use packmaster_core::admin::history::without_pack_id;
 use packmaster_core::admin::model::{PackStatus, Status};
 use packmaster_core::admin::render;
 use packmaster_core::admin::render::{bytes, milliseconds};
+use packmaster_core::control::DecisionKind;
 use packmaster_proto::admin;
 use packmaster_proto::admin::PackVerb;
 use packmaster_proto::admin::admin_request::Verb;
@@ -137,7 +138,7 @@ impl Follow {
             bytes(old),
             bytes(new)
         );
-        let how = how_it_went(client, generation);
+        let how = how_it_went(client);
         if let Some(how) = &how {
             text.push_str(&format!("; {how}"));
         }
@@ -203,14 +204,12 @@ impl Follow {
     }
 }
 
-/// The pack's summary from the decision that made the generation current, such as "mark 1.2 s, build 8.0 s, ...".
-fn how_it_went(client: &Client, generation: u64) -> Option<String> {
-    let begins = format!("generation {generation} ");
+/// The summary of the newest pack, such as "mark 1.2 s, build 8.0 s, ...".
+fn how_it_went(client: &Client) -> Option<String> {
     let history = client.history(0).ok()?;
-    let mut newest_first = history.decisions.into_iter().rev();
-    let decision =
-        newest_first.find(|told| told.what == "generation" && told.why.starts_with(&begins))?;
-    decision.why.split_once(": ").map(|(_, how)| how.to_owned())
+    let newest =
+        history.decisions.iter().rfind(|decision| decision.kind() == DecisionKind::Generation)?;
+    newest.why.split_once(": ").map(|(_, how)| how.to_owned())
 }
 
 fn generation(status: &Status) -> u64 {

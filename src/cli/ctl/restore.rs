@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use packmaster_core::admin::render;
+use packmaster_core::control::DecisionKind;
 use packmaster_core::shelf::Moment;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
@@ -173,15 +174,18 @@ fn follow(client: &Client, known: u64, interrupt: &Interrupt) -> Result<(String,
         match client.status().and_then(|status| Ok((client.history(0)?, status))) {
             Ok((history, status)) => {
                 let mut new = history.decisions.iter().filter(|decision| decision.number > known);
-                match new
-                    .find(|decision| ["restore", "restore cancelled"].contains(&&*decision.what))
-                {
-                    Some(end) if end.what != "restore" && is_cancelling => {
+                match new.find(|decision| {
+                    matches!(
+                        decision.kind(),
+                        DecisionKind::Restore | DecisionKind::RestoreCancelled
+                    )
+                }) {
+                    Some(end) if end.kind() == DecisionKind::RestoreCancelled && is_cancelling => {
                         return Err(refused(
                             "the restore is cancelled, and the state is unchanged",
                         ));
                     }
-                    Some(end) if end.what != "restore" => {
+                    Some(end) if end.kind() == DecisionKind::RestoreCancelled => {
                         return Err(refused(format!("the state is unchanged: {}", end.why)));
                     }
                     Some(end)

@@ -14,6 +14,7 @@ use packmaster_core::admin::config::ConfigListing;
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::Status;
 use packmaster_core::admin::render::milliseconds;
+use packmaster_core::control::DecisionKind;
 use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
@@ -212,7 +213,7 @@ fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<F
         let after_ms =
             (time.unwrap_or_default().as_millis() as u64).saturating_sub(began_us / 1000);
         // The other reasons name positions of the simulated file.
-        let detail = if decision.what == "fence" {
+        let detail = if DecisionKind::of(&decision.what) == DecisionKind::Fence {
             &decision.why
         } else {
             decision.node.as_deref().unwrap_or_default()

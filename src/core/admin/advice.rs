@@ -11,6 +11,7 @@ use packmaster_proto::control::Process;
 use super::certificate::EXPIRES_SOON_DAYS;
 use super::model::{PackNode, Status, Verdict};
 use super::view::ClusterView;
+use crate::control::DecisionKind;
 
 mod authority;
 mod commands;
@@ -336,9 +337,12 @@ pub fn advice(view: &ClusterView, status: &Status) -> Vec<Advice> {
 
 /// Whether this member was removed. Started with an empty directory, it asks to join; its own log says how to add it.
 fn was_removed(view: &ClusterView, name: &str) -> bool {
-    let mut removals =
-        view.state.history.iter().filter(|decision| decision.what == "member leaves");
-    removals.any(|removal| removal.why.split(' ').next() == Some(name))
+    let mut removals = view
+        .state
+        .history
+        .iter()
+        .filter(|decision| DecisionKind::of(&decision.what) == DecisionKind::MemberLeaves);
+    removals.any(|removal| crate::control::name_of_leaver(&removal.why) == name)
 }
 
 /// Advises a promote if a node with a higher priority is in sync and could become master.

@@ -5,6 +5,7 @@ use packmaster_proto::control::ControlState;
 use serde::{Deserialize, Serialize};
 
 use super::rfc3339;
+use crate::control::DecisionKind;
 
 /// `ctl history --output json`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,14 +43,19 @@ pub struct Decision {
 }
 
 impl Decision {
+    /// What the decision is about.
+    pub fn kind(&self) -> DecisionKind {
+        DecisionKind::of(&self.what)
+    }
+
     /// A new master has opened.
     pub fn is_opened(&self) -> bool {
-        self.what == "opened"
+        self.kind() == DecisionKind::Opened
     }
 
     /// A pack was cancelled.
     pub fn is_pack_cancel(&self) -> bool {
-        ["pack cancel", "restore cancelled"].contains(&&*self.what)
+        matches!(self.kind(), DecisionKind::PackCancel | DecisionKind::RestoreCancelled)
     }
 }
 

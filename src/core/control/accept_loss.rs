@@ -10,10 +10,11 @@
 
 use packmaster_proto::control as pb;
 
+use super::DecisionKind;
 use super::apply::{CommandResult, HistoryDetails, refuse_if};
 use super::member_set::because;
 use super::rescue::disk_of;
-use super::state::{LOSS_ACCEPTED, Role, State};
+use super::state::{Role, State};
 use crate::replication::quorum::majority;
 use crate::types::NodeId;
 
@@ -59,7 +60,7 @@ impl State {
         self.forget_proxies();
         self.members_changed = self.applied;
         let about = HistoryDetails {
-            what: LOSS_ACCEPTED,
+            kind: DecisionKind::LossAccepted,
             why: &why,
             node: Some(node),
             ..HistoryDetails::default()

@@ -5,6 +5,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
 use prost::Message;
 
+use super::DecisionKind;
 use super::codec::{get_fencing, get_mastership};
 use super::levels::level_of;
 use super::packs::how_it_went;
@@ -49,7 +50,7 @@ pub fn command(on_epoch: Epoch, at_wall_us: u64, by: NodeId, kind: Kind) -> pb::
 /// What the history says about a decision.
 #[derive(Default)]
 pub(super) struct HistoryDetails<'a> {
-    pub(super) what: &'a str,
+    pub(super) kind: DecisionKind,
     pub(super) why: &'a str,
     pub(super) asked_by: &'a str,
     pub(super) node: Option<NodeId>,
@@ -135,8 +136,11 @@ impl State {
             Kind::LossAccepted(accepted) => self.on_loss_accepted(at, accepted),
             Kind::TailLost(lost) => {
                 let (why, node) = self.on_tail_lost(lost)?;
-                let about =
-                    HistoryDetails { what: "transactions lost", why: &why, ..Default::default() };
+                let about = HistoryDetails {
+                    kind: DecisionKind::TransactionsLost,
+                    why: &why,
+                    ..Default::default()
+                };
                 self.record(at, HistoryDetails { node: Some(node), asked_by: AUTOMATIC, ..about });
                 Ok(())
             }
@@ -149,7 +153,7 @@ impl State {
             number: self.decisions,
             wall_us,
             epoch: self.epoch,
-            what: about.what.to_string(),
+            what: about.kind.name().to_owned(),
             why: clip(about.why),
             asked_by: clip(about.asked_by),
             node: about.node,
@@ -168,10 +172,10 @@ impl State {
 
     /// Records a refusal in the history, but only once: the node repeats its command at every start. Other refusals are
     /// not recorded.
-    pub(super) fn record_once(&mut self, at: u64, what: &str, why: &str, node: NodeId) {
-        if self.history.iter().all(|decision| decision.what != what || decision.why != why) {
+    pub(super) fn record_once(&mut self, at: u64, kind: DecisionKind, why: &str, node: NodeId) {
+        if self.history.iter().all(|decision| decision.kind() != kind || decision.why != why) {
             let about = HistoryDetails {
-                what,
+                kind,
                 why,
                 asked_by: AUTOMATIC,
                 node: Some(node),
@@ -187,7 +191,7 @@ impl State {
         self.known(node)?;
         let (name, boot) = (self.name_of(node), rejoin.boot);
         let why = format!("{name} has no Raft log, and is sent the state (process {boot:016x})");
-        self.record_once(at, "rejoin", &why, node);
+        self.record_once(at, DecisionKind::Rejoin, &why, node);
         Ok(())
     }
 
@@ -197,7 +201,7 @@ impl State {
         self.known(node)?;
         let (name, epoch) = (self.name_of(node), self.epoch);
         let why = format!("{name} had no promise on its disk, and promises epoch {epoch}");
-        self.record_once(at, "promise restored", &why, node);
+        self.record_once(at, DecisionKind::PromiseRestored, &why, node);
         Ok(())
     }
 
@@ -232,7 +236,7 @@ impl State {
         self.record(
             at,
             HistoryDetails {
-                what: "fence",
+                kind: DecisionKind::Fence,
                 why: &fencing.why,
                 asked_by: &fencing.asked_by,
                 node: fencing.target,
@@ -254,7 +258,10 @@ impl State {
         let asked_by = self.fencing.take().expect("just looked at").asked_by;
         let about =
             HistoryDetails { why: &mastership.why, asked_by: &asked_by, ..Default::default() };
-        self.record(at, HistoryDetails { what: "elect", node: Some(mastership.master), ..about });
+        self.record(
+            at,
+            HistoryDetails { kind: DecisionKind::Elect, node: Some(mastership.master), ..about },
+        );
         if switched {
             let agreed = self.pack.as_ref().and_then(|pack| pack.block_root);
             mastership.generation.since_wall_us = at;
@@ -374,7 +381,8 @@ impl State {
             self.packs_changed = self.applied;
         }
         let asked_by = pack.map_or(AUTOMATIC.into(), |pack| pack.asked_by);
-        let about = HistoryDetails { what: "generation", why: &why, ..Default::default() };
+        let about =
+            HistoryDetails { kind: DecisionKind::Generation, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         self.finish_restore(at, floor, &asked_by);
         self.packed_oids = self.oid_limit;
@@ -393,8 +401,12 @@ impl State {
         let follows = seq.0 > floor && seq.0 < NUMBER_MAX;
         refuse_if(!follows, || format!("seq {seq} does not follow the floor {floor}"))?;
         let why = format!("its epoch start is committed at seq {seq}");
-        let about =
-            HistoryDetails { what: "opened", why: &why, asked_by: AUTOMATIC, ..Default::default() };
+        let about = HistoryDetails {
+            kind: DecisionKind::Opened,
+            why: &why,
+            asked_by: AUTOMATIC,
+            ..Default::default()
+        };
         let node = Some(mastership.master);
         let shrinks = mastership.voters.len() < self.settled_voters.len();
         if !(shrinks && mutants::broken(Mutant::DroppedStillCounts)) {
@@ -431,16 +443,18 @@ impl State {
         let node = NodeId(ran.node);
         self.known(node)?;
         let hooks: Vec<usize> = (0..self.history.len())
-            .filter(|nth| self.history[*nth].what.starts_with("hook"))
+            .filter(|nth| {
+                matches!(self.history[*nth].kind(), DecisionKind::Hook | DecisionKind::HookFailed)
+            })
             .collect();
         if hooks.len() >= HISTORY_MAX / 4 {
             self.history.remove(hooks[0]);
         }
-        let what = if ran.failed { "hook failed" } else { "hook" };
+        let kind = if ran.failed { DecisionKind::HookFailed } else { DecisionKind::Hook };
         self.record(
             at,
             HistoryDetails {
-                what,
+                kind,
                 why: &ran.text,
                 asked_by: &ran.asked_by,
                 node: Some(node),
@@ -480,7 +494,12 @@ impl State {
         self.settings_changed.insert(name.clone(), self.applied);
         self.record(
             at,
-            HistoryDetails { what: "setting", why: &why, asked_by, ..Default::default() },
+            HistoryDetails {
+                kind: DecisionKind::Setting,
+                why: &why,
+                asked_by,
+                ..Default::default()
+            },
         );
         self.note_alone();
         Ok(())

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use packmaster_proto::control as pb;
 
+use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, changed_since, clip, refuse_if};
 use super::member_set::because;
 use super::state::{Role, State};
@@ -69,10 +70,10 @@ impl State {
         pause: &pb::Pause,
     ) -> Result<Option<u64>, super::Refusal> {
         let wanted = pause.paused.then_some(pause.until_wall_us);
-        let (what, already) = if pause.paused {
-            ("pause", "automatic elections are paused already")
+        let (kind, already) = if pause.paused {
+            (DecisionKind::Pause, "automatic elections are paused already")
         } else {
-            ("resume", "automatic elections are not paused")
+            (DecisionKind::Resume, "automatic elections are not paused")
         };
         refuse_if(wanted == present, || already.into())?;
         self.is_last_arrangement(pause.after)?;
@@ -84,7 +85,7 @@ impl State {
         self.arranged(
             at,
             HistoryDetails {
-                what,
+                kind,
                 why: &why,
                 asked_by: &pause.asked_by,
                 node,
@@ -102,7 +103,7 @@ impl State {
         refuse_if(drain.drained == self.maintenance.is_drained(node), || {
             format!("nothing to change: {name} is already in that state")
         })?;
-        let (what, why) = if drain.drained {
+        let (kind, why) = if drain.drained {
             let has_other = self.members.keys().any(|id| *id != node && self.is_promotable(*id));
             refuse_if(!has_other, || {
                 format!(
@@ -119,16 +120,16 @@ impl State {
                 },
             )?;
             self.maintenance.drained.insert(node.0, clip(&drain.asked_by));
-            ("drain", format!("{name} gives up mastership and clients"))
+            (DecisionKind::Drain, format!("{name} gives up mastership and clients"))
         } else {
             self.maintenance.drained.remove(&node.0);
-            ("drain undone", format!("{name} serves clients again"))
+            (DecisionKind::DrainUndone, format!("{name} serves clients again"))
         };
         let why = because(&why, &drain.reason);
         self.arranged(
             at,
             HistoryDetails {
-                what,
+                kind,
                 why: &why,
                 asked_by: &drain.asked_by,
                 node: Some(node),
@@ -151,7 +152,7 @@ impl State {
             let node = Some(NodeId(cancelled.target));
             self.arranged(
                 at,
-                HistoryDetails { what: "promote cancelled", why: reason, node, ..about },
+                HistoryDetails { kind: DecisionKind::PromoteCancelled, why: reason, node, ..about },
             );
             return Ok(());
         }
@@ -177,7 +178,12 @@ impl State {
         let why = because(&when, reason);
         self.arranged(
             at,
-            HistoryDetails { what: "promote scheduled", why: &why, node: Some(node), ..about },
+            HistoryDetails {
+                kind: DecisionKind::PromoteScheduled,
+                why: &why,
+                node: Some(node),
+                ..about
+            },
         );
         let (id, asked_by, reason) = (self.applied, clip(asked_by), clip(reason));
         self.maintenance.promote =

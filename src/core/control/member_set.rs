@@ -9,6 +9,7 @@
 
 use packmaster_proto::control as pb;
 
+use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, clip, refuse_if};
 use super::refusal::Refusal;
 use super::state::{Configured, Member, Role, State};
@@ -154,7 +155,7 @@ impl State {
         if self.mastership.is_some() && is_edited {
             let why = format!("{}'s configuration was edited: {changes}", member.name);
             let about = HistoryDetails {
-                what: "member set",
+                kind: DecisionKind::MemberSet,
                 why: &why,
                 node: Some(member.id),
                 ..HistoryDetails::default()
@@ -213,7 +214,7 @@ impl State {
         self.members.insert(node, member);
         self.members_changed = self.applied;
         let about = HistoryDetails {
-            what: "member set",
+            kind: DecisionKind::MemberSet,
             why: &why,
             node: Some(node),
             ..HistoryDetails::default()

@@ -27,10 +27,11 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::MemberRole;
 use sha1::{Digest, Sha1};
 
+use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_member;
 use super::member_set::because;
-use super::state::{DISK_REPLACED, Role, State};
+use super::state::{Role, State};
 use crate::types::NodeId;
 
 /// Greatest number of members. More voters make every commit slower without making the data safer.
@@ -64,7 +65,7 @@ impl State {
             Some(bound) if bound != uuid => {
                 let why =
                     format!("node {id} started with another disk than the one that is bound to it");
-                self.record_once(at, "member refused", &why, id);
+                self.record_once(at, DecisionKind::MemberRefused, &why, id);
                 return Err(why.into());
             }
             Some(_) => {}
@@ -73,8 +74,12 @@ impl State {
                     "{name} started for the first time; its disk is now bound to node {id}"
                 );
                 let node = Some(id);
-                let about =
-                    HistoryDetails { what: "member up", why: &why, node, ..Default::default() };
+                let about = HistoryDetails {
+                    kind: DecisionKind::MemberUp,
+                    why: &why,
+                    node,
+                    ..Default::default()
+                };
                 self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
             }
         }
@@ -108,7 +113,7 @@ impl State {
         let why = format!("{name} has a new disk; its old disk no longer counts");
         let why = because(&why, &replaced.reason);
         let about = HistoryDetails {
-            what: DISK_REPLACED,
+            kind: DecisionKind::DiskReplaced,
             why: &why,
             node: Some(node),
             ..Default::default()
@@ -162,7 +167,7 @@ impl State {
         self.members.insert(id, member.with_own_configuration());
         self.members_changed = self.applied;
         let about = HistoryDetails {
-            what: "member added",
+            kind: DecisionKind::MemberAdded,
             why: &why,
             node: Some(id),
             ..Default::default()
@@ -187,7 +192,7 @@ impl State {
         self.members_changed = self.applied;
         let why = because(&format!("{name} leaves the cluster"), &leaves.reason);
         let about = HistoryDetails {
-            what: "member leaves",
+            kind: DecisionKind::MemberLeaves,
             why: &why,
             node: Some(node),
             ..Default::default()
@@ -228,9 +233,19 @@ impl State {
         }
         self.members_changed = self.applied;
         let why = format!("{name} {what}");
-        let about =
-            HistoryDetails { what: "member", why: &why, node: Some(node), ..Default::default() };
+        let about = HistoryDetails {
+            kind: DecisionKind::MemberStep,
+            why: &why,
+            node: Some(node),
+            ..Default::default()
+        };
         self.record(at, HistoryDetails { asked_by: AUTOMATIC, ..about });
         Ok(())
     }
+}
+
+/// The member's name in the reason of a `MemberLeaves` decision. The state forgets the names of removed members, so
+/// this text is the only place that still has it, and must begin with the name.
+pub(crate) fn name_of_leaver(why: &str) -> &str {
+    why.split_once(' ').map_or(why, |(name, _)| name)
 }

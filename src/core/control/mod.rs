@@ -4,8 +4,9 @@
 //!
 //! Invariants:
 //!
-//! * Applying is a pure function of the state and the command: the same log gives the same bytes on every node. Times
-//!   in commands come from the proposer's clock and decide nothing.
+//! * Applying is a pure function of the state and the command: the same log gives the same state on every node, except
+//!   that versions may word the history differently. Times in commands come from the proposer's clock and decide
+//!   nothing.
 //! * Every command names the epoch in which it was decided. It is refused in any other epoch, and in a phase that it
 //!   was not made for. A refusal changes nothing (exception: `MemberUp` may record it) and is not an error: another
 //!   decision came first.
@@ -48,6 +49,7 @@ mod accept_loss;
 mod apply;
 mod archiver;
 mod codec;
+mod decision_kind;
 pub(crate) mod legacy;
 mod levels;
 mod losses;
@@ -66,9 +68,11 @@ mod state;
 pub use apply::command;
 pub(crate) use apply::{ApplyOutcome, COMMAND_FORMAT, EPOCH_MAX};
 pub use codec::StateError;
+pub use decision_kind::DecisionKind;
 pub(crate) use levels::RECOVER_LEVEL;
 pub use levels::{COMMAND_LEVEL, INSTALL_NEWER};
 pub use member_set::check_name;
+pub(crate) use members::name_of_leaver;
 pub use members::{MEMBERS_MAX, PROVISIONAL_ID_MIN};
 pub(crate) use proxies::PROXIES_MAX;
 pub use refusal::Refusal;

@@ -2,6 +2,7 @@
 
 use packmaster_proto::control as pb;
 
+use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::Refusal;
@@ -28,14 +29,15 @@ impl State {
         let Some(pack) = self.pack.take() else { return };
         if self.restores.running.take().is_some() {
             let why = "an election cancelled the restore, and nothing was restored";
-            let about = HistoryDetails { what: "restore cancelled", why, ..Default::default() };
+            let about =
+                HistoryDetails { kind: DecisionKind::RestoreCancelled, why, ..Default::default() };
             self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
             self.packs_changed = self.applied;
             return;
         }
         let why = format!("an election cancelled the pack to generation {}", pack.generation);
         let about =
-            HistoryDetails { what: "pack cancelled by election", why: &why, ..Default::default() };
+            HistoryDetails { kind: DecisionKind::PackInterrupted, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
         self.pack_again = Some(PackAgain { id: pack.id, asked_by: pack.asked_by });
         self.packs_changed = self.applied;
@@ -62,7 +64,8 @@ impl State {
         let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
         let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
         let why = format!("generation {generation} is being built (pack {})", self.applied);
-        let about = HistoryDetails { what: "pack start", why: &why, ..Default::default() };
+        let about =
+            HistoryDetails { kind: DecisionKind::PackStart, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         self.pack_again = None;
         self.packs_changed = self.applied;
@@ -132,7 +135,8 @@ impl State {
         pack.seal = Some(seal);
         pack.sealed_wall_us = at;
         self.garbage_permille = garbage_permille.unwrap_or(self.garbage_permille);
-        let about = HistoryDetails { what: "pack seal", why: &why, ..Default::default() };
+        let about =
+            HistoryDetails { kind: DecisionKind::PackSeal, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &asked_by, ..about });
         Ok(())
     }
@@ -156,7 +160,8 @@ impl State {
             let asked_by = pack.asked_by.clone();
             let (hash, len) = (built.base_hash, built.base_len);
             let why = format!("base {hash} of {len} bytes was built first here");
-            let about = HistoryDetails { what: "pack base", why: &why, ..Default::default() };
+            let about =
+                HistoryDetails { kind: DecisionKind::PackBase, why: &why, ..Default::default() };
             self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
         }
         self.count_builds(at);
@@ -201,8 +206,11 @@ impl State {
                 others.join(" and "),
                 agreed.base_hash,
             );
-            let about =
-                HistoryDetails { what: "pack base outvoted", why: &why, ..Default::default() };
+            let about = HistoryDetails {
+                kind: DecisionKind::PackBaseOutvoted,
+                why: &why,
+                ..Default::default()
+            };
             self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });
         }
     }
@@ -246,8 +254,9 @@ impl State {
         let asked_by = cancel.asked_by.as_str();
         let asked_by = if asked_by.is_empty() { AUTOMATIC } else { asked_by };
         let why = format!("{} (pack {present})", cancel.why);
-        let what = self.restores.running.take().map_or("pack cancel", |_| "restore cancelled");
-        let about = HistoryDetails { what, why: &why, ..Default::default() };
+        let restore = self.restores.running.take();
+        let kind = restore.map_or(DecisionKind::PackCancel, |_| DecisionKind::RestoreCancelled);
+        let about = HistoryDetails { kind, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by, ..about });
         Ok(())
     }

@@ -10,7 +10,8 @@
 use bytes::Bytes;
 use packmaster_proto::control::Replacements;
 
-use super::state::{DISK_REPLACED, HistoryEntry, LOSS_ACCEPTED, State};
+use super::DecisionKind;
+use super::state::{HistoryEntry, State};
 use crate::types::NodeId;
 
 impl State {
@@ -33,9 +34,9 @@ impl State {
         let complete_after = oldest.map_or(0, |entry| entry.index);
         let mut found = Replacements { disks: Vec::new(), complete_after };
         for HistoryEntry { what, node, index, .. } in &self.history {
-            let is_replaced = |id: &NodeId| match what.as_str() {
-                DISK_REPLACED => Some(*id) == *node,
-                LOSS_ACCEPTED => Some(*id) != *node && !self.is_witness(*id),
+            let is_replaced = |id: &NodeId| match DecisionKind::of(what) {
+                DecisionKind::DiskReplaced => Some(*id) == *node,
+                DecisionKind::LossAccepted => Some(*id) != *node && !self.is_witness(*id),
                 _ => false,
             };
             for id in self.members.keys().copied().filter(is_replaced) {

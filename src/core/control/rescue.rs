@@ -13,9 +13,10 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::{Command, Rescue};
 use prost::Message;
 
+use super::DecisionKind;
 use super::apply::{HistoryDetails, clip};
 use super::codec::{FieldError, get_member};
-use super::state::{GenerationRecord, Mastership, Member, RESCUE, Role, State};
+use super::state::{GenerationRecord, Mastership, Member, Role, State};
 use crate::replication::wire::{Position, put_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
 
@@ -105,7 +106,7 @@ impl State {
         self.rescues.push(id);
         (self.applied, self.members_changed) = (index, index);
         let about = HistoryDetails {
-            what: RESCUE,
+            kind: DecisionKind::Rescue,
             why: &rescue.why,
             node: Some(node),
             ..HistoryDetails::default()

@@ -7,6 +7,7 @@
 
 use packmaster_proto::control as pb;
 
+use super::DecisionKind;
 use super::apply::{CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::get_chain;
 use super::state::{GENERATIONS_MAX, State};
@@ -59,7 +60,7 @@ impl State {
         self.on_pack_start(at, start)?;
         let source = pb::RestoreSource { what: clip(&source.what), ..source.clone() };
         let entry = self.history.back_mut().expect("the start was recorded");
-        entry.what = "restore start".into();
+        entry.what = DecisionKind::RestoreStart.name().into();
         entry.why = clip(&format!("{}, of {}", entry.why, source.what));
         let (generation, source) = (start.generation, Some(source));
         self.restores.running = Some(pb::Restore { generation, source, ..Default::default() });
@@ -82,7 +83,12 @@ impl State {
         );
         self.record(
             at,
-            HistoryDetails { what: "restore", why: &why, asked_by, ..Default::default() },
+            HistoryDetails {
+                kind: DecisionKind::Restore,
+                why: &why,
+                asked_by,
+                ..Default::default()
+            },
         );
         if restore.reuses_oids && !mutants::broken(Mutant::ReusedOidsStayConnected) {
             self.restores.reused_in = restore.generation;

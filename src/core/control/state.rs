@@ -6,18 +6,13 @@ pub use packmaster_proto::control::Reason;
 use packmaster_proto::replication;
 use serde::{Deserialize, Serialize};
 
+use super::DecisionKind;
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
 /// Number of decisions in the history.
 pub const HISTORY_MAX: usize = 256;
 /// Number of remembered generations. The last one is current.
 pub const GENERATIONS_MAX: usize = 64;
-
-/// `HistoryEntry::what` of the decisions that discard commits.
-pub(super) const RESCUE: &str = "rescue";
-pub(super) const LOSS_ACCEPTED: &str = "loss accepted";
-/// `HistoryEntry::what` of the decision that admits a replacement disk.
-pub(super) const DISK_REPLACED: &str = "disk replaced";
 
 /// What a member does. Only voters can become master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -294,7 +289,7 @@ pub struct HistoryEntry {
     pub number: u64,
     pub wall_us: u64,
     pub epoch: Epoch,
-    /// "fence", "elect", "opened", "pack start", ...
+    /// The name of its [`DecisionKind`].
     pub what: String,
     pub why: String,
     pub asked_by: String,
@@ -303,6 +298,13 @@ pub struct HistoryEntry {
     pub clients_waited_us: u64,
     /// Raft index of the command; 0 if an older version recorded it. For "pack start" it is the pack's id.
     pub index: u64,
+}
+
+impl HistoryEntry {
+    /// What the decision is about.
+    pub fn kind(&self) -> DecisionKind {
+        DecisionKind::of(&self.what)
+    }
 }
 
 /// Transactions that a master acknowledged alone and that are lost (see `losses`).
@@ -627,7 +629,9 @@ impl State {
 
     /// The first epoch after the newest rescue or accepted loss that the history still has.
     pub fn rollback_epoch(&self) -> Option<Epoch> {
-        let gives_up = |entry: &&HistoryEntry| [RESCUE, LOSS_ACCEPTED].contains(&&*entry.what);
+        let gives_up = |entry: &&HistoryEntry| {
+            matches!(entry.kind(), DecisionKind::Rescue | DecisionKind::LossAccepted)
+        };
         self.history.iter().rfind(gives_up).map(|entry| entry.epoch)
     }
 

@@ -3,15 +3,18 @@
 //! Every election restarts a pack. Without this rule, a master that pauses regularly would never finish one. A master
 //! whose process has exited is replaced at once in any case.
 
+use crate::control::DecisionKind;
+
 /// From this many interruptions on, patience has not helped, and an administrator must act.
 pub const INTERRUPTIONS_ALARMING: usize = 4;
 
 /// How often elections have interrupted the pack that is in progress or about to start again. `history` has the `what`
 /// of each decision, oldest first.
 pub fn interruptions<'a>(history: impl DoubleEndedIterator<Item = &'a str>) -> usize {
-    let of_this_pack =
-        history.rev().take_while(|what| !["generation", "pack cancel"].contains(what));
-    of_this_pack.filter(|what| *what == "pack cancelled by election").count()
+    let has_ended =
+        |kind: &DecisionKind| matches!(kind, DecisionKind::Generation | DecisionKind::PackCancel);
+    let of_this_pack = history.rev().map(DecisionKind::of).take_while(|kind| !has_ended(kind));
+    of_this_pack.filter(|kind| *kind == DecisionKind::PackInterrupted).count()
 }
 
 /// The least time to wait for a silent master during the pack, in milliseconds. None: the usual timeout applies.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use commits::Commits;
 use decisions::Decisions;
+use packmaster_core::control::DecisionKind;
 use packmaster_core::milestones;
 use packmaster_core::milestones::{Command, Milestone};
 use packmaster_core::types::Now;
@@ -95,7 +96,7 @@ impl Observer {
             Milestone::Acknowledged(seq) => commits.on_acknowledged(seq, began, to),
             Milestone::Conflict(id, why) => commits.on_conflict(id, why, to),
             Milestone::Decided(decided) => {
-                if decided.what == "fence" {
+                if DecisionKind::of(&decided.what) == DecisionKind::Fence {
                     commits.on_fenced();
                 }
                 decisions.on_decided(&decided, began, to);

@@ -6,6 +6,7 @@ use super::{Advice, NodeLocation};
 use crate::admin::history::without_pack_id;
 use crate::admin::model::Status;
 use crate::admin::view::ClusterView;
+use crate::control::DecisionKind;
 use crate::policy::patience::INTERRUPTIONS_ALARMING;
 use crate::types::NodeId;
 
@@ -118,10 +119,15 @@ fn wrong_clocks(view: &ClusterView) -> Vec<Advice> {
 }
 
 fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
-    let last = view.state.history.iter().rfind(|decision| decision.what.starts_with("pack "))?;
+    let last = view
+        .state
+        .history
+        .iter()
+        .rfind(|decision| DecisionKind::of(&decision.what).is_of_pack())?;
     let is_recent = view.now_wall_us.saturating_sub(last.wall_us) < FAILED_PACK_US;
-    let has_failed =
-        last.what == "pack cancel" && last.asked_by == "automatic" && status.pack_again.is_none();
+    let has_failed = DecisionKind::of(&last.what) == DecisionKind::PackCancel
+        && last.asked_by == "automatic"
+        && status.pack_again.is_none();
     (has_failed && is_recent)
         .then(|| Advice::PackAgain { why: without_pack_id(&last.why).to_owned() })
 }

@@ -1,6 +1,6 @@
 //! Logs each decision, and follows elections. On every node, an election's `trace` is its fence's time and epoch.
 
-use packmaster_core::control::Reason;
+use packmaster_core::control::{DecisionKind, Reason};
 use packmaster_core::milestones::Decided;
 use packmaster_core::types::Now;
 
@@ -30,8 +30,8 @@ impl Decisions {
     }
 
     pub fn on_decided(&mut self, decided: &Decided, now: Now, to: &Outputs) {
-        let what = decided.what.as_str();
-        if what == "fence" {
+        let kind = DecisionKind::of(&decided.what);
+        if kind == DecisionKind::Fence {
             self.election = Some(Election {
                 trace: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
                 reason: decided.reason.unwrap_or_default(),
@@ -46,10 +46,12 @@ impl Decisions {
         let election =
             self.election.as_mut().filter(|election| election.fence.epoch == decided.epoch);
         log(decided, election.as_deref(), to);
-        match (what, election) {
-            ("fence", Some(election)) => _ = to.measures.election(election.reason).inc(),
-            ("elect", Some(election)) => election.elected_us = now.wall_us,
-            ("opened", Some(election)) => {
+        match (kind, election) {
+            (DecisionKind::Fence, Some(election)) => {
+                _ = to.measures.election(election.reason).inc()
+            }
+            (DecisionKind::Elect, Some(election)) => election.elected_us = now.wall_us,
+            (DecisionKind::Opened, Some(election)) => {
                 if election.reason != Reason::Bootstrap {
                     to.measures.failover.observe(decided.clients_waited_us as f64 / 1e6);
                 }
@@ -57,15 +59,17 @@ impl Decisions {
                 self.election = None;
             }
             // The first generation comes from no pack.
-            ("generation", Some(Election { reason: Reason::Bootstrap, .. })) => {}
-            ("generation", _) => _ = to.measures.pack("done").inc(),
-            ("pack cancel", _) => _ = to.measures.pack("cancelled").inc(),
-            ("pack cancelled by election", _) => _ = to.measures.pack("interrupted").inc(),
+            (DecisionKind::Generation, Some(Election { reason: Reason::Bootstrap, .. })) => {}
+            (DecisionKind::Generation, _) => _ = to.measures.pack("done").inc(),
+            (DecisionKind::PackCancel, _) => _ = to.measures.pack("cancelled").inc(),
+            (DecisionKind::PackInterrupted, _) => _ = to.measures.pack("interrupted").inc(),
             _ => {}
         }
-        match what {
-            "generation" | "pack cancel" => _ = to.measures.pack_interruptions.set(0),
-            "pack cancelled by election" => _ = to.measures.pack_interruptions.inc(),
+        match kind {
+            DecisionKind::Generation | DecisionKind::PackCancel => {
+                _ = to.measures.pack_interruptions.set(0)
+            }
+            DecisionKind::PackInterrupted => _ = to.measures.pack_interruptions.inc(),
             _ => {}
         }
     }

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use packmaster_core::admin::history::{Decision, History};
 use packmaster_core::admin::render::milliseconds;
+use packmaster_core::control::DecisionKind;
 
 use super::{clock, parse_time, span};
 
@@ -30,14 +31,14 @@ pub fn of(history: &History) -> Vec<Event> {
 
 fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
     let next =
-        |kinds: &[&str]| later.iter().find(|decision| kinds.contains(&decision.what.as_str()));
+        |kinds: &[DecisionKind]| later.iter().find(|decision| kinds.contains(&decision.kind()));
     let mut cause = first.why.clone();
     if first.asked_by != "automatic" && !cause.contains(&first.asked_by) {
         cause += &format!("; by {}", first.asked_by);
     }
-    let (kind, end, title) = match first.what.as_str() {
-        "fence" => {
-            let end = next(&["opened", "fence"]);
+    let (kind, end, title) = match first.kind() {
+        DecisionKind::Fence => {
+            let end = next(&[DecisionKind::Opened, DecisionKind::Fence]);
             let title = match end {
                 None => "Election in progress".to_owned(),
                 Some(end) if end.is_opened() => {
@@ -50,17 +51,21 @@ fn event(first: &Decision, later: &[Decision]) -> Option<Event> {
             };
             ("election", end, title)
         }
-        "pack start" => {
+        DecisionKind::PackStart => {
             // An automatic pack has its cause in `asked_by`.
             cause = if first.asked_by.starts_with("automatic") {
                 first.asked_by.clone()
             } else {
                 format!("asked for by {}", first.asked_by)
             };
-            let end = next(&["generation", "pack cancel", "pack cancelled by election"]);
+            let end = next(&[
+                DecisionKind::Generation,
+                DecisionKind::PackCancel,
+                DecisionKind::PackInterrupted,
+            ]);
             let title = match end {
                 None => "Pack in progress",
-                Some(end) if end.what == "generation" => "Pack done",
+                Some(end) if end.kind() == DecisionKind::Generation => "Pack done",
                 Some(end) => {
                     cause += &format!("; {}", end.why);
                     "Pack not completed"
