@@ -15,6 +15,8 @@ pub mod authority;
 pub mod backups;
 pub mod certificate;
 pub mod config;
+#[doc(hidden)]
+pub mod dispatch;
 pub mod durability;
 pub mod events;
 pub mod generations;

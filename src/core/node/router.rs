@@ -10,8 +10,6 @@ mod timers;
 use std::mem;
 
 use packmaster_proto::admin::AdminRequest;
-use packmaster_proto::admin::Restore;
-use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{PeerMessage, Seen};
@@ -31,6 +29,7 @@ use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
 use super::handlers::{admin, copies, heartbeats};
+use crate::admin::dispatch::{Handler, handler_of};
 use crate::control::{ApplyOutcome, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
@@ -333,25 +332,39 @@ impl Core {
 
     /// A request of an administrator or a tool.
     fn on_request(&mut self, request: u64, message: AdminRequest) {
-        if let Some(Verb::Verify(_)) = message.verb {
-            let done = self.scrub.ask_scrub(self.generations.is_rebasing(), &mut self.cx);
-            return self.cx.answer_request(request, admin::reply(message.id, done));
-        }
-        if let Some(Verb::Restore(Restore { release: true, .. })) = message.verb {
-            let done = way_back::release(&mut self.cx);
-            return self.cx.answer_request(request, admin::reply(message.id, Ok(done)));
-        }
-        if let Some(reply) = archive::answer(&message, &mut self.cx) {
-            return self.cx.answer_request(request, reply);
-        }
-        if let Some(Verb::Top(top)) = message.verb {
-            return self.clients.ask_top(request, message.id, top.for_ms, &mut self.cx);
-        }
-        let files = |extent, cx: &Context| self.generations.given(extent, cx);
-        if self.copies.on_copying(request, &message, &files, &mut self.cx).is_none() {
-            let own = full_heartbeat(self);
-            self.admin.on_admin(request, message, &own, &mut self.cx);
-        }
+        let cx = &mut self.cx;
+        let reply = match handler_of(&message) {
+            Handler::Scrub => {
+                admin::reply(message.id, self.scrub.ask_scrub(self.generations.is_rebasing(), cx))
+            }
+            Handler::WayBack => admin::reply(message.id, Ok(way_back::release(cx))),
+            Handler::Archive => {
+                archive::answer(&message, cx).expect("the request is about the archive")
+            }
+            Handler::Top { for_ms } => {
+                return self.clients.ask_top(request, message.id, for_ms, cx);
+            }
+            Handler::Copies => {
+                let files = |extent, cx: &Context| self.generations.given(extent, cx);
+                return self
+                    .copies
+                    .on_copying(request, &message, &files, cx)
+                    .expect("the request is about files");
+            }
+            Handler::AnyNode | Handler::Leader => {
+                let own = full_heartbeat(self);
+                return self.admin.on_admin(request, message, &own, &mut self.cx);
+            }
+            Handler::Session
+            | Handler::Salvage
+            | Handler::RestorePlan
+            | Handler::Enrolment
+            | Handler::Telemetry
+            | Handler::Recorder => {
+                crate::admin::refusal(message.id, "this node cannot answer that request")
+            }
+        };
+        cx.answer_request(request, reply);
     }
 
     pub(super) fn on_disk_done(&mut self, task: u64, result: Result<TaskDone, DiskError>) {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use packmaster_core::admin::dispatch::{Handler, handler_of};
 use packmaster_core::admin::refusal;
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::admin_request::Verb;
@@ -106,33 +107,36 @@ impl AdminGateway {
 
     /// Sends a request to the core and waits for the answer.
     pub async fn ask(&self, message: AdminRequest) -> AdminReply {
-        if let (Some(Verb::Salvage(salvage)), Some(handler)) = (&message.verb, self.0.salvage.get())
-        {
-            return handler.answer(&message, salvage).await;
+        match self.answer_in_shell(&message).await {
+            Some(reply) => AdminReply { id: message.id, ..reply },
+            None => self.ask_core(message).await,
         }
-        let prepared = match (&message.verb, self.0.restore.get()) {
-            (Some(Verb::PlanRestore(plan)), Some(handler)) => Some(handler.plan(*plan, self)),
-            (Some(Verb::Upload(upload)), Some(handler)) => {
-                Some(handler.upload(upload.clone()).await)
+    }
+
+    /// None if the request is for the core, or if this process lacks its handler, as a proxy does.
+    async fn answer_in_shell(&self, message: &AdminRequest) -> Option<AdminReply> {
+        let Inner { salvage, restore, monitor, .. } = &*self.0;
+        match (handler_of(message), message.verb.as_ref()?) {
+            (Handler::Salvage, Verb::Salvage(request)) => {
+                Some(salvage.get()?.answer(message, request).await)
             }
-            (Some(Verb::ArchiveTurn(_)), _) => {
+            (Handler::RestorePlan, Verb::PlanRestore(plan)) => {
+                Some(restore.get()?.plan(*plan, self))
+            }
+            (Handler::RestorePlan, Verb::Upload(upload)) => {
+                Some(restore.get()?.upload(upload.clone()).await)
+            }
+            (Handler::Enrolment, Verb::Enrol(order)) => {
+                Some(answer_administrator(self, message, order).await)
+            }
+            (Handler::Telemetry, _) => {
+                monitor.get()?.answer(message, |message| self.ask_core(message)).await
+            }
+            (Handler::Archive, Verb::ArchiveTurn(_)) => {
                 Some(refusal(0, "only the node itself reports on the archive"))
             }
             _ => None,
-        };
-        if let Some(reply) = prepared {
-            return AdminReply { id: message.id, ..reply };
         }
-        if let Some(Verb::Enrol(order)) = &message.verb {
-            return answer_administrator(self, &message, order).await;
-        }
-        let ask_core = |message| self.ask_core(message);
-        if let Some(monitor) = self.0.monitor.get()
-            && let Some(reply) = monitor.answer(&message, ask_core).await
-        {
-            return reply;
-        }
-        ask_core(message).await
     }
 
     pub(super) async fn ask_core(&self, message: AdminRequest) -> AdminReply {

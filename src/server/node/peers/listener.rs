@@ -13,12 +13,11 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use packmaster_core::admin::dispatch::{Handler, handler_of, make_printable};
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
 use packmaster_core::versions;
-use packmaster_proto::admin::Restore;
-use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_proto::control::{Hello, Lane, OddityKind};
 use slog::{Logger, debug, info, warn};
@@ -515,8 +514,8 @@ pub(in crate::node) async fn answer_admin(
         request.asked_by = shown.asked_by(&request.asked_by);
         make_printable(&mut request);
         let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
-            None if let (Some(Verb::OpenSession(_)), Some(durus)) =
-                (&request.verb, port.gateway.durus()) =>
+            None if let (Handler::Session, Some(durus)) =
+                (handler_of(&request), port.gateway.durus()) =>
             {
                 info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
                 frame::send(
@@ -540,22 +539,6 @@ pub(in crate::node) async fn answer_admin(
         frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
     }
     Ok(())
-}
-
-/// Sanitizes a request's reason. In the history and logs, control characters could forge lines or control a terminal.
-fn make_printable(request: &mut AdminRequest) {
-    let reason = match &mut request.verb {
-        Some(Verb::Promote(promote)) => &mut promote.reason,
-        Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,
-        Some(Verb::Drain(drain)) => &mut drain.reason,
-        Some(Verb::SchedulePromote(promote)) => &mut promote.reason,
-        Some(Verb::AddMember(add)) => &mut add.reason,
-        Some(Verb::RemoveMember(remove)) => &mut remove.reason,
-        Some(Verb::SetMember(set)) => &mut set.reason,
-        Some(Verb::ReplaceDisk(replace)) => &mut replace.reason,
-        _ => return,
-    };
-    *reason = printable(reason);
 }
 
 // The name under which 0.3.0 exported it.

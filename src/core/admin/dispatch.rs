@@ -1,0 +1,91 @@
+//! Says which part of a node answers each request of an administrator.
+//!
+//! A request passes the peer port, the gateway and the run loop before it reaches the core's router. Each of them takes
+//! the requests of its own handlers. The `match` here is exhaustive, so a new request does not compile without one.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminRequest, Restore};
+
+use super::shell::printable;
+
+/// The part of a node that answers a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handler {
+    /// The peer port, which turns the connection into a Durus session.
+    Session,
+    /// The shell's handler of `ctl salvage`.
+    Salvage,
+    /// The shell's handler that prepares a restore.
+    RestorePlan,
+    /// The shell's handler of invitations and certificates.
+    Enrolment,
+    /// The shell's log and metrics.
+    Telemetry,
+    /// The flight recorder in the run loop, which also has the configuration.
+    Recorder,
+    /// The core's scrub.
+    Scrub,
+    /// The part of the core that keeps the state from before a restore.
+    WayBack,
+    /// The core's knowledge of the archive and of backups.
+    Archive,
+    /// The core's Durus sessions, which count for this many milliseconds.
+    Top { for_ms: u32 },
+    /// The core's handler that reads files for backups and replicas.
+    Copies,
+    /// The core's `Admin`, from what this node knows.
+    AnyNode,
+    /// The core's `Admin`, which forwards the request to the Raft leader.
+    Leader,
+}
+
+/// The handler of `request`. A request that this version does not know is refused by any node.
+pub fn handler_of(request: &AdminRequest) -> Handler {
+    let Some(verb) = &request.verb else { return Handler::AnyNode };
+    match verb {
+        Verb::OpenSession(_) => Handler::Session,
+        Verb::Salvage(_) => Handler::Salvage,
+        Verb::PlanRestore(_) | Verb::Upload(_) => Handler::RestorePlan,
+        Verb::Enrol(_) => Handler::Enrolment,
+        Verb::ReadLog(_) | Verb::SetLogLevel(_) | Verb::Metrics(_) => Handler::Telemetry,
+        Verb::Record(_) | Verb::NodeConfig(_) => Handler::Recorder,
+        Verb::Verify(_) => Handler::Scrub,
+        Verb::Restore(restore) if restore.release => Handler::WayBack,
+        Verb::ArchiveTurn(_) | Verb::NoteBackup(_) => Handler::Archive,
+        Verb::Top(top) => Handler::Top { for_ms: top.for_ms },
+        Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
+            Handler::Copies
+        }
+        Verb::Status(_) | Verb::History(_) | Verb::ConfigShow(_) | Verb::Generations(_) => {
+            Handler::AnyNode
+        }
+        Verb::Promote(_)
+        | Verb::SchedulePromote(_)
+        | Verb::Drain(_)
+        | Verb::SetPause(_)
+        | Verb::Pack(_)
+        | Verb::Restore(_)
+        | Verb::ConfigSet(_)
+        | Verb::NoteHook(_)
+        | Verb::AddMember(_)
+        | Verb::RemoveMember(_)
+        | Verb::SetMember(_)
+        | Verb::ReplaceDisk(_) => Handler::Leader,
+    }
+}
+
+/// Escapes a request's reason. In the history and logs, control characters could forge lines or control a terminal.
+pub fn make_printable(request: &mut AdminRequest) {
+    let reason = match &mut request.verb {
+        Some(Verb::Promote(promote)) => &mut promote.reason,
+        Some(Verb::Restore(Restore { source: Some(source), .. })) => &mut source.what,
+        Some(Verb::Drain(drain)) => &mut drain.reason,
+        Some(Verb::SchedulePromote(promote)) => &mut promote.reason,
+        Some(Verb::AddMember(add)) => &mut add.reason,
+        Some(Verb::RemoveMember(remove)) => &mut remove.reason,
+        Some(Verb::SetMember(set)) => &mut set.reason,
+        Some(Verb::ReplaceDisk(replace)) => &mut replace.reason,
+        _ => return,
+    };
+    *reason = printable(reason);
+}
