@@ -41,15 +41,13 @@
 //! promise counts as none, as it did for them, and the other nodes know if there was one (`rollback_check`).
 
 use std::path::Path;
-use std::sync::Arc;
 
-use packmaster_proto::control::{Quarantine, QuarantineCause};
 use sha1::{Digest, Sha1};
 use slog::o;
 
+use self::votes::Votes;
 use crate::control::{Member, Role as MemberRole, Settings, State};
 use crate::durus::CommitChecker;
-use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::Clients;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::leader::Leader;
@@ -57,23 +55,15 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
-use crate::node::state::{
-    Consensus, Context, LocalFile, Losses, Peers, REMEDY, RaftMemory, RollbackCheck, Setup, Trust,
-    Voter, cut_before,
-};
-use crate::raft::{Driver, DriverError, RaftLog, RaftLogError, Recovered};
+use crate::node::state::{Consensus, Context, LocalFile, Losses, Peers, Setup, Voter, cut_before};
+use crate::raft::{Driver, DriverError, RaftLog, RaftLogError};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
-use crate::storage::loss::{self, LossBound};
-use crate::storage::promise::{self, PromiseError};
+use crate::storage::promise::PromiseError;
 use crate::storage::synced::{self, Note};
-use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, RECOVERING, REJOINING};
+use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, again, disk_space, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
 use crate::work::Work;
-
-/// `REMEDY` for the only node of a cluster.
-const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
-    node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
@@ -84,6 +74,8 @@ mod by_index;
 mod data_file;
 mod links;
 mod put_back;
+mod standing;
+mod votes;
 
 /// Why a node cannot start with its data directory or its configuration.
 #[derive(Debug, thiserror::Error)]
@@ -168,147 +160,97 @@ pub fn start_with(
     // This must be read before anything is written.
     let ended = synced::read(&*disk)?.filter(|note| note.clean);
     synced::not_clean(&*disk)?;
-    let mut lost = find_lost(&*disk, setup.born)?;
-    let opened = match lost.raft_log {
-        None => RaftLog::open(disk.clone()),
-        Some(_) => Ok(RaftLog::lost(disk.clone())),
-    };
-    let (raft_log, recovered) = match opened {
-        Err(RaftLogError::Corrupt { offset, why }) => {
-            lost.raft_log = Some(format!("is damaged in both copies (byte {offset}: {why})"));
-            RaftLog::lost(disk.clone())
-        }
-        opened => opened?,
-    };
-    let members = members(&setup)?;
-    let now_members = match &recovered.snapshot {
-        None => members.len(),
-        Some(snapshot) => State::decode(&snapshot.data).map_or(1, |state| state.members().count()),
-    };
-    let others = now_members > 1;
-    let marked = disk.exists(REJOINING)?;
-    let outdated = marked && disk.exists(AMNESIAC)?;
-    if outdated && !recovered.is_empty() {
-        lost.raft_log = Some("is older than what this node has reported to others".into());
-    }
-    let (raft_log, recovered) = match lost.raft_log.take_if(|_| others) {
-        Some(why) => {
-            // If the marker exists, the log on the disk was itself created in place of a lost one.
-            let keep = !marked || outdated;
-            begin_raft_log_anew(&disk, marked, keep, &why, &log)?
-        }
-        None => (raft_log, recovered),
-    };
-    if outdated {
-        forget_promise(&*disk)?;
-        lost.promise = true;
-    }
-    // Nothing shows that this disk has ever taken part in a cluster.
-    // A member of a grown cluster may have a configuration that lists only itself.
-    let is_new = (others || setup.found_after_ms > 0)
-        && recovered.is_blank()
-        && !disk.exists(REJOINING)?
-        && !disk.exists(promise::NAME)?;
-    let rejoins = is_new || (others && disk.exists(REJOINING)? && recovered.is_empty());
-    if marked && !rejoins {
-        slog::warn!(log, "the Raft log is complete again");
-        disk.remove(REJOINING)?;
-        disk.sync_dir()?;
-    }
-    lost.promise |= rejoins && !disk.exists(promise::NAME)?;
-    if let Some(repaired) = &recovered.repaired {
-        slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
-    }
-    let promised = match promise::read(&*disk) {
-        Err(PromiseError::Damaged) => {
-            lost.promise = true;
-            None
-        }
-        read => read?,
-    };
-    let promised = promised.filter(|_| !mutants::broken(Mutant::PromiseForgotten));
-    let promised = promised.unwrap_or(Epoch(0));
+    let (raft_log, mut votes) = votes::open_raft_log(&setup, &log)?;
+    let promised = votes::read_promise(&*disk, &mut votes.lost)?;
     remove_unfinished(&*disk)?;
     crate::storage::file_check::clear(&*disk, &now.wall_us.to_string())?;
-    let was_used =
-        setup.born || (rejoins && !is_new) || promised > Epoch(0) || !recovered.is_blank();
-    if !was_used {
-        data_file::link_imported(&*disk)?;
-    }
-    let (shelf, checker) = match verified {
-        Some(shelf) if data_file::is_current(&*disk, &shelf)? => (Some(shelf), None),
-        _ => by_index::open(&setup, now, &log)?.unzip(),
-    };
-    let shelf = match shelf {
-        Some(shelf) => shelf,
-        None => data_file::open_current(&disk, promised, &log, now, others, was_used, hashing)?,
-    };
-    let (mut shelf, restored) = put_back::put_back(&*disk, shelf, &log, || {
-        // The time is in the names of orphans, which must differ from those that were just made.
-        let now = Now { wall_us: now.wall_us + 1, ..now };
-        data_file::open_current(&disk, promised, &log, now, others, true, Box::new(Sha1::new()))
-    })?;
+    let OpenedData { mut shelf, checker, reconstructed } =
+        open_data(&setup, &votes, promised, verified, hashing, now, &log)?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
-    let cut_before = cut_before(&*disk, setup.id)?;
-    let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
-    let recovering = still_lost(&*disk, &shelf, loss::read(&*disk, promised)?, restored)?;
-    put_back::forget(&*disk)?;
-    // The loss counts from now on, so it must be durable.
-    recovering.map_or(Ok(()), |loss| loss::write(&*disk, loss))?;
-    let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
-    let quarantined = quarantine_at_start(&*disk, &lost, others)?;
-    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
-    let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
-    if let Some(quarantine) = &quarantined {
-        if others {
-            slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &quarantine.why)
-        } else {
-            slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &quarantine.why)
-        }
-    } else if !lost.promise && !disk.exists(promise::NAME)? {
-        promise::write(&*disk, Epoch(0))?;
-    }
-    let founders: Vec<NodeId> = members.iter().map(|member| member.id).collect();
+    let losses = Losses::new(cut_before(&*disk, setup.id)?);
+    let voter = standing::voter(&*disk, &votes, promised, &shelf, reconstructed, now, &log)?;
+    let founders: Vec<NodeId> = votes.founders.iter().map(|member| member.id).collect();
     let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
     // The number is different on every node, so that two of them rarely campaign at the same time.
     let election_ticks = setup.timing.raft_election_ticks as usize + 3 * rank;
-    // A disk that has never promised anything cannot have forgotten anything, and a single node has no others to ask.
-    let blank = recovered.fresh && promised == Epoch(0);
-    let amnesia_check =
-        ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
-    let memory = match (is_new, rejoins) {
-        (true, _) => RaftMemory::New,
-        (false, true) => RaftMemory::Lost,
-        (false, false) => RaftMemory::Kept,
-    };
-    let trust = match quarantined {
-        None => Trust::Sound,
-        Some(why) if rollback_confirmed => Trust::Amnesiac(why),
-        Some(why) if amnesiac => Trust::Suspected(why),
-        Some(why) => Trust::Quarantined(why),
-    };
-    let raft = Driver::new(setup.id, &founders, recovered, election_ticks, &log)?;
+    let raft = Driver::new(setup.id, &founders, votes.recovered, election_ticks, &log)?;
     let checker = at(shelf.name(), checker.map_or_else(|| remember(&shelf), Ok))?;
-    let control = State::new(members);
-    let me = setup.id;
-    let peers = founders.iter().copied().filter(|id| *id != me);
     shelf.cache_records(setup.record_cache_bytes);
-    let tip = shelf.tip();
+    slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %shelf.tip(), "promised" => promised.0);
+    let parts = Parts { shelf, checker, raft, control: State::new(votes.founders), voter, losses };
+    Ok((assemble(setup, parts, now, log)?, raft_log))
+}
+
+struct OpenedData {
+    shelf: Shelf,
+    /// Known if the file was opened by its saved index.
+    checker: Option<CommitChecker>,
+    /// The end of the file, if it was reconstructed from damaged copies.
+    reconstructed: Option<Tip>,
+}
+
+/// Opens the current data file: `verified` if that is still it, or else by its saved index, or else by reading it all.
+fn open_data(
+    setup: &Setup,
+    votes: &Votes,
+    promised: Epoch,
+    verified: Option<Shelf>,
+    hashing: Box<dyn Hashing>,
+    now: Now,
+    log: &slog::Logger,
+) -> Result<OpenedData, StartError> {
+    let (disk, others) = (&setup.disk, votes.others);
+    let was_used = setup.born
+        || (votes.rejoins && !votes.is_new)
+        || promised > Epoch(0)
+        || !votes.recovered.is_blank();
+    if !was_used {
+        data_file::link_imported(&**disk)?;
+    }
+    let (shelf, checker) = match verified {
+        Some(shelf) if data_file::is_current(&**disk, &shelf)? => (Some(shelf), None),
+        _ => by_index::open(setup, now, log)?.unzip(),
+    };
+    let shelf = match shelf {
+        Some(shelf) => shelf,
+        None => data_file::open_current(disk, promised, log, now, others, was_used, hashing)?,
+    };
+    let (shelf, reconstructed) = put_back::put_back(&**disk, shelf, log, || {
+        // The time is in the names of orphans, which must differ from those that were just made.
+        let now = Now { wall_us: now.wall_us + 1, ..now };
+        data_file::open_current(disk, promised, log, now, others, true, Box::new(Sha1::new()))
+    })?;
+    Ok(OpenedData { shelf, checker, reconstructed })
+}
+
+/// What the start has read from the disk.
+struct Parts {
+    shelf: Shelf,
+    checker: CommitChecker,
+    raft: Driver,
+    control: State,
+    voter: Voter,
+    losses: Losses,
+}
+
+fn assemble(setup: Setup, parts: Parts, now: Now, log: slog::Logger) -> Result<Core, StartError> {
+    let Parts { shelf, checker, raft, control, voter, losses } = parts;
+    let peers =
+        Peers::new(control.members().map(|member| member.id).filter(|id| *id != setup.id), now);
     let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
     let scrub = match shelf.opened_by() {
         Some(index) => scrub::Scrub::owing(index.tip.seq),
         None if is_verified => scrub::Scrub::verified_at(now),
         None => scrub::Scrub::waiting(),
     };
-    slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %tip, "promised" => promised.0);
-    let core = Core {
+    Ok(Core {
         work: Work::default(),
         role: Role::None,
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),
         repair: repair::BlockRepair::default(),
-        reconstruction: reconstruct::Reconstruction::new(set_aside::read(&*disk)?),
+        reconstruction: reconstruct::Reconstruction::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),
         file_checker: file_check::FileChecker::begin_at(now),
@@ -324,11 +266,11 @@ pub fn start_with(
             settings: Settings::of(&control),
             control,
             raft: Consensus::new(raft, now),
-            voter: Voter::new(promised, trust, memory, is_promise_lost, amnesia_check, recovering),
-            peers: Peers::new(peers, now),
+            voter,
+            peers,
             file: LocalFile::new(shelf, checker, is_verified.then_some(now.wall_us)),
             acknowledged: Default::default(),
-            losses: Losses::new(cut_before),
+            losses,
             damage: Default::default(),
             members: Default::default(),
             tasks: Default::default(),
@@ -341,8 +283,7 @@ pub fn start_with(
             own: Default::default(),
             setup,
         },
-    };
-    Ok((core, raft_log))
+    })
 }
 
 /// Takes the file of a core that has exited, if the file is exactly as the start verified it and no job can still be
@@ -381,95 +322,6 @@ fn write_again(
     again::link_again(disk, CURRENT)?;
     synced::begin(disk, generation, end)?;
     disk.sync_dir()
-}
-
-/// Creates an empty Raft log. The marker file is written first: a new log must never be mistaken for one that remembers
-/// this node's votes. With `keep`, the existing log files are kept for administrators.
-fn begin_raft_log_anew(
-    disk: &Arc<dyn Disk>,
-    marked: bool,
-    keep: bool,
-    why: &str,
-    log: &slog::Logger,
-) -> Result<(RaftLog, Recovered), StartError> {
-    if !marked {
-        disk.create(REJOINING)?.sync()?;
-        disk.sync_dir()?;
-    }
-    slog::warn!(log, "the Raft log is created anew; this node takes no part until the leader has sent what was in it";
-        "raft_log" => why);
-    Ok(RaftLog::anew(disk.clone(), keep)?)
-}
-
-/// Removes the promise and the rollback markers of a disk that is an older copy of itself, and whose Raft log was set
-/// aside (`voter::outdated`).
-fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
-    for name in [promise::NAME, CONFIRMED, AMNESIAC] {
-        if disk.exists(name)? {
-            disk.remove(name)?;
-            disk.sync_dir()?;
-        }
-    }
-    Ok(())
-}
-
-/// The files that are missing, but existed before.
-struct MissingFiles {
-    /// What has happened to the Raft log, as the end of a sentence.
-    raft_log: Option<String>,
-    promise: bool,
-}
-
-/// Finds out what is missing, before anything is created. See the table at the beginning of this file.
-fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
-    let promised = disk.exists(promise::NAME)?;
-    let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
-    let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
-    let raft_log =
-        gone.then(|| "is missing, although other files show that it existed".to_string());
-    Ok(MissingFiles { raft_log, promise: born && !promised })
-}
-
-/// Returns the loss, unless it was made good. A file that has the bound again, because it was put back or repaired, has
-/// everything that was acknowledged before the loss. The same holds for `restored`, the end of a reconstructed file.
-fn still_lost(
-    disk: &dyn Disk,
-    shelf: &Shelf,
-    loss: Option<LossBound>,
-    restored: Option<Tip>,
-) -> Result<Option<LossBound>, StartError> {
-    let Some(bound) = loss.and_then(|loss| restored.or(loss.bound)) else { return Ok(loss) };
-    if !at(shelf.name(), shelf.find(&bound))? {
-        return Ok(loss);
-    }
-    disk.remove(RECOVERING)?;
-    disk.sync_dir()?;
-    Ok(None)
-}
-
-/// Why this node starts in quarantine; None if it does not.
-fn quarantine_at_start(
-    disk: &dyn Disk,
-    lost: &MissingFiles,
-    others: bool,
-) -> Result<Option<Quarantine>, DiskError> {
-    let what_to_do = if others { REMEDY } else { ALONE };
-    if let Some(why) = &lost.raft_log {
-        return Ok(forgotten(format!(
-            "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and \
-             acknowledged. {what_to_do}"
-        )));
-    }
-    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
-    Ok(if amnesiac {
-        forgotten(format!("this disk does not hold what this node has promised. {REMEDY}"))
-    } else {
-        None
-    })
-}
-
-fn forgotten(why: String) -> Option<Quarantine> {
-    Some(Quarantine { cause: QuarantineCause::Forgotten.into(), why })
 }
 
 /// Removes bases that the previous process was building. This is durable with the next sync of the directory.

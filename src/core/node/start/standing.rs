@@ -1,0 +1,106 @@
+//! Decides how far a starting node can trust its disk, and so whether it may vote at once.
+
+use packmaster_proto::control::{Quarantine, QuarantineCause};
+
+use super::votes::{MissingFiles, Votes};
+use super::{StartError, at, put_back};
+use crate::mutants::{self, Mutant};
+use crate::node::state::{REMEDY, RaftMemory, RollbackCheck, Trust, Voter};
+use crate::shelf::Shelf;
+use crate::storage::loss::{self, LossBound};
+use crate::storage::task::{AMNESIAC, CONFIRMED, RECOVERING};
+use crate::storage::{Disk, DiskError, promise};
+use crate::types::{Epoch, Now, Tip};
+
+/// `REMEDY` for the only node of a cluster.
+const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
+    node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
+
+/// Creates the voter, and makes durable what limits it. `reconstructed` is the end of a reconstructed file.
+pub(super) fn voter(
+    disk: &dyn Disk,
+    votes: &Votes,
+    promised: Epoch,
+    shelf: &Shelf,
+    reconstructed: Option<Tip>,
+    now: Now,
+    log: &slog::Logger,
+) -> Result<Voter, StartError> {
+    let Votes { ref recovered, ref lost, others, is_new, rejoins, .. } = *votes;
+    let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
+    let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
+    put_back::forget(disk)?;
+    // The loss counts from now on, so it must be durable.
+    recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
+    let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
+    let quarantined = quarantine_at_start(disk, lost, others)?;
+    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    let rollback_confirmed = amnesiac && disk.exists(CONFIRMED)?;
+    if let Some(quarantine) = &quarantined {
+        if others {
+            slog::warn!(log, "this node's disk has lost its memory: the node is quarantined"; "why" => &quarantine.why)
+        } else {
+            slog::crit!(log, "this node's disk has lost its memory: the node takes no part"; "why" => &quarantine.why)
+        }
+    } else if !lost.promise && !disk.exists(promise::NAME)? {
+        promise::write(disk, Epoch(0))?;
+    }
+    // A disk that has never promised anything cannot have forgotten anything, and a single node has no others to ask.
+    let blank = recovered.fresh && promised == Epoch(0);
+    let rollback_check =
+        ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
+    let memory = match (is_new, rejoins) {
+        (true, _) => RaftMemory::New,
+        (false, true) => RaftMemory::Lost,
+        (false, false) => RaftMemory::Kept,
+    };
+    let trust = match quarantined {
+        None => Trust::Sound,
+        Some(why) if rollback_confirmed => Trust::Amnesiac(why),
+        Some(why) if amnesiac => Trust::Suspected(why),
+        Some(why) => Trust::Quarantined(why),
+    };
+    Ok(Voter::new(promised, trust, memory, is_promise_lost, rollback_check, recovering))
+}
+
+/// Returns the loss, unless it was made good. A file that has the bound again, because it was put back or repaired, has
+/// everything that was acknowledged before the loss. The same holds for `reconstructed`, the end of a reconstructed file.
+fn still_lost(
+    disk: &dyn Disk,
+    shelf: &Shelf,
+    loss: Option<LossBound>,
+    reconstructed: Option<Tip>,
+) -> Result<Option<LossBound>, StartError> {
+    let Some(bound) = loss.and_then(|loss| reconstructed.or(loss.bound)) else { return Ok(loss) };
+    if !at(shelf.name(), shelf.find(&bound))? {
+        return Ok(loss);
+    }
+    disk.remove(RECOVERING)?;
+    disk.sync_dir()?;
+    Ok(None)
+}
+
+/// Why this node starts in quarantine; None if it does not.
+fn quarantine_at_start(
+    disk: &dyn Disk,
+    lost: &MissingFiles,
+    others: bool,
+) -> Result<Option<Quarantine>, DiskError> {
+    let what_to_do = if others { REMEDY } else { ALONE };
+    if let Some(why) = &lost.raft_log {
+        return Ok(forgotten(format!(
+            "its Raft log (raft-a.log and raft-b.log) {why}: the node can't know what it has voted for and \
+             acknowledged. {what_to_do}"
+        )));
+    }
+    let amnesiac = disk.exists(AMNESIAC)? && !mutants::broken(Mutant::AmnesiaForgotten);
+    Ok(if amnesiac {
+        forgotten(format!("this disk does not hold what this node has promised. {REMEDY}"))
+    } else {
+        None
+    })
+}
+
+fn forgotten(why: String) -> Option<Quarantine> {
+    Some(Quarantine { cause: QuarantineCause::Forgotten.into(), why })
+}

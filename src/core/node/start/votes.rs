@@ -1,0 +1,147 @@
+//! Reads what a node remembers of its votes: the Raft log and the promise. Finds out whether either was lost.
+
+use std::sync::Arc;
+
+use super::{StartError, members};
+use crate::control::{Member, State};
+use crate::mutants::{self, Mutant};
+use crate::node::state::Setup;
+use crate::raft::{RaftLog, RaftLogError, Recovered};
+use crate::storage::promise::{self, PromiseError};
+use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, REJOINING};
+use crate::storage::{Disk, DiskError};
+use crate::types::Epoch;
+
+/// What the Raft log and the files beside it say about this node's part in the cluster.
+pub(super) struct Votes {
+    /// The content of the Raft log.
+    pub recovered: Recovered,
+    /// The members in the configuration, with which Raft began.
+    pub founders: Vec<Member>,
+    pub lost: MissingFiles,
+    /// The cluster has other members.
+    pub others: bool,
+    /// Nothing shows that this disk has ever taken part in a cluster.
+    pub is_new: bool,
+    /// The node takes no part until the Raft leader has sent it the log.
+    pub rejoins: bool,
+}
+
+/// Opens the Raft log. Creates an empty one if it is lost and other members can send it.
+pub(super) fn open_raft_log(
+    setup: &Setup,
+    log: &slog::Logger,
+) -> Result<(RaftLog, Votes), StartError> {
+    let disk = &setup.disk;
+    let mut lost = find_lost(&**disk, setup.born)?;
+    let opened = match lost.raft_log {
+        None => RaftLog::open(disk.clone()),
+        Some(_) => Ok(RaftLog::lost(disk.clone())),
+    };
+    let (raft_log, recovered) = match opened {
+        Err(RaftLogError::Corrupt { offset, why }) => {
+            lost.raft_log = Some(format!("is damaged in both copies (byte {offset}: {why})"));
+            RaftLog::lost(disk.clone())
+        }
+        opened => opened?,
+    };
+    let founders = members(setup)?;
+    let now_members = match &recovered.snapshot {
+        None => founders.len(),
+        Some(snapshot) => State::decode(&snapshot.data).map_or(1, |state| state.members().count()),
+    };
+    let others = now_members > 1;
+    let marked = disk.exists(REJOINING)?;
+    let outdated = marked && disk.exists(AMNESIAC)?;
+    if outdated && !recovered.is_empty() {
+        lost.raft_log = Some("is older than what this node has reported to others".into());
+    }
+    let (raft_log, recovered) = match lost.raft_log.take_if(|_| others) {
+        Some(why) => {
+            // If the marker exists, the log on the disk was itself created in place of a lost one.
+            let keep = !marked || outdated;
+            begin_raft_log_anew(disk, marked, keep, &why, log)?
+        }
+        None => (raft_log, recovered),
+    };
+    if outdated {
+        forget_promise(&**disk)?;
+        lost.promise = true;
+    }
+    // A member of a grown cluster may have a configuration that lists only itself.
+    let is_new = (others || setup.found_after_ms > 0)
+        && recovered.is_blank()
+        && !disk.exists(REJOINING)?
+        && !disk.exists(promise::NAME)?;
+    let rejoins = is_new || (others && disk.exists(REJOINING)? && recovered.is_empty());
+    if marked && !rejoins {
+        slog::warn!(log, "the Raft log is complete again");
+        disk.remove(REJOINING)?;
+        disk.sync_dir()?;
+    }
+    lost.promise |= rejoins && !disk.exists(promise::NAME)?;
+    if let Some(repaired) = &recovered.repaired {
+        slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
+    }
+    Ok((raft_log, Votes { recovered, founders, lost, others, is_new, rejoins }))
+}
+
+/// The epoch that this node has promised; 0 if there is none. Notes a damaged promise in `lost`.
+pub(super) fn read_promise(disk: &dyn Disk, lost: &mut MissingFiles) -> Result<Epoch, StartError> {
+    let promised = match promise::read(disk) {
+        Err(PromiseError::Damaged) => {
+            lost.promise = true;
+            None
+        }
+        read => read?,
+    };
+    let promised = promised.filter(|_| !mutants::broken(Mutant::PromiseForgotten));
+    Ok(promised.unwrap_or(Epoch(0)))
+}
+
+/// Creates an empty Raft log. The marker file is written first: a new log must never be mistaken for one that remembers
+/// this node's votes. With `keep`, the existing log files are kept for administrators.
+fn begin_raft_log_anew(
+    disk: &Arc<dyn Disk>,
+    marked: bool,
+    keep: bool,
+    why: &str,
+    log: &slog::Logger,
+) -> Result<(RaftLog, Recovered), StartError> {
+    if !marked {
+        disk.create(REJOINING)?.sync()?;
+        disk.sync_dir()?;
+    }
+    slog::warn!(log, "the Raft log is created anew; this node takes no part until the leader has sent what was in it";
+        "raft_log" => why);
+    Ok(RaftLog::anew(disk.clone(), keep)?)
+}
+
+/// Removes the promise and the rollback markers of a disk that is an older copy of itself, and whose Raft log was set
+/// aside (`voter::outdated`).
+fn forget_promise(disk: &dyn Disk) -> Result<(), DiskError> {
+    for name in [promise::NAME, CONFIRMED, AMNESIAC] {
+        if disk.exists(name)? {
+            disk.remove(name)?;
+            disk.sync_dir()?;
+        }
+    }
+    Ok(())
+}
+
+/// The files that are missing, but existed before.
+pub(super) struct MissingFiles {
+    /// What has happened to the Raft log, as the end of a sentence.
+    pub raft_log: Option<String>,
+    pub promise: bool,
+}
+
+/// Finds out what is missing, before anything is created. See the table at the beginning of this file.
+fn find_lost(disk: &dyn Disk, born: bool) -> Result<MissingFiles, DiskError> {
+    let promised = disk.exists(promise::NAME)?;
+    let used = born || promised || disk.read_link(CURRENT)?.is_some() || disk.exists(CURRENT)?;
+    let gone = used && !RaftLog::exists(disk)? && !mutants::broken(Mutant::RaftLogMadeAnew);
+    let raft_log =
+        gone.then(|| "is missing, although other files show that it existed".to_string());
+    Ok(MissingFiles { raft_log, promise: born && !promised })
+}
