@@ -13,6 +13,7 @@ use packmaster_server::enrolment::findable;
 use packmaster_server::enrolment::home::Home;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::directories_marked_in;
+use packmaster_server::runtime::systemd::StatusKind;
 
 use super::units::{self, Unit};
 use super::{greeting, here, process};
@@ -123,10 +124,10 @@ fn why_silent(home: &Home) -> String {
         _ if process::find(home).is_some() => {
             format!(
                 "{title} is running, but does not answer. {}",
-                if reason.starts_with("running") { "" } else { &reason }
+                if StatusKind::of(&reason) == StatusKind::Running { "" } else { &reason }
             )
         }
-        Some(_) if reason.starts_with("cannot start") => {
+        Some(_) if StatusKind::of(&reason) == StatusKind::CannotStart => {
             format!("{title} does not run. Its service {reason}")
         }
         Some(unit) => format!("{title} does not run. To start it: {}", unit.command("start")),

@@ -3,7 +3,14 @@
 use packmaster_proto::control::OddityKind;
 
 use super::model::{Disbelieved, NEW_DISK, NodeStatus, PackNode, Status};
+use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
+
+/// How a node's report begins if the other side has aborted the TLS handshake. Nodes of other versions look for it.
+#[doc(hidden)]
+pub const CERTIFICATE_REFUSED: &str = "it refuses this side's certificate";
+/// How a node's report ends if it has aborted the TLS handshake itself. Nodes of other versions look for it.
+pub(super) const CERTIFICATE_REVOKED: &str = "its certificate was revoked";
 
 /// What a member does at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,8 +103,8 @@ impl Disbelieved {
 }
 
 impl PackNode {
-    /// Whether the pack has failed on this node. Heartbeats have the phase and the reason of a failure in one text.
+    /// Whether the pack has failed on this node.
     pub(super) fn has_failed(&self) -> bool {
-        self.phase.starts_with("failed")
+        matches!(PackObstacle::in_phase(&self.phase), Some(PackObstacle::Failed(_)))
     }
 }

@@ -16,6 +16,7 @@ use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, P
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, View, name};
+use crate::control::PackObstacle;
 use crate::control::{LastPackEnd, Member, Pack, Phase, Refusal, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
 use crate::policy::{disk_space, eligible};
@@ -466,10 +467,7 @@ fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
 /// The reason to cancel a restore that no node can build.
 fn nobody_has_the_state(view: &View<'_>, pack: &Pack) -> Option<String> {
     let lacks = |id: NodeId| {
-        let why = reported_progress(view, pack, id)?
-            .phase
-            .strip_prefix("lacks: ")
-            .or(failure(view, pack, id))?;
+        let why = PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)?.why();
         Some(format!("{}: {why}", name(view, id)))
     };
     let alive = view.state.voters().into_iter().filter(|id| view.is_alive(*id));
@@ -486,8 +484,10 @@ fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<
 
 /// The failure that the node reported for this pack.
 fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
-    let phase = reported_progress(view, pack, id)?.phase.as_str();
-    phase.strip_prefix("failed: ")
+    match PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)? {
+        PackObstacle::Failed(why) => Some(why),
+        PackObstacle::LacksState(_) => None,
+    }
 }
 
 /// The phase that the node has reached, and how many bytes of it are done.

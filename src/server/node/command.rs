@@ -132,7 +132,7 @@ pub fn run(args: Args) -> ExitCode {
         Ok(all) => all,
         Err(error) => {
             errln!("packmaster: {error}");
-            systemd::status(&format!("cannot start: {error}"));
+            systemd::cannot_start(&error);
             return ExitCode::FAILURE;
         }
     };
@@ -170,7 +170,7 @@ pub fn run(args: Args) -> ExitCode {
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             error!(log, "cannot start"; "why" => %error);
-            systemd::status(&format!("cannot start: {error}"));
+            systemd::cannot_start(&error);
             // Neither a terminal nor systemd's journal shows the log file.
             if has_log_file {
                 errln!("packmaster: cannot start: {error}");

@@ -106,7 +106,7 @@ pub fn run(args: Args) -> ExitCode {
     match config(args).map_err(Into::into).and_then(|config| server::run(config, exit_with_stdin)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            crate::runtime::systemd::status(&format!("cannot start: {error}"));
+            crate::runtime::systemd::cannot_start(&error);
             fail("packmaster proxy", error)
         }
     }

@@ -40,8 +40,8 @@ pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot:
     }
     while tokio::time::timeout(READINESS_EVERY, &mut ends).await.is_err() {
         let state = match http::for_balancers(&ask, is_ready).await {
-            Ok(Ok(_)) => "running, serves clients".to_owned(),
-            Ok(Err(Unavailable::Witness)) => "running as a witness".to_owned(),
+            Ok(Ok(_)) => format!("{RUNNING_WORD}, serves clients"),
+            Ok(Err(Unavailable::Witness)) => format!("{RUNNING_WORD} as a witness"),
             Ok(Err(why)) => format!("not ready: {why}"),
             Err(why) => format!("not ready: {why}"),
         };
@@ -55,6 +55,39 @@ pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot:
         })
         .await;
     }
+}
+
+/// What the status text of a unit says. systemd keeps only a text, so its first words are fixed, and stand for these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum StatusKind {
+    Running,
+    CannotStart,
+    CannotJoin,
+    /// Starting, not ready, or stopping.
+    Other,
+}
+
+const RUNNING_WORD: &str = "running";
+const CANNOT_START: &str = "cannot start";
+
+impl StatusKind {
+    pub fn of(text: &str) -> StatusKind {
+        let kinds = [
+            (RUNNING_WORD, StatusKind::Running),
+            (CANNOT_START, StatusKind::CannotStart),
+            (crate::enrolment::CANNOT_JOIN, StatusKind::CannotJoin),
+        ];
+        kinds
+            .into_iter()
+            .find(|(words, _)| text.starts_with(words))
+            .map_or(StatusKind::Other, |(_, kind)| kind)
+    }
+}
+
+/// Reports why the process exits before it has started.
+pub(crate) fn cannot_start(why: &dyn std::fmt::Display) {
+    status(&format!("{CANNOT_START}: {why}"));
 }
 
 /// Sets the line that `systemctl status` shows while the run loop does not run.

@@ -5,6 +5,7 @@ use std::io;
 use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error, OtherError};
 
 use super::verify::WrongName;
+use packmaster_core::admin::words::CERTIFICATE_REFUSED;
 
 /// The cause, if this is an error of TLS. "It" is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
@@ -113,18 +114,17 @@ fn of_alert(alert: AlertDescription) -> String {
     match alert {
         // `DecryptError` occurs when another CA has the same name.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it refuses this side's certificate, which was not issued by a CA that it trusts"
-                .to_owned()
+            format!("{CERTIFICATE_REFUSED}, which was not issued by a CA that it trusts")
         }
         AlertDescription::CertificateExpired => {
-            "it refuses this side's certificate, which has expired".to_owned()
+            format!("{CERTIFICATE_REFUSED}, which has expired")
         }
         AlertDescription::CertificateRevoked => {
-            "it refuses this side's certificate, which was revoked".to_owned()
+            format!("{CERTIFICATE_REFUSED}, which was revoked")
         }
         AlertDescription::CertificateRequired => "it requires a certificate".to_owned(),
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => {
-            "it refuses this side's certificate; its log has the reason".to_owned()
+            format!("{CERTIFICATE_REFUSED}; its log has the reason")
         }
         other => format!("it closed the TLS connection: {other:?}"),
     }

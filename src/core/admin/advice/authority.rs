@@ -4,13 +4,8 @@ use super::{Advice, NodeLocation};
 use crate::admin::authority::{AuthorityStatus, lacks_ledger, report, running_holders};
 use crate::admin::model::{NodeStatus, Status};
 use crate::admin::view::ClusterView;
+use crate::admin::words::{CERTIFICATE_REFUSED, CERTIFICATE_REVOKED};
 use crate::types::NodeId;
-
-/// The text with which a node reports that the other side has aborted the handshake.
-const REFUSED: &str = "it refuses this side's certificate";
-
-/// The text with which a node reports that it has aborted the handshake itself.
-const REVOKED: &str = "its certificate was revoked";
 
 /// Replaces the advice that assumes certificates issued by hand, and adds what only a cluster with its own CA needs.
 pub(super) fn add_advice(view: &ClusterView, status: &Status, given: &mut Vec<Advice>) {
@@ -66,14 +61,14 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
         }
         // A node whose certificate is revoked no longer gets the list that says so.
         Advice::CheckConfiguration { ref why, .. }
-            if let Some((_, reason)) = why.split_once(REFUSED)
+            if let Some((_, reason)) = why.split_once(CERTIFICATE_REFUSED)
                 && let Some(own) = status.own().filter(is_enrolled) =>
         {
             let at = at(view, own).filter(|_| !has_expired(own))?;
             Advice::InviteAgain { at, why: format!("is refused by the others{reason}") }
         }
         Advice::CheckConfiguration { at, why }
-            if why.ends_with(REVOKED) && enrolled(&at).is_some() =>
+            if why.ends_with(CERTIFICATE_REVOKED) && enrolled(&at).is_some() =>
         {
             Advice::InviteAgain { at, why: "was revoked".to_owned() }
         }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use indicatif::{HumanBytes, ProgressBar};
 use packmaster_core::admin::shell::printable;
-use packmaster_server::enrolment::CANNOT_JOIN;
 use packmaster_server::proxy::local_proxies;
+use packmaster_server::runtime::systemd::StatusKind;
 
 use crate::client::here;
 use crate::client::units::{Unit, UnitState};
@@ -59,7 +59,7 @@ pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
             spinner.set_message(printable(&stage));
             (last, since) = (stage, Instant::now());
         }
-        if last.starts_with(CANNOT_JOIN) && since.elapsed() > REFUSED_MAX {
+        if StatusKind::of(&last) == StatusKind::CannotJoin && since.elapsed() > REFUSED_MAX {
             break last;
         }
         if since.elapsed() > STALLED_MAX {
@@ -74,7 +74,7 @@ pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
 
 /// Why the service has stopped: what the process has reported to systemd, or else its last lines in the journal.
 fn reason(unit: &Unit, state: &UnitState) -> String {
-    if state.text.starts_with("cannot start") {
+    if StatusKind::of(&state.text) == StatusKind::CannotStart {
         return state.text.clone();
     }
     let option = if unit.user.is_some() { "--user-unit" } else { "--unit" };

@@ -4,6 +4,7 @@ use packmaster_proto::control::PackProgress;
 use serde::{Deserialize, Serialize};
 
 use super::{BuildState, MarkState};
+use crate::control::PackObstacle;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::new_base::NewBase;
 use crate::node::state::{Context, local_file};
@@ -25,7 +26,7 @@ impl Generations {
     pub fn pack_progress(&self, cx: &Context) -> Option<PackProgress> {
         let (id, generation) = self.pack.of?;
         let phase = match (&self.pack.marking, &self.pack.building) {
-            (_, BuildState::Failed(why)) => format!("failed: {why}"),
+            (_, BuildState::Failed(why)) => PackObstacle::Failed(why).to_string(),
             (_, BuildState::Following { .. }) if cx.file.next_complete().is_some() => {
                 "ready".into()
             }
@@ -40,8 +41,8 @@ impl Generations {
             (_, BuildState::Making { .. }) => "verify".into(),
             (MarkState::Running { .. }, _) => "mark".into(),
             _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
-            _ if self.pack.lacks_source.is_some() => {
-                format!("lacks: {}", self.pack.lacks_source.as_deref().unwrap_or_default())
+            _ if let Some(why) = &self.pack.lacks_source => {
+                PackObstacle::LacksState(why).to_string()
             }
             _ => "wait".into(),
         };

@@ -1,0 +1,38 @@
+//! Why a node cannot build the base of a pack. A heartbeat has one text for the pack's phase, and older versions read
+//! it, so an obstacle travels in that text.
+
+use std::fmt;
+
+/// What keeps a node from building the base, with the reason for people.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PackObstacle<'a> {
+    Failed(&'a str),
+    /// The node's files lack the state that a restore goes back to.
+    LacksState(&'a str),
+}
+
+impl<'a> PackObstacle<'a> {
+    /// None for the ordinary phases.
+    pub(crate) fn in_phase(phase: &'a str) -> Option<PackObstacle<'a>> {
+        match phase.split_once(": ")? {
+            ("failed", why) => Some(PackObstacle::Failed(why)),
+            ("lacks", why) => Some(PackObstacle::LacksState(why)),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn why(self) -> &'a str {
+        let (PackObstacle::Failed(why) | PackObstacle::LacksState(why)) = self;
+        why
+    }
+}
+
+/// The text of the phase.
+impl fmt::Display for PackObstacle<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PackObstacle::Failed(why) => write!(f, "failed: {why}"),
+            PackObstacle::LacksState(why) => write!(f, "lacks: {why}"),
+        }
+    }
+}
