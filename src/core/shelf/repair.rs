@@ -18,7 +18,7 @@ use super::scan::{Scan, ScanItem, ScanState};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{End, ShelfError, Torn, blocks_of};
-use crate::storage::block_repair::{BlockPatch, read_unchecked};
+use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, read_unchecked};
 use crate::storage::task::{DiskTask, TaskDone, perform};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -31,8 +31,6 @@ const CHOICES_MAX: usize = 6;
 const PIECE: u64 = 1 << 20;
 /// Number of blocks written at once.
 const WRITE_BLOCKS: usize = 1024;
-/// Begins a line in the header of a file with saved bytes, before the offset and the length of a block.
-const BLOCK: &str = "block ";
 /// Greatest length of that header, in bytes.
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 
@@ -340,7 +338,7 @@ fn make_durable(disk: &dyn Disk, file: &dyn DiskFile, name: &str) -> Result<(), 
         kept.read_at(0, &mut head)?;
         let text = String::from_utf8_lossy(&head);
         let header = text.split("\n\n").next().unwrap_or_default();
-        for line in header.lines().filter_map(|line| line.strip_prefix(BLOCK)) {
+        for line in header.lines().filter_map(|line| line.strip_prefix(BLOCK_LINE)) {
             let mut numbers = line.split(' ').map_while(|number| number.parse::<u64>().ok());
             if let (Some(at), Some(len)) = (numbers.next(), numbers.next()) {
                 let end = file.len()?.min(at.saturating_add(len));
@@ -380,11 +378,13 @@ fn write(
     }
     for blocks in blocks.chunks(WRITE_BLOCKS) {
         let keep_as = free_name(disk, &format!("{}{}", kept_name(name), blocks[0].0))?;
-        let places = blocks.iter().map(|(at, bytes)| format!("{BLOCK}{at} {}\n", bytes.len()));
-        let header = format!("packmaster rot 1\nfile {name}\n{}\n", places.collect::<String>());
-        let (file, blocks) = (file.clone(), blocks.to_vec());
-        let mend = BlockPatch { file, blocks, keep_as: keep_as.clone(), header };
-        match perform(disk, vec![(0, DiskTask::Mend(mend))]).pop() {
+        let patch = BlockPatch::new(
+            file.clone(),
+            blocks.to_vec(),
+            keep_as.clone(),
+            &format!("file {name}\n"),
+        );
+        match perform(disk, vec![(0, DiskTask::Mend(patch))]).pop() {
             Some((_, Ok(TaskDone::Mended(crate::storage::block_repair::RepairOutcome::Done)))) => {}
             Some((_, Err(error))) => return Err(error.into()),
             _ => {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{CHECK_BLOCK, Disk, DiskError, DiskFile, whole};
+use crate::types::{Chain, Generation};
 
 /// Verified bytes for damaged blocks.
 pub struct BlockPatch {
@@ -23,6 +24,40 @@ pub struct BlockPatch {
     pub keep_as: String,
     /// Text that tells a person what the saved blocks are.
     pub header: String,
+}
+
+/// Begins each line of a patch's header that has the offset and the length of a saved block.
+pub(crate) const BLOCK_LINE: &str = "block ";
+
+impl BlockPatch {
+    /// A patch whose header has the lines `about`, which say what file it is.
+    pub(crate) fn new(
+        file: Arc<dyn DiskFile>,
+        blocks: Vec<(u64, Bytes)>,
+        keep_as: String,
+        about: &str,
+    ) -> BlockPatch {
+        let places = blocks.iter().map(|(at, bytes)| format!("{BLOCK_LINE}{at} {}\n", bytes.len()));
+        let header = format!("packmaster rot 1\n{about}{}\n", String::from_iter(places));
+        BlockPatch { file, blocks, keep_as, header }
+    }
+
+    /// A patch for the file `name` of a running node, which keeps the old bytes in `orphans/`.
+    pub(crate) fn of_node(
+        file: Arc<dyn DiskFile>,
+        name: &str,
+        generation: Generation,
+        base_hash: Chain,
+        blocks: Vec<(u64, Bytes)>,
+        wall_us: u64,
+    ) -> BlockPatch {
+        let first = blocks.first().map_or(0, |(at, _)| *at);
+        let keep_as = format!("orphans/rot-g{:08}-at-{first}-{wall_us}", generation.0);
+        let about = format!(
+            "generation {generation}\nbase_hash {base_hash}\nfile {name}\nkept_at_wall_us {wall_us}\n"
+        );
+        BlockPatch::new(file, blocks, keep_as, &about)
+    }
 }
 
 /// The result of a repair.

@@ -394,26 +394,17 @@ impl Reconstruction {
 
 /// Starts to write verified blocks to the current file. None if there are no blocks, or no space to keep the old ones.
 fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
-    let first = *blocks.first_key_value()?.0;
     let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
-    if free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
+    if blocks.is_empty() || free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
         return None;
     }
     let (shelf, now) = (cx.file.shelf(), cx.now.wall_us);
-    let generation = shelf.generation();
-    let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
-    let places = blocks.iter().map(|(at, bytes)| format!("block {at} {}\n", bytes.len()));
-    let header = format!(
-        "packmaster rot 1\ngeneration {generation}\nbase_hash {}\nfile {}\nkept_at_wall_us {now}\n{}\n",
-        shelf.base_hash(),
-        shelf.name(),
-        places.collect::<String>(),
-    );
     let offsets = blocks.keys().copied().collect();
-    let mend =
-        BlockPatch { file: shelf.file(), blocks: blocks.into_iter().collect(), keep_as, header };
+    let (name, blocks) = (shelf.name(), blocks.into_iter().collect());
+    let patch =
+        BlockPatch::of_node(shelf.file(), name, shelf.generation(), shelf.base_hash(), blocks, now);
     Some(Stage::Writing {
-        task: cx.disk(Purpose::Reconstruct, DiskTask::Mend(mend)),
+        task: cx.disk(Purpose::Reconstruct, DiskTask::Mend(patch)),
         blocks: offsets,
     })
 }

@@ -219,17 +219,15 @@ impl BlockRepair {
             return self.end_case(RepairBlocker::Here(why), cx);
         }
         let Some(case) = &self.case else { return };
-        let (generation, now) = (case.generation, cx.now.wall_us);
-        let first = blocks.first().map_or(0, |(at, _)| *at);
-        let keep_as = format!("orphans/rot-g{:08}-at-{first}-{now}", generation.0);
-        let places = blocks.iter().map(|(at, bytes)| format!("block {at} {}\n", bytes.len()));
-        let header = format!(
-            "packmaster rot 1\ngeneration {generation}\nbase_hash {}\nfile {}\nkept_at_wall_us {now}\n{}\n",
+        let (file, now) = (case.file.clone(), cx.now.wall_us);
+        let work = DiskTask::Mend(BlockPatch::of_node(
+            file,
+            &case.name,
+            case.generation,
             case.base_hash,
-            case.name,
-            places.collect::<String>(),
-        );
-        let work = DiskTask::Mend(BlockPatch { file: case.file.clone(), blocks, keep_as, header });
+            blocks,
+            now,
+        ));
         let task = cx.disk(Purpose::Repair, work);
         self.set_case_stage(RepairStage::Writing { task, from });
     }
