@@ -12,7 +12,7 @@ use packmaster::{config, ctl, node, proxy, security, tools};
 #[derive(Debug, Parser)]
 #[command(
     version,
-    after_help = "The directory guides/ is in /usr/share/doc/packmaster, and in deploy/ of the source.\n\
+    after_help = "The guides are in /usr/share/doc/packmaster/guides, and in deploy/guides of the source.\n\
                   Examples: packmaster serve --file site.durus\n  packmaster status   # in another terminal"
 )]
 struct Cli {
@@ -20,55 +20,63 @@ struct Cli {
     command: Command,
 }
 
+/// The commands as `--help` lists them.
+const GROUPS: [(&str, &[&str]); 4] = [
+    ("Run a cluster", &["serve", "invite", "join", "status", "ctl", "service", "leave"]),
+    ("Files and archives", &["shelf", "archive", "replicate"]),
+    ("Configuration by hand", &["node", "proxy", "config", "cert", "cluster"]),
+    ("Testing and tools", &["playground", "drill", "bench", "replay", "completions", "man"]),
+];
+
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Serve a Durus file, in place of `durus -s`
     Serve(setup::serve::Args),
-    /// Print the line that adds a host or a proxy to the cluster
+    /// Print the `join` command for a new node, proxy or administrator
     Invite(ctl::InviteArgs),
-    /// Join a cluster with a token of `packmaster invite`
+    /// Join a cluster with a token from `packmaster invite`
     Join(setup::join::Args),
-    /// Let systemd run what `serve` or `join` has begun, or remove that service
+    /// Install or remove a systemd service for a node or a proxy
     Service(setup::service::Args),
-    /// Stop, and write the database into a file for stock Durus
+    /// Stop the cluster, and write the database to a file for stock Durus
     Leave(setup::leave::Args),
     /// Start a whole cluster on this machine, to try things out
     Playground(tools::playground::Args),
-    /// Rehearse restarts, failures and restores on a cluster of its own, and report on them
+    /// Rehearse restarts, failures and restores on a temporary cluster
     Drill(tools::drill::Args),
     /// Run one node from a configuration file
     Node(node::Args),
-    /// Keep the clients of this host connected, whichever node dies
+    /// Run, inspect or reload a proxy, which keeps its clients connected when a node fails
     Proxy(proxy::Args),
-    /// Form a new cluster
+    /// Create a cluster from a configuration file
     #[command(
         subcommand,
         after_help = "Example: packmaster cluster init --config /etc/packmaster.toml"
     )]
     Cluster(node::init::Verb),
-    /// Manage a running cluster
+    /// Manage a running cluster: packs, backups, members and more
     Ctl(ctl::Args),
-    /// Show the cluster at a glance; the same as `ctl status`
+    /// Show the health of the cluster; the same as `ctl status`
     Status(ctl::StatusArgs),
     /// Keep a copy of a Durus file up to date, without a cluster
     Replicate(tools::replicate::Args),
-    /// List or verify an archive that `replicate --archive` has written
+    /// List or verify the archive of commits
     #[command(subcommand, after_help = "Example: packmaster archive list s3://bucket/site")]
     Archive(tools::archive::Verb),
     /// The remote side of `replicate -n HOST`
     #[command(hide = true)]
     Source(tools::replicate::serve::Args),
-    /// Work on database files
+    /// Inspect, verify, convert or repair a Durus file
     Shelf(tools::shelf::Args),
-    /// Run a flight recording through the core again, and show what happened
+    /// Replay a recording from `ctl record`, to find a bug
     Replay(tools::replay::Args),
-    /// Measure a Durus server, packmaster or stock Durus
+    /// Measure the speed of packmaster or of a stock Durus server
     Bench(tools::bench::Args),
     /// Print an example configuration, or check a file
     Config(config::Args),
-    /// Make certificates for TLS between nodes, and for administrators
+    /// Issue TLS certificates for nodes, proxies and administrators
     Cert(security::Args),
-    /// Print a script that lets a shell complete these commands
+    /// Print a completion script for a shell
     Completions(tools::manual::CompletionsArgs),
     /// Write the manual pages
     Man(tools::manual::ManArgs),
@@ -78,7 +86,8 @@ enum Command {
 /// value.
 fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
     let attempt = |words: &[OsString]| {
-        let matches = tools::manual::fitted(Cli::command()).try_get_matches_from(words)?;
+        let matches =
+            tools::manual::fitted_in_groups(Cli::command(), &GROUPS).try_get_matches_from(words)?;
         Cli::from_arg_matches(&matches).map(|cli| cli.command)
     };
     let is_unknown = |error: &clap::Error, option: &str| {

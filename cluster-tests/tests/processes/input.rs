@@ -1,5 +1,6 @@
 //! Input as people type it, text from outside, and the help.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -157,4 +158,17 @@ fn control_characters_reach_no_terminal_and_no_log() {
         );
     }
     cluster.finish();
+}
+
+/// The manual has a page for every command that is not hidden, whether or not a group of the help lists it.
+#[test]
+fn the_groups_of_the_help_list_every_command() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(Command::new(packmaster()).arg("man").arg(dir.path()).status().unwrap().success());
+    let names = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    let in_manual = BTreeSet::from_iter(names.map(|name| name.into_string().unwrap()));
+    let pages = help_pages(&packmaster(), &[]);
+    let page_name =
+        |words: &[String]| [&["packmaster".to_owned()], words].concat().join("-") + ".1";
+    assert_eq!(BTreeSet::from_iter(pages.iter().map(|(words, _)| page_name(words))), in_manual);
 }

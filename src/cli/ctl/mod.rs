@@ -92,63 +92,76 @@ impl From<InviteArgs> for Args {
     }
 }
 
+/// The commands as `--help` lists them.
+pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+    ("Look at the cluster", &["status", "history", "top", "log", "generations", "probe"]),
+    (
+        "Maintenance",
+        &["pack", "config", "promote", "drain", "pause", "resume", "upgrade", "verify"],
+    ),
+    ("Backups and earlier states", &["backup", "restore", "undo", "at"]),
+    ("Members and certificates", &["member", "invite", "authority"]),
+    ("After a loss of data or disks", &["rescue", "salvage", "orphans"]),
+    ("Testing and bug reports", &["what-if", "support", "record"]),
+];
+
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Show the cluster at a glance
+    /// Show the health of the cluster, and what to do next
     Status(status::Args),
     /// Ask one node whether it is healthy, ready, master or slave, for health checks
     Probe(probe::Args),
     /// Show the busiest clients, and the objects with most conflicts and loads
     Top(top::Args),
-    /// Hand the mastership over to a node
+    /// Make another node the master
     Promote(promote::Args),
     /// Start, follow or cancel a pack
     Pack(pack::Args),
-    /// Show decisions: when, what, why, who asked, and how long clients waited
+    /// Show past elections, packs and changes, with their reasons
     History(history::Args),
     /// Show or change the settings of the whole cluster
     #[command(subcommand, after_help = "Example: packmaster ctl config show")]
     Config(config::Verb),
-    /// Show which generations each node has on its disk, and why
+    /// Show the current and older database files on each node
     #[command(after_help = generations::HELP)]
     Generations,
     /// Verify the nodes' files now, by their hash chains
     Verify(verify::Args),
-    /// Show the nodes' logs, or let them log more for a while
+    /// Show the nodes' logs, or raise the log level for a while
     Log(log::Args),
     /// Simulate a failure or a pack; the cluster is not touched
     WhatIf(what_if::Args),
-    /// Save the last steps of a node for `packmaster replay`
+    /// Save the recent inputs of a node for `packmaster replay`
     Record(record::Args),
     /// Collect everything for a bug report into one archive
     Support(support::Args),
-    /// Copy the database, as it is or was, while commits continue
+    /// Copy the current or an earlier state of the database to a file
     Backup(backup::Args),
-    /// Serve the database of an earlier moment, read-only
+    /// Serve the database as of an earlier point in time, read-only
     At(backup::AtArgs),
-    /// Take back one transaction by a new one
+    /// Revert one transaction by committing a new one
     Undo(undo::Args),
-    /// Make an earlier state the present one, while the cluster runs
+    /// Return the running cluster to an earlier state
     Restore(restore::Args),
-    /// List, show or export data that nodes have cut off or replaced, and kept
+    /// List, show or export data that a node has discarded and set aside
     #[command(subcommand, after_help = "Example: packmaster ctl orphans list")]
     Orphans(orphans::Verb),
-    /// List, add and remove members, or replace the disk of one
+    /// List, add or remove members, or replace a member's disk
     #[command(subcommand, after_help = "Example: packmaster ctl member list")]
     Member(member::Verb),
     /// Invite a node, a proxy or an administrator; the same as `packmaster invite`
     Invite(invite::Args),
     /// Show or copy the key of the cluster's own CA, revoke a certificate, or create a new CA
     Authority(authority::Args),
-    /// Begin a new cluster when a majority of the disks is lost for good
+    /// Create a new cluster from the remaining nodes when most disks are lost
     #[command(subcommand, after_help = "Example: packmaster ctl rescue show db1:3972")]
     Rescue(rescue::Verb),
-    /// Go on when the same bytes are damaged on every node and there is no backup: list what is lost, and keep the rest
+    /// Keep what is readable when the same bytes are damaged on every node and there is no backup
     Salvage(salvage::Args),
-    /// Check whether the version of this program may replace that of the nodes
+    /// Check whether the nodes can be upgraded to the version of this program
     #[command(subcommand, after_help = "Example: packmaster ctl upgrade check")]
     Upgrade(upgrade::Verb),
-    /// Prepare a node for maintenance: hand over, send its clients away, pass it over in elections
+    /// Prepare a node for maintenance: move its clients and the master role to other nodes
     Drain(drain::Args),
     /// Stop automatic elections, of the cluster or for one node
     Pause(pause::PauseArgs),

@@ -9,6 +9,8 @@ use clap::Command;
 use packmaster_core::admin::wrap;
 use packmaster_server::errln;
 
+use super::help_groups::{Group, grouped};
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: source <(packmaster completions bash)")]
 pub struct CompletionsArgs {
@@ -73,6 +75,13 @@ pub fn fitted(command: clap::Command) -> clap::Command {
         Some(text) => command.after_help(text),
         None => command,
     }
+}
+
+/// Like [`fitted`], for the whole program: its commands are listed in `groups`, and those of `ctl` in theirs.
+#[doc(hidden)]
+pub fn fitted_in_groups(program: Command, groups: &[Group]) -> Command {
+    let program = program.mut_subcommand("ctl", |ctl| grouped(ctl, &crate::ctl::GROUPS, WIDTH));
+    fitted(grouped(program, groups, WIDTH))
 }
 
 /// Joins the lines of a sentence, which clap then breaks. Examples are broken here, so that they can still be pasted.

@@ -6,6 +6,7 @@ pub mod bench;
 pub mod drill;
 
 pub(crate) mod from_archive;
+mod help_groups;
 pub mod manual;
 pub(crate) mod moments;
 pub mod playground;
