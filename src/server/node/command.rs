@@ -126,7 +126,12 @@ pub fn run(args: Args) -> ExitCode {
     let program = std::env::current_exe().unwrap_or_else(|_| "packmaster".into());
     let begun =
         Config::load(&args.config, &args.overrides).map_err(NodeError::from).and_then(|config| {
-            Ok((activation::passed()?, telemetry::start(&config.log, &config.me().name)?, config))
+            let (passed, has_console) = (activation::passed()?, Home::of_node(&config).is_some());
+            Ok((
+                passed,
+                telemetry::log::start_for(&config.log, &config.me().name, has_console)?,
+                config,
+            ))
         });
     let (passed, logging, config) = match begun {
         Ok(all) => all,

@@ -5,6 +5,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -12,6 +13,7 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
+use packmaster_core::admin::shell::printable;
 use packmaster_core::proxy::{FullStatus, Status, SyncStatus};
 use packmaster_core::types::BootId;
 use serde::{Deserialize, Serialize};
@@ -23,6 +25,7 @@ use super::handover::Handover;
 use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::clients::connections::DurusPort;
+use crate::outln;
 use crate::system::wall_us;
 use crate::telemetry::metrics::{Exposition, process};
 
@@ -30,6 +33,9 @@ use crate::telemetry::metrics::{Exposition, process};
 pub const SOCKET_PREFIX: &str = "packmaster-proxy-status.";
 /// The request for a reload. The answer is the reason of a failure, or nothing.
 pub const RELOAD: u8 = b'R';
+const READY_POLL: Duration = Duration::from_millis(200);
+/// After about five seconds.
+const EXPLAIN_AT_ATTEMPT: u64 = 25;
 
 /// The core's status, together with facts that only the process knows.
 #[derive(Serialize, Deserialize)]
@@ -121,6 +127,26 @@ impl Monitor {
             stream.write_all(why.as_bytes()).await?;
         }
         Ok(())
+    }
+
+    /// Prints a line as soon as the proxy serves clients, and says once if that takes long.
+    pub async fn announce_ready(self: Arc<Self>, cluster: String) {
+        for attempt in 1.. {
+            if self.report().await.is_ok_and(|report| report.status.ready) {
+                break;
+            }
+            if attempt == EXPLAIN_AT_ATTEMPT {
+                outln!(
+                    "Not ready yet: the proxy reaches no master. `packmaster proxy status` has the details."
+                );
+            }
+            tokio::time::sleep(READY_POLL).await;
+        }
+        outln!(
+            "Ready: the proxy serves {} on {}.",
+            printable(&cluster),
+            printable(&self.listeners.join(", "))
+        );
     }
 
     pub fn pages(self: Arc<Self>) -> Router {

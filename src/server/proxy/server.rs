@@ -122,7 +122,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let signals = Signals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
     let name = config.name.clone().unwrap_or_else(Host::name);
-    let logging = telemetry::start(&config.log, &name)?;
+    let home = config.tls.as_ref().and_then(Home::of);
+    let logging = telemetry::log::start_for(&config.log, &name, home.is_some())?;
     let (guard, cluster, watch) = guard(&config)?;
     if let Some(trial) = handover::trial() {
         return try_out(&config, guard, cluster, &trial, &logging.log);
@@ -141,8 +142,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         watch.warn_at_start(log);
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
-    if let (Some(home), Guard::Tls { keys, .. }) = (config.tls.as_ref().and_then(Home::of), &guard)
-    {
+    let has_console = home.is_some();
+    if let (Some(home), Guard::Tls { keys, .. }) = (home, &guard) {
         let (keys, log) = (keys.clone(), log.clone());
         let keeping = std::thread::Builder::new()
             .name("certificate".into())
@@ -170,6 +171,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         config,
         dialer,
         members_file,
+        has_console,
         cluster,
         to_core,
         draining,
@@ -294,6 +296,8 @@ struct Wiring {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
     members_file: Option<MembersFile>,
+    /// `join` has set this proxy up, so it says when it is ready.
+    has_console: bool,
     cluster: String,
     to_core: InputSender,
     draining: StopSeen,
@@ -337,8 +341,17 @@ impl Wiring {
         mut inherited: Inherited,
     ) -> Result<Outlets, ProxyError> {
         let bound = self.bind(passed, &mut inherited).await?;
-        let Wiring { config, dialer, members_file, cluster, to_core, draining, stopped, log } =
-            self;
+        let Wiring {
+            config,
+            dialer,
+            members_file,
+            has_console,
+            cluster,
+            to_core,
+            draining,
+            stopped,
+            log,
+        } = self;
         let limits = Limits::new(&config.limits, log.clone());
         let admission = Arc::new(Admission::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
@@ -363,6 +376,9 @@ impl Wiring {
         monitor
             .listen(new_boot()?, handover.clone())
             .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
+        if has_console {
+            tokio::spawn(monitor.clone().announce_ready(cluster.clone()));
+        }
         if let Some((address, rules)) = &config.http {
             let http = HttpPort::bind(address, rules, &cluster, admission, &log).await?;
             tokio::spawn(server::serve_pages(monitor.pages(), http, draining.clone(), log.clone()));

@@ -11,7 +11,7 @@ mod seldom;
 mod tail;
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -139,9 +139,22 @@ impl Write for LogFile {
 
 /// Opens the log and connects the libraries' records to it. Must be called only once in a process.
 pub fn start(config: &Log, node: &str) -> Result<Logging, TelemetryError> {
+    start_for(config, node, false)
+}
+
+/// Like [`start`]. `has_console`: the process was started by `serve` or `join`, and reports its progress in plain
+/// lines. A terminal then gets only warnings and errors from the log, unless the configuration asks for something else.
+pub(crate) fn start_for(
+    config: &Log,
+    node: &str,
+    has_console: bool,
+) -> Result<Logging, TelemetryError> {
+    let is_default =
+        config.file.is_none() && config.format == LogFormat::Text && config.level == Level::Info;
+    let is_brief = has_console && is_default && io::stderr().is_terminal();
     let reopen = Reopen::default();
     let control = Control::new(node, config.level);
-    let (log, writer) = open(config, &reopen, &control)?;
+    let (log, writer) = open(config, is_brief, &reopen, &control)?;
     // After a reset, a library that logs while the process ends would panic.
     slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
     slog_stdlog::init().map_err(|_| TelemetryError::Twice)?;
@@ -150,6 +163,7 @@ pub fn start(config: &Log, node: &str) -> Result<Logging, TelemetryError> {
 
 fn open(
     config: &Log,
+    is_brief: bool,
     reopen: &Reopen,
     control: &Arc<Control>,
 ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
@@ -163,6 +177,7 @@ fn open(
         }
     };
     let format = match (config.format, plain) {
+        _ if is_brief => Format::Brief,
         (LogFormat::Json, _) => Format::Json(Mutex::new(out)),
         (LogFormat::Text, true) => text(slog_term::PlainSyncDecorator::new(out)),
         (LogFormat::Text, false) => text(slog_term::TermDecorator::new().stderr().build()),
@@ -177,6 +192,8 @@ fn open(
 }
 
 enum Format {
+    /// Only warnings and errors, on standard error. `ctl log` has the rest.
+    Brief,
     Text(Box<dyn Drain<Ok = (), Err = io::Error> + Send>),
     Json(Mutex<Box<dyn Write + Send>>),
 }
@@ -238,6 +255,10 @@ impl Drain for Writer {
         let json = line.json() + "\n";
         // A line that cannot be written, as on a full disk, is still there for `ctl log`.
         let _ = match &self.format {
+            Format::Brief if record.level().is_at_least(Level::Warning) => {
+                writeln!(io::stderr(), "{}", line.brief())
+            }
+            Format::Brief => Ok(()),
             Format::Text(text) if line.needs_escaping() => {
                 let fixed = slog::RecordStatic {
                     location: record.location(),
@@ -270,7 +291,7 @@ mod tests {
         config: &Log,
         reopen: &Reopen,
     ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
-        super::open(config, reopen, &Control::new("n7", config.level))
+        super::open(config, false, reopen, &Control::new("n7", config.level))
     }
 
     #[test]
@@ -283,7 +304,7 @@ mod tests {
             otlp: None,
         };
         let control = Control::new("n1", config.level);
-        let (log, guard) = super::open(&config, &Reopen::default(), &control).unwrap();
+        let (log, guard) = super::open(&config, false, &Reopen::default(), &control).unwrap();
         let mut sent = 0;
         while control.suppressed() < 50 {
             slog::warn!(log, "flood");

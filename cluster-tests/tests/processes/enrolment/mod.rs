@@ -2,6 +2,7 @@
 
 mod addresses;
 mod authority;
+mod console;
 mod expiry;
 mod hosts;
 mod right_database;

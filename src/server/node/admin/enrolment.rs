@@ -1,10 +1,11 @@
 //! Enrolment in a node that `serve` or `join` has created. It answers the `requests` of administrators and the
 //! `callers` of the enrolment endpoint, keeps certificates current in the `background`, and has the node admitted
 //! (`joining`). `sharing` merges its ledger with those of the other members. `recovery` and `moving` bring the node
-//! back when the members refuse it or cannot find it.
+//! back when the members refuse it or cannot find it. The `console` says when the node is ready.
 
 mod background;
 mod callers;
+mod console;
 mod joining;
 mod moving;
 mod recovery;

@@ -68,6 +68,11 @@ impl Line {
         text
     }
 
+    /// The level and the message with its fields, for a person at a terminal.
+    pub(super) fn brief(&self) -> String {
+        escaped(&format!("{}: {}", self.level, self.message()), &[]).into_owned()
+    }
+
     pub(super) fn needs_escaping(&self) -> bool {
         let mut texts = self.fields.values().filter_map(Value::as_str).chain([self.msg.as_str()]);
         texts.any(|text| escaped(text, &[]) != text)

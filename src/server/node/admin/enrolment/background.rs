@@ -13,6 +13,7 @@ use packmaster_proto::control::EnrolmentReport;
 use slog::warn;
 use tokio::time::{Instant, sleep};
 
+use super::console::Console;
 use super::joining::Joining;
 use super::{Enrolment, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
@@ -24,7 +25,7 @@ use crate::runtime::reactor::InputSender;
 use crate::security::issuing::{Bundle, CertificateFields};
 use crate::system::lock;
 
-/// The pause while the node starts or joins.
+/// The pause until the node is ready.
 const SOON: Duration = Duration::from_millis(200);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
@@ -36,7 +37,7 @@ pub(in crate::node) async fn run_background(
 ) {
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
     let (mut joining, mut pack_bytes) = (note.is_joining.then(Joining::new), note.pack_bytes);
-    let mut settings = note.settings;
+    let (mut settings, mut console) = (note.settings, Some(Console::new()));
     let (mut reported, mut failures) = (EnrolmentReport::default(), Failures::default());
     let mut refreshed = None::<(Instant, _)>;
     loop {
@@ -56,6 +57,7 @@ pub(in crate::node) async fn run_background(
         let Some(status) =
             status(&gateway).await.ok().filter(|status| status.own().is_some() && status.epoch > 0)
         else {
+            console.take_if(|console| joining.is_none() && console.show(None));
             sleep(SOON).await;
             continue;
         };
@@ -73,6 +75,7 @@ pub(in crate::node) async fn run_background(
         {
             pack_bytes = None;
         }
+        console.take_if(|console| joining.is_none() && console.show(Some(&status)));
         // A decision may have changed the members, and another member may have revoked a certificate.
         let ledger = this.blocking(|this| Ledger::read(&this.home)).await.ok();
         let seen =
@@ -92,7 +95,7 @@ pub(in crate::node) async fn run_background(
             });
             failures.tell(done.await, &this.log);
         }
-        sleep(if joining.is_some() { SOON } else { LOOK_EVERY }).await;
+        sleep(if console.is_some() { SOON } else { LOOK_EVERY }).await;
     }
 }
 

@@ -1,0 +1,29 @@
+//! What `serve` and `join` print in a terminal, and without one.
+
+use super::hosts::{APP, Hosts, SERVE};
+
+/// Runs `line` with a pseudo-terminal as its standard output and standard error.
+fn in_terminal(line: &str) -> String {
+    format!("python -c 'import pty, sys; pty.spawn(sys.argv[1:])' {line}")
+}
+
+#[test]
+fn a_terminal_gets_a_few_lines_that_end_in_ready() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    let first = hosts.start(0, &in_terminal(SERVE));
+    first.wait_for_text("Ready: n1 serves site on 127.0.0.1:2972.");
+    let printed = first.text();
+    assert!(printed.lines().count() <= 4 && !printed.contains("node is up"), "{printed}");
+    assert!(hosts.type_in(0, "packmaster ctl log").contains("node is up"));
+
+    let second = hosts.start(1, &hosts.type_in(0, "packmaster invite"));
+    second.wait_for_text("Ready: n2 serves site on");
+    second.wait_for_text("node is up");
+    let proxy = hosts.start(APP, &in_terminal(&hosts.type_in(0, "packmaster invite --proxy")));
+    proxy.wait_for_text("Ready: the proxy serves site on");
+    assert!(!proxy.text().contains("following a node"), "{}", proxy.text());
+
+    // Warnings still reach the terminal.
+    hosts.type_in(0, "echo written >site.durus");
+    first.wait_for_text("warning: ");
+}

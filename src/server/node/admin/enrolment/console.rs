@@ -1,0 +1,53 @@
+//! What a node of `serve` or `join` prints for a person: that it is ready, or why it is not ready yet.
+
+use std::time::{Duration, Instant};
+
+use packmaster_core::admin::model::Status;
+use packmaster_core::admin::readiness::{Unavailable, is_ready};
+use packmaster_core::admin::shell::printable;
+
+use crate::outln;
+
+/// A start that takes longer than this is explained once.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+
+pub(super) struct Console {
+    began: Instant,
+    has_explained: bool,
+}
+
+impl Console {
+    pub fn new() -> Console {
+        Console { began: Instant::now(), has_explained: false }
+    }
+
+    /// Prints what has changed. `status` is None until the node knows a master's epoch. Returns true once it is ready.
+    pub fn show(&mut self, status: Option<&Status>) -> bool {
+        if let Some(line) = status.and_then(ready_line) {
+            outln!("`packmaster status` shows the cluster, and `packmaster ctl log` the log.");
+            outln!("{}", printable(&line));
+            return true;
+        }
+        if !self.has_explained && self.began.elapsed() >= EXPLAIN_AFTER {
+            self.has_explained = true;
+            let why =
+                status.and_then(|status| is_ready(status).err()).unwrap_or(Unavailable::NoMaster);
+            outln!(
+                "Not ready yet: {}. `packmaster status` has the details.",
+                printable(&why.to_string())
+            );
+        }
+        false
+    }
+}
+
+fn ready_line(status: &Status) -> Option<String> {
+    let (own, cluster) = (status.own()?, &status.cluster);
+    match is_ready(status) {
+        Ok(_) => Some(format!("Ready: {} serves {cluster} on {}.", own.name, own.addresses.durus)),
+        Err(Unavailable::Witness) if own.has_its_role() && status.master.is_some() => {
+            Some(format!("Ready: {} is a witness of {cluster}.", own.name))
+        }
+        Err(_) => None,
+    }
+}
