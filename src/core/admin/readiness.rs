@@ -83,10 +83,21 @@ pub enum Unavailable {
 
 pub(super) fn readiness(view: &ClusterView) -> Readiness {
     let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
+    // The Raft leader has dated the generation, and clocks that agree may still differ by more than a switch takes.
+    let clocks = [Some(view.now_wall_us), leader_wall_us(view)];
     let is_new = view.state.generations.last().is_some_and(|current| {
-        current.cut_seq > 0 && current.since_wall_us.abs_diff(view.now_wall_us) < SWITCH_MS * 1000
+        let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
+        current.cut_seq > 0 && clocks.into_iter().flatten().any(is_recent)
     });
     Readiness { isolation: isolation(view), switching: is_built || is_new }
+}
+
+/// The present time by the clock of the Raft leader, if that is another node and has reported it.
+fn leader_wall_us(view: &ClusterView) -> Option<u64> {
+    let report = view.beat(view.raft_leader?)?.report();
+    let age_us = view.now_wall_us.saturating_sub(report.received_wall_us);
+    (report.wall_us != 0 && report.received_wall_us != 0)
+        .then(|| report.wall_us.saturating_add(age_us))
 }
 
 fn isolation(view: &ClusterView) -> Option<Isolation> {
