@@ -178,6 +178,15 @@ fn the_same_damage_everywhere_is_kept_and_named_and_a_backup_repairs_it() {
     heals(cluster, &oids);
 }
 
+#[test]
+fn verify_does_not_wait_for_a_repair_that_no_node_can_supply() {
+    let (cluster, _) = packed();
+    cluster.nodes.iter().for_each(|node| spoil(&node.file(), data_of(&node.file(), 16)));
+    let verified = cluster.type_line("timeout 100 packmaster ctl verify --wait --timeout 3s");
+    assert_eq!(verified.code, Some(1), "{}", verified.stderr);
+    assert_eq!(verified.stdout.matches("damaged").count().min(3), 3, "{}", verified.stdout);
+}
+
 /// The note of what is synced is a second behind, so the kill leaves acknowledged commits after it.
 #[test]
 fn a_single_node_keeps_its_last_commits_if_a_bit_of_them_flips() {

@@ -24,7 +24,8 @@ const LINE_EVERY_TERMINAL: Duration = Duration::from_secs(1);
 #[command(after_help = "\
 Each node reads its whole current file and verifies it by its hash chain, while it serves clients. Nodes also do this
 regularly (settings scrub.every and scrub.rate in `packmaster ctl config show`). With --wait, --timeout limits the time
-without an answer from a node. Exit status 1: a file is damaged, or a node could not be asked.
+without an answer from a node, and the time to repair a damaged block. Exit status 1: a file is damaged, or a node could
+not be asked.
 Examples: packmaster ctl verify --wait
           packmaster ctl verify n2")]
 pub struct Args {
@@ -43,6 +44,8 @@ struct NodeResult {
     /// When its file had last been verified before the request.
     before: Option<String>,
     heard: Instant,
+    /// Since when its current file has had blocks that wait for a repair.
+    damaged_since: Option<Instant>,
     outcome: Option<Outcome>,
 }
 
@@ -88,7 +91,14 @@ fn ask(client: &Client, row: &NodeStatus) -> NodeResult {
         }
         Err(failure) => Some(Err(failure.to_string())),
     };
-    NodeResult { name: row.name.clone(), client: own, before, heard: Instant::now(), outcome }
+    NodeResult {
+        name: row.name.clone(),
+        client: own,
+        before,
+        heard: Instant::now(),
+        damaged_since: None,
+        outcome,
+    }
 }
 
 fn proved_at(status: &Status, name: &str) -> Option<String> {
@@ -106,7 +116,8 @@ fn follow(asked: &mut [NodeResult], patience: Duration) {
             match node.client.status() {
                 Ok(status) => {
                     node.heard = Instant::now();
-                    node.outcome = outcome(node, &status);
+                    node.outcome =
+                        outcome(node, &status).or_else(|| lasting_damage(node, &status, patience));
                     under_way.extend(progress(&status, &node.name));
                 }
                 Err(failure) if node.heard.elapsed() > patience => {
@@ -150,6 +161,22 @@ fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
         }
     };
     Some(Ok(text))
+}
+
+/// An error if a damaged block has not been repaired within `patience`. The verification waits for that repair.
+fn lasting_damage(node: &mut NodeResult, status: &Status, patience: Duration) -> Option<Outcome> {
+    let row = status.node(&node.name)?;
+    let Some(damage) = row.rot.unrepaired.iter().find(|damage| damage.generation == row.generation)
+    else {
+        node.damaged_since = None;
+        return None;
+    };
+    (node.damaged_since.get_or_insert_with(Instant::now).elapsed() > patience).then(|| {
+        Err(format!(
+            "the file is damaged at offset {}, and is not repaired yet: {}. See `packmaster ctl status`",
+            damage.offset, damage.why
+        ))
+    })
 }
 
 fn progress(status: &Status, name: &str) -> Option<String> {
