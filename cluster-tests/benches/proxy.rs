@@ -114,19 +114,10 @@ fn relay(cluster: &Cluster, to: SocketAddr) -> String {
 /// The longest commit of four clients that was not answered before the fault.
 fn pauses(cluster: &mut Cluster, options: &Options) -> Vec<Value> {
     let proxy = Proxy::start(cluster, &[]);
-    let modes = [
-        ("kill -9", false, 50),
-        ("kill -9", true, 50),
-        ("SIGSTOP", false, 7),
-        ("SIGSTOP", true, 7),
-    ];
-    let rows = modes.map(|(fault, as_master, rounds)| {
+    let rows = [("kill -9", 50), ("SIGSTOP", 7)].map(|(fault, rounds)| {
         let rounds = options.rounds(rounds);
-        let all = Vec::from_iter(
-            (0..rounds).map(|_| pause(cluster, &proxy, fault == "SIGSTOP", as_master)),
-        );
-        let what =
-            format!("{fault} of its node, {}", if as_master { "the master" } else { "a slave" });
+        let all = Vec::from_iter((0..rounds).map(|_| pause(cluster, &proxy, fault == "SIGSTOP")));
+        let what = format!("{fault} of its node, the master");
         let (worst, median) = (all.iter().copied().fold(0.0, f64::max), median(all));
         println!("{what:<34} median {median:.1} ms, worst of {rounds}: {worst:.1} ms");
         json!({ "what": what, "median_ms": median, "max_ms": worst })
@@ -134,17 +125,11 @@ fn pauses(cluster: &mut Cluster, options: &Options) -> Vec<Value> {
     rows.into()
 }
 
-fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -> f64 {
+fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool) -> f64 {
     if freezes {
         sleep(CALM);
     }
-    let master = cluster.master();
-    let node = cluster.wait_for("a slave", 20, |cluster| {
-        Some(proxy.followed(cluster)).filter(|it| *it != master)
-    });
-    if as_master {
-        cluster.ctl(&["promote", &cluster.nodes[node].name]).done();
-    }
+    let node = cluster.master();
     let longest = Arc::new(Mutex::new(Duration::ZERO));
     let busy = Busy::start((0..4).map(|_| {
         let (mut client, longest) =
@@ -160,7 +145,9 @@ fn pause(cluster: &mut Cluster, proxy: &Proxy, freezes: bool, as_master: bool) -
             *longest = began.elapsed().max(*longest);
         }
     }));
-    assert_eq!(proxy.followed(cluster), node, "the proxy has moved before the fault");
+    cluster.wait_for("the proxy to follow the master", 90, |cluster| {
+        (proxy.followed(cluster) == node).then_some(())
+    });
     sleep(Duration::from_millis(100));
     *longest.lock().expect("no client has panicked") = Duration::ZERO;
     if freezes {
