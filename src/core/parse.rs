@@ -183,7 +183,7 @@ mod tests {
         let said = |text| duration(text).unwrap_err().to_string();
         assert!(said("30M").ends_with("write 30min or 30months"));
         assert!(said("1H30M").ends_with("write 1H30min or 1H30months"));
-        assert!(said("30").ends_with("write 30s, 30min or 30h"));
+        assert!(said("30").ends_with("write 30ms, 30s, 30min or 30h"));
         for text in ["100000y", "99999999999999999999999s"] {
             assert_eq!(duration(text), Err(ParseError::TooLong));
         }

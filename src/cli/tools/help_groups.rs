@@ -26,6 +26,7 @@ pub fn grouped(command: Command, groups: &[Group], width: usize) -> Command {
     }
     let commands = sections.join("  \n");
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:\n{commands}\nOptions:\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:\n{commands}\nOptions:\n\
+         {{options}}{{after-help}}"
     ))
 }

@@ -158,7 +158,7 @@ mod tests {
         ] {
             let error = read(&format!("bytes = {bytes}\ntime = {time}\ntext = \"a\"")).unwrap_err();
             assert!(
-                ["such as", "too large", "write 1s"]
+                ["such as", "too large", "write 1ms, 1s"]
                     .iter()
                     .any(|words| error.to_string().contains(words)),
                 "{error}"

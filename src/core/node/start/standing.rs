@@ -64,7 +64,8 @@ pub(super) fn voter(
 }
 
 /// Returns the loss, unless it was made good. A file that has the bound again, because it was put back or repaired, has
-/// everything that was acknowledged before the loss. The same holds for `reconstructed`, the end of a reconstructed file.
+/// everything that was acknowledged before the loss. The same holds for `reconstructed`, the end of a reconstructed
+/// file.
 fn still_lost(
     disk: &dyn Disk,
     shelf: &Shelf,
