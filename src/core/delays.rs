@@ -21,7 +21,7 @@ impl Retry {
         Retry { last: Some(now) }
     }
 
-    /// Whether the action was never done, or at least `after_ms` milliseconds ago.
+    /// Whether the action is due: it was never done, or was last done at least `after_ms` milliseconds ago.
     pub fn is_due(&self, after_ms: u64, now: Now) -> bool {
         self.last.is_none_or(|last| now.since_ms(last) >= after_ms)
     }
@@ -265,8 +265,8 @@ pub const INDEX_WITHDRAW_AGAIN_MS: u64 = 200;
 pub const REPAIR_AGAIN_MS: u64 = 250;
 /// The longest that `REPAIR_AGAIN_MS` grows to.
 pub const REPAIR_AGAIN_MS_MAX: u64 = 30_000;
-/// Damage that is not proved to be garbage is examined again after twice this time; twice as long each time, up to the
-/// maximum. Each examination reads the whole file.
+/// Damage that is not verified to be garbage is examined again after twice this time; twice as long each time, up to
+/// the maximum. Each examination reads the whole file.
 pub const EXAMINE_AGAIN_MS: u64 = 500;
 /// The longest that `EXAMINE_AGAIN_MS` grows to.
 pub const EXAMINE_AGAIN_MS_MAX: u64 = 600_000;

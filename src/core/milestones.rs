@@ -68,7 +68,7 @@ pub enum Conflict {
 pub struct Decided {
     /// The number of the entry, as in `ctl history`.
     pub number: u64,
-    /// When it was proposed, by the clock of the Raft leader.
+    /// When the decision was proposed, by the clock of the Raft leader.
     pub wall_us: u64,
     /// The epoch in which it was made, or that it began.
     pub epoch: Epoch,

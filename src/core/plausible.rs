@@ -23,7 +23,7 @@
 //! | `Beat.position` of an open master, as what it had | its chain is in this node's own file |
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |
 //! | `Beat.raft_applied` | until the next heartbeat of the same node |
-//! | `Append.commit` | its chain is in this node's file; or, up to what the append proves, at most [`SEQ_AHEAD_MAX`] ahead |
+//! | `Append.commit` | its chain is in the file; or, up to what the append verifies, at most [`SEQ_AHEAD_MAX`] ahead |
 //! | `Append.acknowledged_seq` | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have |
 //! | `Append.prev`, `AppendReply` tips and points, `CommonPoint`, `Probe`, `ProbeReply.match` | the chain is in this node's file |
 //! | `FenceReport`, `AppendReply`, `CommonPoint`, `Confirm`: epochs | equal to the epoch that was asked about, or that is served |
@@ -43,7 +43,7 @@
 //! | `Propose`: node of `MemberUp`, `PackBase`, `PackReady`, `TailLost` | equal to the sender |
 //! | `Propose`: `Fence`, `Elect`, `Opened`, `Setting`, `Pause`, `NodePause`, `NodeDrain`, `PromoteSchedule`, `HookRan` | never: only the leader decides these |
 //! | offsets, lengths, counts, `file_len`, `base_len`, block numbers | as far as bytes with the right chain or block hash arrive |
-//! | `CompareRequest`, `CompareReply` | whole blocks within the compared range; their bytes only as far as this node's own chains prove them |
+//! | `CompareRequest`, `CompareReply` | whole blocks in the compared range; only bytes that our own chains verify |
 //! | time in a transaction | as part of a matching chain; it is for people only |
 //!
 //! **Claims.** Some facts only one peer can know: that this node has acknowledged an entry which its log lacks, or has
@@ -125,6 +125,7 @@ pub struct Claims {
     made: BTreeMap<(NodeId, Claim), ClaimCount>,
 }
 
+/// How often a peer has repeated one claim, and when it made the claim first and last.
 #[derive(Debug, Serialize, Deserialize)]
 struct ClaimCount {
     first: Now,
@@ -187,7 +188,7 @@ pub struct Oddities {
 }
 
 impl Oddities {
-    /// Records an oddity. Returns true if it is new and should be logged.
+    /// Records an oddity. Returns true if it should be logged: its text is new, or it has not occurred for `AGAIN_MS`.
     pub fn note(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
         /// The same text is logged again after this many milliseconds.
         const AGAIN_MS: u64 = 10_000;

@@ -13,6 +13,7 @@ use postcard::ser_flavors::Flavor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// Whether reads are recorded, answered from a recording, or neither.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     Off,

@@ -158,7 +158,7 @@ impl fmt::Debug for CommitId {
 
 /// The end of a transaction in a file. `chain` covers everything up to here.
 ///
-/// (`epoch`, `seq`) orders positions in all histories. (`offset`, `chain`) proves them within one generation.
+/// (`epoch`, `seq`) orders positions in all histories. (`offset`, `chain`) verifies them within one generation.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Tip {
     /// The epoch in which the transaction was written.

@@ -42,6 +42,7 @@ pub struct FalseTimes {
     false_us: u64,
 }
 
+/// The seq and the timestamp of a transaction.
 #[derive(Clone, Copy, Default)]
 struct TransactionTime {
     seq: u64,
@@ -57,7 +58,7 @@ struct TimeChecker {
     previous: TransactionTime,
     /// The objects that were stored at the time of `previous`.
     stored: BTreeSet<Oid>,
-    /// If `previous` was held back, the seq of the transaction whose time it has inherited.
+    /// The seq of the transaction whose time `previous` has inherited; None unless `previous` was held back.
     held_since: Option<u64>,
     /// The last transaction before the most recent pause that is as long as `ahead_us`.
     before_jump: Option<TransactionTime>,

@@ -18,6 +18,7 @@ const TEXT_MAX: usize = 4 << 20;
 /// them.
 pub type Id = usize;
 
+/// A value in a parsed pickle.
 enum Value {
     /// A number or the name of an import, as Python writes it.
     Plain(String),

@@ -7,6 +7,7 @@ use packmaster_proto::control::Hello;
 
 use super::{receive, send};
 
+/// A listener that acts as a node in tests.
 pub struct FakeNode {
     pub address: String,
 }

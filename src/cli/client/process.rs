@@ -54,7 +54,8 @@ pub(crate) fn find(home: &Home) -> Option<Pid> {
     all.find(|pid| uses(*pid, home))
 }
 
-/// Stops the process that uses `home`, kills it if it hangs, and waits for its exit. Returns false if there was none.
+/// Stops the process that uses `home`, kills it if it hangs, and waits for its exit.
+/// Returns false if there is no such process, or this user may not inspect it.
 pub(crate) fn stop(home: &Home) -> Result<bool> {
     let Some(pid) = find(home) else { return Ok(false) };
     // A process's arguments vanish before its files are closed.

@@ -42,7 +42,7 @@ fn no_reachable_node_gives_status_3_and_the_remedy() {
 }
 
 /// Regression: a Raft leader whose disk hung sent heartbeats but applied nothing.
-/// It did not know that it had been replaced, and `ctl status`, which asked it first, reported that commits wait.
+/// The leader did not know that it had been replaced. `ctl status` asked it first, and reported that commits wait.
 #[test]
 fn other_nodes_are_asked_if_one_calls_the_cluster_unavailable() {
     let node = |epoch: u64, verdict: &'static str| {

@@ -19,6 +19,7 @@ pub(crate) const DROP_IN: &str = "10-packmaster.conf";
 /// Each unit has this setting with the path of its configuration, since 0.3.0.
 pub(crate) const CONDITION: &str = "ConditionPathExists=";
 
+/// A systemd unit that runs a node or a proxy.
 #[derive(Clone, Debug)]
 pub(crate) struct Unit {
     /// The unit's name, with the suffix `.service`.
@@ -80,7 +81,8 @@ impl Unit {
             .find(|unit| unit.home.is_same(home))
     }
 
-    /// If the unit's directory is missing or empty, a message that says so and what to do.
+    /// Returns an error message with the remedy if the unit's directory has no configuration, not even one that
+    /// `packmaster leave` has renamed. Returns `None` if either file exists, or cannot be checked.
     pub fn missing_directory(&self) -> Option<String> {
         let is_missing = |file: PathBuf| matches!(file.try_exists(), Ok(false));
         (is_missing(self.home.configuration()) && is_missing(self.home.left())).then(|| {
@@ -167,6 +169,7 @@ impl Unit {
     }
 }
 
+/// What systemd reports about a unit.
 pub(crate) struct UnitState {
     pub is_running: bool,
     /// The process has told systemd that it is ready.

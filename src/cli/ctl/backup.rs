@@ -1,7 +1,7 @@
 //! `ctl backup` and `ctl at`: copy the database as it is, or was at an earlier point in time, while commits continue.
 //!
-//! A backup is a copy of a generation's file up to a transaction. So its chain proves it, stock Durus can open it, and
-//! a new cluster can start with it. Any node can provide it, once a majority has confirmed that the node has every
+//! A backup is a copy of a generation's file up to a transaction. So its chain verifies it, stock Durus can open it,
+//! and a new cluster can start with it. Any node can provide it, once a majority has confirmed that the node has every
 //! acknowledged commit.
 //!
 //! * `transfer`: reads the file from the nodes, and verifies it on the way

@@ -59,6 +59,7 @@ pub struct Args {
     withdraw: Option<String>,
 }
 
+/// The role that an invitation grants.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Role {
     Voter,

@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// One node's log.
+/// Reads one node's log, and sets its log level.
 struct Source {
     name: String,
     client: Client,
@@ -193,7 +193,7 @@ fn raised(node: &str, rooms: &[rooms::RaisedLevel]) -> Vec<String> {
     notes.collect()
 }
 
-/// Prints the lines. Returns false if standard output is closed.
+/// Prints the lines. Returns false if a write to standard output fails, for example because the pipe is closed.
 fn print(lines: &[Line], output: Output) -> bool {
     let mut out = EscapingWriter(std::io::stdout().lock());
     lines.iter().all(|line| match output {

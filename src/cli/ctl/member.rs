@@ -66,6 +66,7 @@ Examples: packmaster ctl member replace n2 --dry-run
     Replace(Replace),
 }
 
+/// A member's role, as given on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 enum Role {
     /// Keeps all data, and counts for commits and elections
@@ -76,7 +77,7 @@ enum Role {
     Witness,
 }
 
-/// What all changes have in common.
+/// The arguments that all commands for changing a member have in common.
 #[derive(Clone, Debug, clap::Args)]
 struct Common {
     /// Name of the node, as in its configuration
@@ -101,6 +102,7 @@ impl Common {
     }
 }
 
+/// The arguments of `ctl member add`.
 #[derive(Debug, clap::Args)]
 pub struct Add {
     #[command(flatten)]
@@ -113,6 +115,7 @@ pub struct Add {
     role: Option<Role>,
 }
 
+/// The arguments of `ctl member set`.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "packmaster ctl member set [OPTIONS] <NODE>")]
 pub struct Set {
@@ -125,6 +128,7 @@ pub struct Set {
     force: bool,
 }
 
+/// The attributes of a member that `ctl member set` can change.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct Change {
@@ -151,12 +155,14 @@ struct Change {
     http: Option<String>,
 }
 
+/// The value of an option that takes `yes` or `no`.
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 enum Choice {
     Yes,
     No,
 }
 
+/// The arguments of `ctl member remove`.
 #[derive(Debug, clap::Args)]
 pub struct Remove {
     #[command(flatten)]
@@ -169,6 +175,7 @@ pub struct Remove {
     keep_certificate: bool,
 }
 
+/// The arguments of `ctl member replace`.
 #[derive(Debug, clap::Args)]
 pub struct Replace {
     #[command(flatten)]

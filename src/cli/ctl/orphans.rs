@@ -1,7 +1,7 @@
 //! `ctl orphans`: data that nodes have set aside when they cut it off their files or replaced it.
 //!
 //! Data that was cut off was never committed, or was damaged. Together with the beginning of the file it gives a Durus
-//! file: the database as that node had it. Its hash chain proves it, like every copy.
+//! file: the database as that node had it. Like every copy, that file is verified by its hash chain.
 
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -286,7 +286,7 @@ struct Cutoff {
 impl Cutoff {
     fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff> {
         let mut node = Remote::node(address, client.credentials())?;
-        // The chain of the data that was cut off proves the bytes before it, so no majority is needed.
+        // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         node.allow_stale(true);
         let files = node.files()?;
         let fits = |file: &FileOffer| {

@@ -67,10 +67,10 @@ struct Follow {
     before: Status,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
     decisions: u64,
-    /// When a status last had news of the pack.
+    /// The time at which a status last reported on the pack.
     news: Instant,
     shown: String,
-    /// When a line was last written outside a terminal.
+    /// The time at which the last progress line was printed. Used only if there is no terminal.
     said: Instant,
     bar: ProgressBar,
 }
@@ -121,7 +121,7 @@ impl Follow {
         self.why_cancelled(client).map_or(Ok(None), |why| Err(Failure::Refused(why)))
     }
 
-    /// Whether the new generation is current, its master open, and its file in use.
+    /// Whether the new generation is current, its master serving, and its file in use.
     fn is_switched(&self, now: &Status) -> bool {
         let wanted = generation_of(&self.before) + 1;
         let master = now.master.as_deref().and_then(|name| now.node(name));

@@ -21,6 +21,7 @@ pub struct Args {
     question: Question,
 }
 
+/// The condition that a probe tests.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Question {
     /// The node itself works, whatever the state of the cluster

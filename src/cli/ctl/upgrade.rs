@@ -26,7 +26,7 @@ Example: ./packmaster-new ctl upgrade check")]
     Check,
 }
 
-/// The JSON of the command.
+/// The JSON output of `ctl upgrade check`.
 #[derive(Debug, Serialize)]
 struct Check {
     /// The version of this program.
@@ -40,6 +40,7 @@ struct Check {
     nodes: Vec<Node>,
 }
 
+/// One node and its version in the JSON output.
 #[derive(Debug, Serialize)]
 struct Node {
     name: String,

@@ -37,11 +37,12 @@ pub struct Args {
     wait: bool,
 }
 
-/// One node that was asked.
+/// The progress and outcome of one node's verification.
 struct NodeResult {
     name: String,
     client: Client,
-    /// When its file had last been verified before the request.
+    /// The time of the last verification of the node's file before the request. `None` if there was none, or the node
+    /// returned no status.
     before: Option<String>,
     heard: Instant,
     /// Since when its current file has had blocks that wait for a repair.

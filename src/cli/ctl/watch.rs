@@ -23,6 +23,7 @@ const DRAW_EVERY: Duration = Duration::from_millis(200);
 /// Seconds of latency that are kept: more than a terminal has columns.
 const SAMPLES_MAX: usize = 600;
 
+/// An event that the loop of the screen handles, other than a key press.
 enum WatchEvent {
     Status(Box<Status>, Instant),
     Decisions(Vec<Decision>),

@@ -63,6 +63,7 @@ enum Event {
     Pack,
 }
 
+/// The result of the simulation. The JSON output has these fields.
 #[derive(Serialize)]
 struct Forecast {
     simulation: bool,

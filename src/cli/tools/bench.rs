@@ -70,6 +70,7 @@ pub struct Args {
     output: Output,
 }
 
+/// The kind of requests that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Workload {
     /// Load one object per request

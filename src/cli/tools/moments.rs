@@ -13,6 +13,7 @@ pub fn time_us(text: &str) -> Result<u64> {
     Ok(repeated(text, moment_us(text, now, Side::Past)?, now))
 }
 
+/// A point in time in the past, parsed from the command line.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastTime {
     pub time_us: u64,

@@ -87,13 +87,14 @@ pub struct Args {
     output: Output,
 }
 
+/// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Output {
     Human,
     Json,
 }
 
-/// `None` means never.
+/// The delay before a dead node is restarted. `None` means never.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct RestartAfter(Option<Duration>);
 

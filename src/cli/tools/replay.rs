@@ -95,6 +95,7 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
 /// Collects the core's log, one line for each record.
 struct Lines(Sender<String>);
 
+/// Appends the key-value pairs of a log record to its line of text.
 struct Line(String);
 
 impl Drain for Lines {

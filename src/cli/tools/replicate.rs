@@ -40,7 +40,7 @@ pub mod serve;
 mod tell;
 mod waiting;
 
-/// Exit status if the files are not proved to be the same database.
+/// Exit status if the files cannot be verified to be the same database.
 const DIVERGED: u8 = 5;
 /// How long a follower waits for the nodes that it was given, before it turns to the other members.
 const GIVEN_NODES_WITHIN: Duration = Duration::from_secs(20);
@@ -131,6 +131,7 @@ pub struct Args {
     output: Output,
 }
 
+/// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Output {
     /// For people

@@ -86,7 +86,9 @@ Examples: packmaster shelf salvage site.durus
     #[command(after_help = "Example: packmaster shelf history site.durus 12")]
     History(versions::Args),
     /// Show each line of an object's state with the transaction that stored it
-    #[command(after_help = "Example: packmaster shelf blame site.durus 12")]
+    #[command(
+        after_help = "Example: packmaster shelf blame site.durus 12   # when each line of object 12 last changed"
+    )]
     Blame(versions::Args),
     /// Show which objects are new, changed or gone between two files, or two points in time of one file
     #[command(after_help = "\

@@ -10,6 +10,7 @@ use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_server::false_times::{self, FalseTimes};
 use packmaster_server::system::disk_error;
 
+/// A file that a source offers, readable like a local file.
 struct SourceFile(SharedSource, FileOffer);
 
 impl View for SourceFile {

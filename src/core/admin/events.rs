@@ -61,13 +61,13 @@ pub struct Event {
     pub cluster: String,
     /// The node that runs the hook.
     pub seen_by: String,
-    /// The open master, as that node knows it.
+    /// The serving master, as that node knows it.
     pub master: Option<String>,
     /// The epoch in which it happened.
     pub epoch: u64,
 }
 
-/// What one process has reported so far.
+/// Derives the events for hooks from successive statuses. It remembers what this process has already reported.
 #[derive(Default)]
 pub struct Events {
     /// A starting node applies old decisions again. Until it is in sync, those from before this start time are skipped.
@@ -77,6 +77,7 @@ pub struct Events {
     states: BTreeMap<(EventKind, Option<String>), Reported>,
 }
 
+/// The state that hooks were last given for one kind of event and node, and since when the real state differs.
 struct Reported {
     state: String,
     differs_since: Option<Now>,

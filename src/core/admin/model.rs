@@ -260,7 +260,7 @@ pub struct NodeStatus {
     /// The regular verification of its file; `null` if the node does not report it.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,
-    /// It may become master now.
+    /// Whether the node may become master now.
     pub eligible: bool,
     /// Why it is not eligible; `null` if it is.
     pub why_not: Option<String>,
@@ -288,7 +288,8 @@ pub struct NodeStatus {
     pub addresses: Addresses,
     /// The node was seen recently enough to count as answering.
     pub answering: bool,
-    /// It is the open master, or follows it with a matching position.
+    /// Whether the node is in sync: it is the serving master, follows it with a matching position, or is a witness
+    /// that votes.
     pub in_step: bool,
     /// The newest transaction in its file, which may not be synced yet.
     pub written_seq: u64,
@@ -568,7 +569,7 @@ pub struct Lag {
 pub struct Verified {
     /// The last transaction that was verified.
     pub seq: u64,
-    /// When it was verified, in RFC 3339.
+    /// When the file was verified, in RFC 3339.
     pub at: Option<String>,
     /// The age of the verification, by the clocks of that node and of the answering node.
     #[serde(default)]

@@ -249,7 +249,7 @@ impl ClusterView {
         self.voters().len() / 2 + 1
     }
 
-    /// Whether a pause keeps the master from being replaced: that of the cluster, or its own.
+    /// Whether failover is paused, for the whole cluster or for the node that is master.
     pub(super) fn is_failover_paused(&self) -> bool {
         self.state.paused
             || self
@@ -271,10 +271,11 @@ impl ClusterView {
         (beat.open && beat.boot == elect.boot && beat.quarantined.is_none()).then_some(master)
     }
 
-    /// Whether the node counts for commits: it is the open master, or a clean slave that follows it. A process that was
-    /// suspended reports its old epoch until it hears of the new one; a node in a later epoch follows another master.
-    /// A node that has just started, or whose disk is missing what it has reported, acknowledges nothing. A witness is
-    /// in sync if it votes.
+    /// Whether the node is in sync: it is the serving master, a witness, or a slave that follows the master. It must
+    /// also have a recent heartbeat, have promised the present epoch, take part, and be neither quarantined, failing
+    /// nor stalled. False for all nodes while no master is serving. A process that was suspended reports its old epoch
+    /// until it hears of the new one; a node in a later epoch follows another master. A node that has just started, or
+    /// whose disk is missing what it has reported, acknowledges nothing.
     pub fn in_step(&self, id: NodeId) -> bool {
         let open = self.open_master();
         self.fresh_beat(id).is_some_and(|beat| {

@@ -167,7 +167,7 @@ impl State {
         let node = NodeId(target);
         refuse_if(!self.is_promotable(node), || {
             format!(
-                "{} is drained, or not meant to be master: see `packmaster ctl status`",
+                "{} is drained, or may not be master by its role or settings: see `packmaster ctl status`",
                 self.name_of(node)
             )
         })?;

@@ -86,7 +86,7 @@ pub struct Definition {
 }
 
 /// Declares [`TABLE`] and [`Settings`]. A row is `name, level, kind, unit, default, help => field: type = conversion;`.
-/// It has no field if another row's conversion reads it.
+/// A row has no field if another row's conversion reads it.
 macro_rules! settings {
     ($($name:expr, level $level:literal, $kind:expr, $unit:literal, $default:literal, $help:literal
         $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
@@ -268,6 +268,7 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     Ok(Some(parsed?.text()))
 }
 
+/// The parsed value of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Value {
     Number(u64),

@@ -142,7 +142,7 @@ pub struct GenerationRecord {
     pub cut_seq: Seq,
     /// Chain of the previous generation at F; zeros for the first generation.
     pub cut_chain: Chain,
-    /// When it became current, in microseconds since 1970-01-01 UTC.
+    /// When the generation became current, in microseconds since 1970-01-01 UTC.
     pub since_wall_us: u64,
     /// Root of the base's block hashes. None if it was never agreed, as for the first generation.
     pub block_root: Option<BlockRoot>,

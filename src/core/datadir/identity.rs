@@ -69,6 +69,7 @@ pub enum IdentityError {
     Other { cluster: String, node: u64 },
 }
 
+/// The contents of the identity file: the cluster, node and disk that a data directory belongs to.
 #[derive(Debug, PartialEq, Deserialize, Serialize)]
 struct Identity {
     /// The format version of the whole directory (see `versions`).

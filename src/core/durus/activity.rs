@@ -61,6 +61,7 @@ impl Tally {
     }
 }
 
+/// The activity of one client during a counting run.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ClientCounts {
     pub commits: u64,
@@ -136,6 +137,7 @@ impl Activity {
     }
 }
 
+/// The sum of the latencies of the commits in one time window.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Window {
     first: Now,

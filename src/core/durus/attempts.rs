@@ -42,7 +42,7 @@ const GROWTH_MAX: u64 = 8;
 /// Replaces `GROWTH_MAX` after a large commit, which should not be sent in vain several times.
 const LARGE_GROWTH_MAX: u64 = 64;
 
-/// The attempts of one session.
+/// The recent transaction attempts of one session. They show whether its client starves and needs a reservation.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Attempts {
     /// The client has begun a commit at some time.
@@ -54,6 +54,7 @@ pub(super) struct Attempts {
     streak: Streak,
 }
 
+/// One attempt of a client to run and commit a transaction.
 #[derive(Default, Serialize, Deserialize)]
 struct Attempt {
     began: Now,
@@ -95,7 +96,8 @@ impl Attempts {
             || failures > 0 && (self.is_large || last.since_ms(first) >= STARVING_MS)
     }
 
-    /// When the failures began, if the client starves, still tries, and can be overtaken.
+    /// The time of the first failure in the streak. None if the client does not starve, has begun no attempt within
+    /// `command_max_ms`, or has a large commit.
     pub fn starves_since_us(&self, limits: &Limits, now: Now) -> Option<u64> {
         let tries = now.since_ms(self.present.began) <= limits.command_max_ms;
         (self.is_starving() && tries && !self.is_large).then_some(self.streak.first.mono_us)

@@ -19,6 +19,7 @@ use super::sessions::Sessions;
 use crate::delays::{CONTENTION_MS, PROMPT_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now};
 
+/// The sessions that wait for their turn to begin a commit, and the session whose turn it is.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct CommitQueue {
     is_enabled: bool,
@@ -44,7 +45,8 @@ impl CommitQueue {
         self.current.take_if(|(_, since)| now.since_ms(*since) >= PROMPT_MS);
     }
 
-    /// When the next session may continue, in microseconds of the monotonic clock; 0: at once.
+    /// The time at which the next session may continue, in microseconds of the monotonic clock. It is 0 if no session
+    /// has the turn, and None if no session waits.
     pub fn due_us(&self) -> Option<u64> {
         self.waiting.front()?;
         Some(self.current.map_or(0, |(_, since)| since.mono_us + PROMPT_MS * 1000))

@@ -83,7 +83,7 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
         std::mem::take(&mut self.waiting).into_iter().map(|(asker, ..)| asker)
     }
 
-    /// When `next` may return a session, in microseconds of the monotonic clock.
+    /// The time at which `next` may return a session, in microseconds of the monotonic clock; None if none waits.
     pub fn due_us(&self) -> Option<u64> {
         let (.., since) = self.waiting.front()?;
         let maker = self.maker.filter(|_| self.blocker().is_none());

@@ -40,6 +40,7 @@ const TRANSACTION_OIDS: usize = LOG_OIDS_MAX / LOG_TRANSACTIONS_MAX;
 /// 16,000 oids if they are far apart.
 pub(super) const IDLE_BYTES_MAX: u64 = 32 << 10;
 
+/// One transaction in the `ChangeLog`, with the objects that it has changed.
 #[derive(Serialize, Deserialize)]
 struct Change {
     seq: Seq,

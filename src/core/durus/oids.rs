@@ -85,6 +85,7 @@ pub enum Allocation {
     RegisterFirst,
 }
 
+/// The oids that the sessions of one node or proxy hold, for one run of its process.
 #[derive(Default, Serialize, Deserialize)]
 struct Node {
     boot: BootId,
@@ -93,6 +94,7 @@ struct Node {
     gone: RoaringTreemap,
 }
 
+/// The oids that one session holds, as the master knows them.
 #[derive(Default, Serialize, Deserialize)]
 struct SessionOids {
     oids: RoaringTreemap,

@@ -135,7 +135,8 @@ impl<A: Copy> Reservations<A> {
         reservation.session != session && reservation.touched.as_ref().is_none_or(would_conflict)
     }
 
-    /// When the present reservation ends, in microseconds of the monotonic clock.
+    /// The time at which the present reservation expires, in microseconds of the monotonic clock; None if there is no
+    /// reservation.
     pub fn lapses_us(&self) -> Option<u64> {
         self.current.as_ref().map(|(reservation, since)| since.mono_us + reservation.hold_ms * 1000)
     }

@@ -16,6 +16,7 @@ use super::unused::UnusedOids;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Now, Seq};
 
+/// All sessions in serialized form, so that another process can continue them.
 #[derive(Serialize, Deserialize)]
 pub struct SavedSessions {
     last_id: u64,

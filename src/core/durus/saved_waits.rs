@@ -17,9 +17,11 @@ use super::session::{Bulk, Commit, ReadCommand, WaitState};
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
+/// The commands that wait for the cluster, by connection, in serialized form.
 #[derive(Default, Serialize, Deserialize)]
 pub struct SavedWaits(Vec<(ConnId, SavedWait)>);
 
+/// What another process needs to continue one waiting command.
 #[derive(Serialize, Deserialize)]
 enum SavedWait {
     /// The fields of `Bulk`.

@@ -144,6 +144,7 @@ impl WorkDone {
     }
 }
 
+/// The state of one client connection.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Session {
     pub access: Access,
@@ -168,7 +169,7 @@ pub(super) struct Session {
     pub retry_after: Seq,
     /// While a sync waits for `retry_after`: the seq for which it would otherwise have waited.
     pub held_at: Option<Seq>,
-    /// When `C` was answered.
+    /// When the client's commit command (`C`) was answered.
     pub commit_told: Now,
     /// How many further commits are reserved, and how many will be after the next one that is refused.
     pub reservations: u32,

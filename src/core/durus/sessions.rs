@@ -263,7 +263,8 @@ impl Sessions {
         self.requests.contains_key(&id) || self.rounds.contains_key(&id)
     }
 
-    /// When [`Sessions::tick`] has something to do, in microseconds of the monotonic clock.
+    /// The time at which [`Sessions::tick`] must be called, in microseconds of the monotonic clock. It is 0 if work is
+    /// waiting, and None if nothing is scheduled.
     pub fn deadline(&self) -> Option<u64> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let delayed = self.delayed_syncs.first().map(|sync| sync.due_us);
@@ -422,7 +423,8 @@ impl Sessions {
         }
     }
 
-    /// If `clients_bytes_max` is exceeded, closes the session that uses most memory.
+    /// Recounts the memory of `conn`. If all sessions together then exceed `clients_bytes_max`, closes the session that
+    /// uses the most.
     pub(super) fn bound_all(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.recount(&mut self.held_bytes);

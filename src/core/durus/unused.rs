@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::Oid;
 
+/// The oids that one session was given and has not used in a stored commit.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct UnusedOids {
     /// All unused oids of the session.

@@ -401,8 +401,8 @@ impl Controller {
         ))
     }
 
-    /// Replaces a master that is dead, silent or stalled, and one that reports a failure. Returns true if it made a
-    /// decision.
+    /// Replaces a master that is dead, silent or stalled, and one that reports a failure. Returns true if it decided to
+    /// replace the master.
     fn check_master_health(
         &mut self,
         view: &View<'_>,

@@ -35,7 +35,7 @@ const PROBE_VALID_MS: u64 = 5000;
 /// Unanswered requests are repeated more often than this. If none is repeated, their clients have left.
 const REQUEST_VALID_MS: u64 = 1000;
 
-/// The time limits, in milliseconds.
+/// After how many milliseconds a link is suspected, and after how many it counts as stalled.
 #[derive(Clone, Copy)]
 pub struct FlowLimits {
     pub stalled_ms: u64,
@@ -71,7 +71,8 @@ struct Link {
     probe_ms: Option<u64>,
     probe_arrived: Retry,
     probe_sent: Retry,
-    /// If this node is behind the peer as its master: its position, and for how many milliseconds that has not changed.
+    /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
+    /// position has not changed.
     behind: Option<(ReceivedPosition, u64)>,
     /// A link stays stalled as long as it is suspected, even if the original symptom is gone.
     is_stalled: bool,

@@ -23,7 +23,8 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Peer {
     pub connected: bool,
-    /// When its port last refused a connection, if it has not accepted one since. So the process is gone.
+    /// When the peer's port last refused a connection, which means that its process is gone. None if the last attempt
+    /// to connect was not refused.
     pub refused: Option<Now>,
     /// The last attempt to connect found nothing that accepts connections.
     pub unreachable: bool,
@@ -180,7 +181,7 @@ impl Health {
     }
 
     /// Checks a heartbeat that has arrived. Returns false if it may be a late heartbeat of an exited process, which
-    /// must not replace that of the running process.
+    /// must not replace that of the running process. A process that keeps sending is accepted, since it has not exited.
     pub fn admits(
         &mut self,
         id: NodeId,
@@ -244,7 +245,8 @@ impl Health {
         }
     }
 
-    /// Records that the connection to the peer is down or was refused. Returns true if this changes anything.
+    /// Records that the connection to the peer is down or was refused. Returns true if the peer was connected, or if
+    /// `refused` differs from the last attempt.
     pub fn on_down(&mut self, id: NodeId, refused: bool, now: Now) -> bool {
         match self.peers.get_mut(&id) {
             Some(peer) => {
@@ -259,7 +261,8 @@ impl Health {
         }
     }
 
-    /// Records that the peer's port has accepted an unusable connection. Returns true if this changes anything.
+    /// Records that the peer's port has accepted an unusable connection. Returns true if the peer was connected, or
+    /// counted as refusing connections.
     pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
         self.peers.get_mut(&id).into_iter().for_each(Peer::forget_ended_process);
         let news = self.on_down(id, false, now);

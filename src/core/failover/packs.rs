@@ -54,6 +54,7 @@ struct ActivePack {
     hold_told: Retry,
 }
 
+/// One node's turn to build the base: when the leader last told it to build, and its last progress.
 #[derive(Debug, Serialize, Deserialize)]
 struct BuildTurn {
     told: Retry,
@@ -86,7 +87,7 @@ impl ActivePack {
         }
     }
 
-    /// Whether the node has made progress lately, or has not started yet.
+    /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
     fn makes_progress(&self, view: &View<'_>, node: NodeId) -> bool {
         let stands = |turn: &BuildTurn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
         !self.turns.get(&node).is_some_and(stands)
@@ -187,7 +188,7 @@ impl Controller {
 
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
     /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
-    /// due.
+    /// due, even if it still waits for the end of a pause or for the handover.
     fn switching(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();

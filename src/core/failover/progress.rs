@@ -36,6 +36,7 @@ impl Progress {
 
 // ---- an elected master that has not opened yet ----
 
+/// The progress of an elected master that is not serving yet.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OpeningProgress {
     pub(super) epoch: Epoch,
@@ -105,6 +106,7 @@ pub struct PromoteRequest {
     pub why: String,
 }
 
+/// A requested promote that waits for its target to catch up with the master.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Promotion {
     pub(super) asked: PromoteRequest,

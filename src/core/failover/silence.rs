@@ -54,7 +54,7 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
     }
 }
 
-/// The pulses of one peer since this node's connection to it was last lost.
+/// The timing of the keepalives of one peer since this node's connection to it was last lost.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Pulses {
     first: Now,

@@ -58,7 +58,9 @@ impl Stalls {
 }
 
 impl Controller {
-    /// Fences if the master is cut off and another voter could work. Returns true if it made a decision.
+    /// Fences if the master is cut off and another voter could work. Returns true if it decided to fence. Returns false
+    /// while such elections are rate-limited. With durability `local`, the master is kept until it stops acknowledging
+    /// while clients wait.
     pub(super) fn replace_stalled(
         &mut self,
         view: &View<'_>,

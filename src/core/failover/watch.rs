@@ -45,6 +45,7 @@ pub enum WatchAction {
     Overdue { limit_ms: u64 },
 }
 
+/// Probes a silent master, and decides when the master is overdue.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Watch {
     master: Option<Master>,
@@ -54,6 +55,7 @@ pub struct Watch {
     due_us: Option<u64>,
 }
 
+/// The watched master, and the questions that it has not answered.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Master {
     id: NodeId,

@@ -182,6 +182,7 @@ pub fn start_with(
     Ok((assemble(setup, parts, now, log)?, raft_log))
 }
 
+/// The data file, as the start has opened it.
 struct OpenedData {
     shelf: Shelf,
     /// Known if the file was opened by its saved index.

@@ -57,6 +57,7 @@ pub struct EarlierState {
     pub time_us: u64,
 }
 
+/// The stage that a [`Build`] is in, with the working state of that stage.
 enum BuildStage {
     /// For a file to which nothing is written: opens it, and then reads all of it.
     Start(String),
@@ -89,7 +90,7 @@ struct Hashes {
     wanted: Option<Chain>,
 }
 
-/// The part of the base that is written.
+/// A base while it is written: the source of its records, the output file, and the new offsets.
 struct Base {
     history: Box<History>,
     records: Records,

@@ -52,6 +52,7 @@ pub struct Mark {
     stage: MarkStage,
 }
 
+/// The stage that a [`Mark`] is in, with the working state of that stage.
 enum MarkStage {
     Start,
     /// Reads the file up to P.

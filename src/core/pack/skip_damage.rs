@@ -4,10 +4,10 @@
 //! from the index of the open file (`shelf::DamageMap`). So the result is the index that a scan of the undamaged file
 //! would give, and a pack writes the same bytes as on any other node. It fails if it needs a record with a *lost* byte.
 //!
-//! A byte in a damaged block is lost unless SHA-1 proves it. The block is read once, without its checksum. A
-//! transaction that overlaps it is proved if its chain follows from the chain before it, and is either known from
+//! A byte in a damaged block is lost unless SHA-1 verifies it. The block is read once, without its checksum. A
+//! transaction that overlaps it is verified if its chain follows from the chain before it, and is either known from
 //! elsewhere, or of the epoch of the next known one: an epoch has only one transaction for each seq, whereas a write
-//! that the disk has lost may uncover a valid transaction of an earlier epoch. The base is proved by its hash, and
+//! that the disk has lost may uncover a valid transaction of an earlier epoch. The base is verified by its hash, and
 //! parts of the offset map by their own checksums.
 
 use std::collections::BTreeMap;
@@ -59,15 +59,16 @@ pub(super) struct DamagedScan {
     at: u64,
 }
 
+/// The stage that a [`DamagedScan`] is in, with the working state of that stage.
 enum Stage {
     /// Scans the base with its seal.
     Base(Box<Scan>),
-    /// The base is not proved, but its records are in undamaged blocks.
+    /// The base is unverified, but its records are in undamaged blocks.
     BaseRecords {
         reader: Reader,
         at: u64,
     },
-    /// The base is not proved, so the offset map says where its records are.
+    /// The base is unverified, so the offset map says where its records are.
     Map {
         block: u64,
     },
@@ -270,7 +271,7 @@ impl DamagedScan {
         Ok(tx.map(|tx| tx.meta.epoch))
     }
 
-    /// Records as lost those bytes of the unproved `range` that are in damaged blocks.
+    /// Records as lost those bytes of the unverified `range` that are in damaged blocks.
     fn lose(&mut self, range: Range<u64>) {
         let damaged =
             blocks_of(range.start, range.end).filter(|at| self.damage_map.blocks.contains(at));

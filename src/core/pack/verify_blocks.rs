@@ -99,7 +99,7 @@ impl Proof {
 /// The result of a check.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Verification {
-    /// The bytes in question were proved to be correct.
+    /// The bytes in question were verified to be correct.
     pub right: bool,
     /// Offsets of other blocks that were read and have a wrong checksum.
     pub rot: BTreeSet<u64>,
@@ -325,6 +325,7 @@ impl BlockVerifier {
     }
 }
 
+/// The result of hashing a part of a range: more remains, or the hash matches, or it does not.
 enum HashProgress {
     Part,
     Right,

@@ -167,6 +167,7 @@ pub(super) struct Records {
     pub read: u64,
 }
 
+/// A block of the file in the cache of `Records`.
 #[derive(Clone, Default)]
 struct Block {
     number: u64,

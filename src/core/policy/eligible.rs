@@ -153,7 +153,7 @@ pub fn damage(beat: &Beat) -> Option<&BadBlocks> {
     beat.rot.iter().flat_map(|rot| &rot.bad).find(|bad| bad.generation == current)
 }
 
-/// Like `damage`, unless the damaged blocks are proved to hold only garbage. Elections ignore such damage.
+/// Like `damage`, unless the damaged blocks are verified to hold only garbage. Elections ignore such damage.
 pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
     damage(beat).filter(|bad| bad.content() != DamageContent::Garbage)
 }
@@ -174,9 +174,9 @@ fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), Ineligible> {
     }
 }
 
-/// Whether an election for `reason` compares this node's position. In a planned change, the requested node, or any node
-/// if the master reports a failure, can be elected although it still has to fetch the last transactions. It is then
-/// compared as if it had the greatest position.
+/// Whether an election for `reason` compares this node's position. It does not for the requested node in a planned
+/// change, nor for a node without a failure when the master reports one. Such a node can still fetch the last
+/// transactions, so it is compared as if it had the greatest position.
 pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
     match reason {
         Reason::Promote | Reason::Members => !requested,

@@ -31,7 +31,7 @@ impl<'a, F: Fn(NodeId) -> Option<&'a Beat>> Links<F> {
         self.either_reports(one, other, |flow| &flow.stalled)
     }
 
-    /// Whether the link is stalled, or may soon count as stalled.
+    /// Whether either node reports that the link between them is stalled or may soon count as stalled.
     pub fn is_suspected(&self, one: NodeId, other: NodeId) -> bool {
         self.either_reports(one, other, |flow| &flow.suspected)
     }

@@ -24,7 +24,7 @@ pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
     if may_shrink { voters.div_ceil(2) } else { majority(voters) }
 }
 
-/// A set of voters, and how many of them work.
+/// The number of voters, and how many of them work.
 #[derive(Clone, Copy, Debug)]
 pub struct Voters {
     pub all: usize,

@@ -25,6 +25,7 @@ const USE_EARNS: i64 = 8 * RECORD_COST;
 const BUDGET_AT_FIRST: i64 = 32 * RECORD_COST;
 const BUDGET_MAX: i64 = 1024 * RECORD_COST;
 
+/// Chooses the objects to fetch ahead, from the references of recent records.
 pub struct FetchAhead {
     /// The references of recent records, newest first. Lookups rely on the ascending order in which Durus writes them.
     parents: VecDeque<Vec<Oid>>,

@@ -17,6 +17,7 @@ use crate::types::Oid;
 /// Limit for the free oids, since every registration lists them all. The next master finds the dropped ones.
 const FREE_MAX: usize = 1 << 16;
 
+/// The oids that the master has given to this proxy, free or lent to sessions.
 #[derive(Default)]
 pub struct Block {
     size: u32,
@@ -29,6 +30,7 @@ pub struct Block {
     asked: Option<u64>,
 }
 
+/// The oids that are lent to one session.
 #[derive(Default)]
 struct Borrower {
     lent: RoaringTreemap,

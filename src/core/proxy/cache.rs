@@ -34,7 +34,7 @@ pub struct Position {
     /// them.
     pub chain: Option<Chain>,
     pub commit_id: Option<CommitId>,
-    /// Earlier positions were not proved, so no commit may be based on them.
+    /// Earlier positions were not verified, so no commit may be based on them.
     pub proved_from: Seq,
 }
 
@@ -48,6 +48,7 @@ pub struct LoadAnswer {
     pub only: Option<Oid>,
 }
 
+/// An LRU cache of object records, limited in bytes.
 pub struct Cache {
     /// The records, each with a flag that it was fetched ahead and not used yet. A read changes the LRU order.
     records: RefCell<LruCache<Oid, (Bytes, bool)>>,
@@ -135,6 +136,7 @@ impl Cache {
     }
 }
 
+/// The state that a session reads: the proxy's position, its cache, and the answer to a load that has just arrived.
 pub struct ProxyView<'a> {
     pub position: Position,
     pub cache: &'a Cache,

@@ -23,6 +23,7 @@ const PATIENCE_US: u64 = 5000;
 const ROUND_EVERY_US: u64 = 150;
 const ROUNDS_MAX: u64 = 16;
 
+/// Confirms syncs by asking the master and other voters directly.
 #[derive(Default)]
 pub struct Confirmations {
     /// The number of the newest round.
@@ -37,6 +38,7 @@ pub struct Confirmations {
     pub completed: u64,
 }
 
+/// The confirmation of one sync by a majority of the voters.
 struct Round {
     /// The sync, in the form in which it would go to the followed node.
     request: Request,
@@ -47,6 +49,7 @@ struct Round {
     position: Option<MasterPosition>,
 }
 
+/// The stage that a round has reached.
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
     /// The sync goes to the followed node at this time, in microseconds of the monotonic clock.

@@ -250,7 +250,8 @@ impl Proxy {
         self.send(link, Kind::Request(requests::put_request(request)));
     }
 
-    /// Asks the master and other voters to confirm a sync. Returns false if they cannot be asked directly.
+    /// Asks the master and other voters to confirm a sync. Returns false if the sync must go to the followed node
+    /// instead: the sync is a repetition, or the master or a majority cannot be asked directly.
     fn ask_voters(&mut self, sync: &Request) -> bool {
         let candidates = self.nodes.candidates(sync.epoch, self.now);
         let round_trip_us = candidates.first().map_or(0, |master| master.round_trip_us);

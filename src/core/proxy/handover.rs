@@ -41,6 +41,7 @@ pub enum HandoverError {
     Invalid,
 }
 
+/// The inputs that the proxy holds back during a handover.
 pub(super) struct Hold {
     since: Now,
     inputs: Vec<Input>,
@@ -48,6 +49,7 @@ pub(super) struct Hold {
     is_answered: bool,
 }
 
+/// The state that a proxy passes on to its next process.
 #[derive(Serialize, Deserialize)]
 struct SavedProxy {
     id: BootId,
@@ -286,7 +288,7 @@ impl Proxy {
 mod tests {
     use super::*;
 
-    /// If this fails, older versions cannot hand over to this one: raise `SAVED_FORMAT`.
+    /// If this test fails, older versions cannot hand over to this one: raise `SAVED_FORMAT`.
     #[test]
     fn a_session_in_format_1_continues_its_half_sent_command() {
         let set = |oids: &[u64]| RoaringTreemap::from_iter(oids);

@@ -16,6 +16,7 @@ const FAILURES_MAX: u32 = 32;
 /// Pieces after which their arrival is reported. The node sends only a few pieces without such a report.
 const PIECES_PER_REPORT: u32 = 2;
 
+/// A request for object records that no node has answered yet.
 struct PendingLoad {
     conn: ConnId,
     oids: Vec<Oid>,
@@ -43,6 +44,7 @@ impl PendingLoad {
     }
 }
 
+/// All loads that are not answered yet, by id.
 #[derive(Default)]
 pub struct Loads {
     last_id: u64,
@@ -90,7 +92,8 @@ impl Loads {
         None
     }
 
-    /// Stores a piece of a long record. Returns false if it does not follow the earlier pieces.
+    /// Stores a piece of a long record. Returns false if the piece neither starts the record nor continues the earlier
+    /// pieces, or if its offset is too large. A piece of an unknown load is ignored, and returns true.
     pub fn on_piece(&mut self, piece: &pb::Piece) -> bool {
         self.arrived_bytes += piece.data.len() as u64;
         self.unreported_pieces += 1;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::mutants::{self, Mutant};
 
+/// Tracks how stale the feed may be, from the start time of the last confirmed sync.
 #[derive(Default)]
 pub struct LocalReads {
     /// None: every sync is confirmed.

@@ -118,13 +118,14 @@ struct ProxyRegistration {
     position: Option<Position>,
     sessions: Sessions,
     requests: OpenRequests,
-    /// Answers that name a transaction after the position, by request. They wait for the feed, since only it can be
-    /// proved.
+    /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's
+    /// position can be verified.
     early: BTreeMap<u64, (Seq, Reply)>,
     loads: Loads,
     block: Block,
 }
 
+/// Whether the proxy is serving, or how far its shutdown has come.
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
     Serving,

@@ -31,13 +31,14 @@ const SILENT_DOUBLINGS_MAX: u32 = 2;
 /// commits.
 const STARVED_MS: u64 = 5000;
 
+/// Chooses the node to follow among all nodes that the proxy knows.
 #[derive(Default)]
 pub struct Nodes {
     all: Vec<Node>,
     /// Spreads proxies over equally good nodes.
     spread: u64,
     followed: Option<usize>,
-    /// That of the first node that was followed. Clients must never end up in another database.
+    /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
     /// The origin is that of an earlier process, and no node has shown it yet.
     is_remembered: bool,
@@ -49,7 +50,7 @@ pub struct Nodes {
     has_news: bool,
     /// The newest epoch that a node has reported.
     epoch: Epoch,
-    /// Since when the followed node has the master of an older one.
+    /// Since when the followed node has the master of an older epoch.
     older_since: Option<Now>,
     /// Since when another node is better, and for how many milliseconds that must last.
     worse: Option<(Now, u64)>,
@@ -60,19 +61,21 @@ pub struct Nodes {
     pub changes: u64,
 }
 
+/// A node that is configured, or that the proxy has learned of from other nodes.
 #[derive(Default)]
 struct Node {
     address: String,
-    /// It is not in the list.
+    /// The node is not in the configured list: the proxy has learned of it from another node.
     is_learned: bool,
-    /// As it has last told them.
+    /// The members, as this node has last reported them.
     members: Vec<Member>,
     link: Option<Link>,
-    /// The newest one, also of an earlier link.
+    /// The node's newest pong, which may have arrived on an earlier link.
     pong: Pong,
     avoided_until_us: u64,
 }
 
+/// The proxy's connection to a node.
 struct Link {
     id: LinkId,
     is_local: bool,
@@ -202,6 +205,7 @@ pub struct Candidate {
     pub round_trip_us: u64,
 }
 
+/// The node that the proxy has chosen to follow, and the reason.
 pub struct Choice {
     pub name: String,
     pub why: String,

@@ -304,6 +304,7 @@ fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
     Ok(Some(bytes))
 }
 
+/// The log that `find` has selected from the two files.
 struct LogCopy<'a> {
     generation: u64,
     contents: Contents<'a>,

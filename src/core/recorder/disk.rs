@@ -15,6 +15,7 @@ pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
     Arc::new(RecordedFile { name: String::new(), real: Some(disk) })
 }
 
+/// A disk or a file whose answers are recorded. In a replay, `real` is None.
 struct RecordedFile<T: ?Sized> {
     name: String,
     real: Option<Arc<T>>,

@@ -23,6 +23,7 @@ pub(super) struct FileCopy {
     state: Mutex<State>,
 }
 
+/// How far the copy has come.
 struct State {
     /// The copy contains all bytes before this offset.
     written: u64,

@@ -3,7 +3,7 @@
 //! With the note, the next run need not read the whole replica, unless the file system says that the replica has
 //! changed. Before the note is used, the hash of the last bytes that it covers is checked. It also says which database
 //! the replica belongs to. Without a note, a run takes as long as reading the file, and follows only packs that hashes
-//! prove.
+//! verify.
 
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};

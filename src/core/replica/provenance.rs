@@ -57,7 +57,7 @@ pub struct KnownBase {
     pub cut: Seq,
     /// The chain of that transaction in the previous generation.
     pub cut_chain: Chain,
-    /// When it became current, in microseconds since 1970-01-01 UTC; 0 if that is unknown.
+    /// When the generation became current, in microseconds since 1970-01-01 UTC; 0 if that is unknown.
     pub since_us: u64,
 }
 

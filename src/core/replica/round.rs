@@ -345,7 +345,7 @@ impl Replica {
         Ok(self.in_step(new, report))
     }
 
-    /// Gives a new, verified file the replica's name. The old one is kept unless the new one is proved to follow it.
+    /// Gives a new, verified file the replica's name. The old one is kept unless the new one is verified to follow it.
     fn succeed(
         &mut self,
         old: &ReplicaState,

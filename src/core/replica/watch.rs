@@ -11,6 +11,7 @@ use crate::types::Chain;
 
 type Stamp = Box<dyn Fn() -> Option<String> + Send>;
 
+/// Detects changes that another program has made to the replica, and remembers whether the file is trusted.
 #[derive(Default)]
 pub(super) struct Watch {
     stamp: Option<Stamp>,

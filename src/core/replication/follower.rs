@@ -29,6 +29,7 @@ const PROBE_BYTES: u64 = 64 << 10;
 const BATCH_BYTES: u64 = 1 << 20;
 const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
+/// Whether the master still searches for the position where the slave's file matches, or streams from there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum State {
     Probing {
@@ -75,6 +76,7 @@ pub struct AppendAck {
     pub incoming: u64,
 }
 
+/// An append that was sent to the slave and is not acknowledged yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct InFlight {
     number: u64,
@@ -361,8 +363,9 @@ impl Follower {
         }
     }
 
-    /// The slave could not take append `number` (0: unknown). `common` is in both files. Returns false if this was
-    /// already known.
+    /// Handles the slave's refusal of append `number` (0: unknown) by probing from `common`, which is in both files.
+    /// Returns false, and changes nothing, if that probe is about to be sent or the refused append is older than the
+    /// present probing.
     pub fn mismatched(&mut self, common: Tip, number: u64) -> bool {
         match self.state {
             State::Probing { asked: None, .. } if self.sent == common => return false,
@@ -418,7 +421,8 @@ impl Follower {
         (STALL_MS + 2 * self.window.last_ms() + on_its_way_ms).min(STALL_MS_MAX)
     }
 
-    /// When to call `plan` again at the latest, in microseconds of the monotonic clock.
+    /// The latest time to call `plan` again, in microseconds of the monotonic clock. None while streaming with nothing
+    /// in flight and nothing to announce.
     pub fn deadline_us(&self) -> Option<u64> {
         match self.state {
             State::Probing { asked, .. } => {

@@ -48,7 +48,7 @@ pub struct Match {
     pub newer_mismatch: Option<Tip>,
 }
 
-/// Compares points, newest first, with a file. Returns `None` if not even the last one is in it.
+/// Returns the first of `points`, which are ordered newest first, that is in the file; `None` if none is.
 pub fn newest_match<E>(
     points: &[Tip],
     mut is_mine: impl FnMut(&Tip) -> Result<bool, E>,

@@ -95,8 +95,8 @@ impl Quorum {
         Quorum { acked: voters.into_iter().map(|voter| (voter, None)).collect(), start }
     }
 
-    /// `voter` has everything up to `seq` durably, with the master's chain, and belongs to this epoch. Returns true if
-    /// this is new.
+    /// Records that `voter` has everything up to `seq` durably, with the master's chain, in this epoch. Returns false
+    /// if the node is not a voter, or has already acknowledged that much.
     pub fn acked(&mut self, voter: NodeId, seq: Seq) -> bool {
         match self.acked.get_mut(&voter) {
             Some(known) if *known < Some(seq) => {

@@ -36,6 +36,7 @@ pub struct Sources {
     master: Option<NodeId>,
 }
 
+/// What is known about one member as a source of the base: whether it has the base, and how well it answers.
 #[derive(Serialize, Deserialize)]
 struct Source {
     /// Whether the source has the base; None if it has not answered.
@@ -175,6 +176,7 @@ impl Sources {
     }
 }
 
+/// How far the fetch of one block has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Block {
     Missing,
@@ -255,7 +257,8 @@ impl Plan {
         Some(FetchRequest { of, block: block as u64, elsewhere: self.failed.contains_key(&block) })
     }
 
-    /// When to call `next` again even if nothing has happened.
+    /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
+    /// block is left to request, or the greatest number of requests is under way.
     pub fn due_us(&self) -> Option<u64> {
         let waits = self.under_way.len() < UNDER_WAY_MAX
             && self.have + self.under_way.len() < self.blocks.len();

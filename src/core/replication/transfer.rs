@@ -87,6 +87,7 @@ pub(crate) struct Incoming {
     held: Option<PartialTransaction>,
 }
 
+/// The first bytes of a transaction that arrives in pieces.
 #[derive(Serialize, Deserialize)]
 struct PartialTransaction {
     key: Key,

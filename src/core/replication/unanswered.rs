@@ -12,6 +12,7 @@ use crate::durus::{Answer, BLOCK_SESSION, RequestKind, SessionAction, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
+/// A request that the master has not answered yet.
 #[derive(Serialize, Deserialize)]
 struct OpenRequest {
     ask: RequestKind,
@@ -54,6 +55,7 @@ impl OpenRequest {
     }
 }
 
+/// The requests that the master has not answered yet, by id, and whether the master knows the sessions.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OpenRequests {
     open: BTreeMap<u64, OpenRequest>,
@@ -97,7 +99,8 @@ impl OpenRequests {
         self.open.is_empty()
     }
 
-    /// When a request must be repeated, in microseconds of the monotonic clock.
+    /// The time at which a request or the registration must be repeated, in microseconds of the monotonic clock. None
+    /// if no request is open, or nothing was sent yet.
     pub fn deadline_us(&self) -> Option<u64> {
         if self.open.is_empty() {
             return None;

@@ -12,6 +12,7 @@ const PLACES_MAX: usize = 1_000_000;
 /// Greatest number of record offsets that are dropped in one call.
 const FORGOTTEN_MAX: usize = 4096;
 
+/// The offsets of replaced versions of objects, for clients that still read an earlier state.
 #[derive(Serialize, Deserialize)]
 pub(super) struct EarlierVersions {
     /// The oldest state that can be read.

@@ -46,6 +46,7 @@ fn len_of(entry: u64) -> u64 {
     ((entry >> OFFSET_BITS) % (1 << MANTISSA_BITS)) << (entry >> (OFFSET_BITS + MANTISSA_BITS))
 }
 
+/// Finds the newest record of each object that was stored after the base, and counts the garbage.
 #[derive(Default)]
 pub(super) struct Index {
     /// An `entry` for each object that was stored after the base, except those whose place is in `saved`.
@@ -71,7 +72,8 @@ impl Index {
         self.saved.as_ref()
     }
 
-    /// Prepares for the index being saved up to `end`. Returns false if it is not known what was stored since.
+    /// Prepares for the index being saved up to `end`. Returns false if `undo` does not reach back to `end`, so that
+    /// the objects stored since then are unknown.
     pub fn expect_saved(&mut self, end: u64) -> bool {
         self.newer = self.undo.reaches(end).then(|| self.undo.stored_since(end).collect());
         self.newer.is_some()

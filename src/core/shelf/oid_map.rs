@@ -36,6 +36,7 @@ pub struct OidMap {
     len: u64,
 }
 
+/// The entries of the oids that differ only in their low byte.
 #[derive(Clone)]
 enum Page {
     /// The low byte of each oid and its offset, ascending.

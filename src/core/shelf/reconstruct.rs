@@ -6,7 +6,7 @@
 //! until the next hash matches (`merge`, `mixtures`).
 //!
 //! Nothing here needs to know what is committed, and no copy is trusted: the result is the very file that was there
-//! before the damage, which its own last chain proves. Nothing here changes the damaged file either. The result is a
+//! before the damage, which its own last chain verifies. Nothing here changes the damaged file either. The result is a
 //! set of blocks, which a running node writes over the damaged ones, or saves for its next start (`saved`).
 
 mod compare;

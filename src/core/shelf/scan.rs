@@ -102,6 +102,7 @@ pub enum Progress {
     End(End),
 }
 
+/// The part of the file that a scan reads next.
 enum Phase {
     Start,
     Base,
@@ -272,8 +273,8 @@ impl Scan {
         Scan::new(file, None)?.expecting_chain()
     }
 
-    /// If the file does not end in a chain record, its bytes are not hashed on the way: either it has no seal, or it
-    /// will probably be refused. If there is a seal, the bytes before it are read a second time.
+    /// Turns off hashing during the scan if the file does not end in a chain record: such a file has no seal, or will
+    /// probably be refused. If the scan does find a seal, it reads the bytes before the seal a second time.
     pub fn expecting_chain(mut self) -> Result<Scan, ShelfError> {
         if !ends_in_chain(&self.file, self.reader.end())? {
             self.whole = None;

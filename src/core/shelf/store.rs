@@ -105,6 +105,7 @@ pub struct Shelf {
     opened_by: Option<SavedIndex>,
 }
 
+/// A transaction that was appended, but is not in the index yet.
 #[derive(Serialize, Deserialize)]
 struct UnindexedTx {
     offset: u64,
@@ -112,6 +113,7 @@ struct UnindexedTx {
     records: Vec<RecordAt>,
 }
 
+/// Appended bytes that may not be in the file yet.
 #[derive(Serialize, Deserialize)]
 struct UnwrittenBytes {
     offset: u64,

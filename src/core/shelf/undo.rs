@@ -12,6 +12,7 @@ use crate::types::Oid;
 /// however long it is.
 const NOTED_MAX: usize = 1 << 16;
 
+/// What is needed to take the newest transactions out of the index again.
 #[derive(Default)]
 pub(super) struct Undo {
     /// The newest transactions, oldest first.
@@ -22,6 +23,7 @@ pub(super) struct Undo {
     from: u64,
 }
 
+/// One transaction in `Undo`: its offset, its number of records, and the bytes of garbage before it.
 #[derive(Clone, Copy)]
 struct IndexedTx {
     offset: u64,

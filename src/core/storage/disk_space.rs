@@ -33,7 +33,8 @@ pub fn needed(disk: &dyn Disk) -> u64 {
     read.ok().and_then(|()| decode(&bytes)).unwrap_or(0)
 }
 
-/// If `error` says that the disk is full, records and returns how much space is needed for `bytes` more bytes.
+/// If `error` is an I/O error for a full disk, records how much space is needed for `bytes` more bytes, and returns an
+/// error that says so. Returns any other error unchanged.
 pub fn missed(disk: &dyn Disk, error: DiskError, bytes: u64) -> DiskError {
     let DiskError::Io { verb, name, source } = error else { return error };
     let error = DiskError::Io { verb, name, source };

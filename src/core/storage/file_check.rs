@@ -136,7 +136,7 @@ fn unless_there(
     make().map(|()| true)
 }
 
-/// Re-creates the file under `name` from its handle if it has lost that name. Returns true if it had.
+/// Re-creates the file under `name` from its handle if it has lost that name. Returns whether it was re-created.
 fn put_back(
     disk: &dyn Disk,
     file: &dyn DiskFile,

@@ -19,6 +19,7 @@ pub struct MemDisk {
     evicted: Arc<AtomicBool>,
 }
 
+/// What a name on a [`MemDisk`] refers to.
 #[derive(Clone)]
 enum Entry {
     File(Content),
@@ -28,6 +29,7 @@ enum Entry {
 /// The bytes of a file, which all handles share; `lead_to` replaces them.
 type Content = Arc<Mutex<Arc<Mutex<Vec<u8>>>>>;
 
+/// An open file of a [`MemDisk`].
 struct MemFile {
     name: String,
     content: Content,

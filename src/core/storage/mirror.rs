@@ -10,12 +10,14 @@ use super::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
 type Written = Arc<Mutex<Vec<u8>>>;
 
+/// A disk for tests that keeps a copy of all written bytes, and fails a read that differs from the copy.
 #[derive(Clone, Default)]
 pub struct MirrorDisk {
     pub under: MemDisk,
     written: Arc<Mutex<BTreeMap<String, Written>>>,
 }
 
+/// An open file of a [`MirrorDisk`], with the copy of the bytes that were written to it.
 struct MirrorFile {
     under: Arc<dyn DiskFile>,
     written: Written,

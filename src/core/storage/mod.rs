@@ -135,7 +135,7 @@ impl DiskError {
         }
     }
 
-    /// Whether the disk is full, or this user's quota of it.
+    /// Whether the error means that the disk is full or that this user's quota is used up.
     pub fn is_no_space(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         match self {

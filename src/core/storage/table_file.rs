@@ -42,7 +42,7 @@ pub fn name_of(data: &str) -> String {
     format!("{data}{END}")
 }
 
-/// Whether this is the name of a table, or of one that is being written.
+/// Whether `name` is the file name of a checksum table, finished or still being written.
 pub fn is_table(name: &str) -> bool {
     name.ends_with(".durus.crc") || name.ends_with(".durus.crc.new")
 }

@@ -18,6 +18,7 @@ const UNFINISHED: &str = ".part";
 /// An unfinished object that has not grown for this long was left by a writer that has died.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
+/// A `Store` in a directory of the file system.
 pub struct Directory {
     root: PathBuf,
     tidies: bool,

@@ -28,6 +28,7 @@ const KEPT_BYTES_MAX: u64 = 8 << 20;
 #[derive(Clone)]
 pub struct Fetcher(Arc<Shared>);
 
+/// The pieces of one folder, and the state of reading them as one file.
 struct Shared {
     store: Arc<dyn Store>,
     folder: FolderName,
@@ -35,6 +36,7 @@ struct Shared {
     state: Mutex<State>,
 }
 
+/// The pieces that were read recently or are being fetched ahead, and the faults that were found.
 #[derive(Default)]
 struct State {
     /// Consecutive pieces that were read, and the index of the one after them.

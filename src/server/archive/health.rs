@@ -22,6 +22,7 @@ use crate::system::lock;
 /// Longer texts are truncated, since every heartbeat carries the report.
 const TEXT_CHARS_MAX: usize = 400;
 
+/// Keeps the archiver's report about the archive at `url` up to date.
 pub struct Health {
     url: String,
     report: Mutex<ArchiveReport>,
@@ -227,7 +228,8 @@ impl Health {
         report.first_wall_us = first_us;
     }
 
-    /// Asks the store for the oldest piece, which costs one request. Returns false if that is gone.
+    /// Asks the store for the oldest piece, which costs one request. Returns false if the piece is gone, or if the
+    /// store refuses to read it. A refusal is also recorded as damage.
     pub fn probe(
         &self,
         store: &dyn Store,

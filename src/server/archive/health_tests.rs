@@ -27,11 +27,11 @@ const DAY_US: u64 = 86_400_000_000;
 /// A rule that the archiver breaks on purpose.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Mutant {
-    /// It does not look for what was written before.
+    /// The archiver does not look for what was written before.
     ExpectsNothing,
-    /// It goes on vouching for what was written under the former key.
+    /// The archiver continues to vouch for what was written under the former key.
     KeyChangeIgnored,
-    /// It does not read the objects back.
+    /// The archiver does not read the objects back.
     NeverReads,
 }
 

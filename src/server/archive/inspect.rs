@@ -153,7 +153,8 @@ fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, Sou
     Ok(damaged)
 }
 
-/// If states between two ranges are in neither, the last transaction before that gap and the first one after it.
+/// Returns the last transaction before a gap between two ranges of one timeline, and the first one after it. None if
+/// there is no gap, the timelines differ, or one of these transactions is unknown.
 pub fn gap(before: &Range, after: &Range) -> Option<(TransactionRef, TransactionRef)> {
     let (last, first) = (before.whole.as_ref()?.last?, after.first?);
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))

@@ -27,6 +27,7 @@ pub enum ObjectError {
     Store(#[from] SourceError),
 }
 
+/// The header of an object: its name, the encoding of its payload, and the fields of its kind.
 #[derive(Serialize, Deserialize)]
 struct Header<T> {
     /// FOLDER/NAME, so that an object in the wrong place is noticed.
@@ -67,7 +68,7 @@ pub struct TransactionRef {
     pub time_us: u64,
 }
 
-/// The last complete transaction.
+/// The position of the last complete transaction in a folder's file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
     pub end: u64,
@@ -89,6 +90,7 @@ pub struct ChainEnd {
     pub chain: String,
 }
 
+/// The contents of a folder's object `head`, which records how far the folder goes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Head {
     /// Name of the last piece.
@@ -97,10 +99,11 @@ pub struct Head {
     pub summary: Summary,
 }
 
+/// The contents of a folder's object `next`, which names the folder that follows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NextFolder {
     pub folder: String,
-    /// If that folder begins a timeline: the time of its first transaction after the rollback.
+    /// The time of the first transaction after the rollback. Set only if `folder` begins a timeline.
     pub since_us: Option<u64>,
 }
 

@@ -12,6 +12,7 @@ use super::names::{Base, FolderName, Piece};
 use super::object::ChainEnd;
 use super::upload;
 
+/// How a replica's file is related to the newest folder of an archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     /// The file begins with everything that the folder has.
@@ -22,7 +23,7 @@ pub enum Relation {
     Older,
     /// The file has commits of an earlier timeline that a rollback has discarded.
     GivenUp,
-    /// None of the other relations can be proved.
+    /// None of the other relations can be verified.
     Unproved,
 }
 

@@ -30,6 +30,7 @@ const PAGE_BYTES: u64 = 512 << 10;
 /// Greatest number of characters of the service's own message that an error quotes.
 const DETAIL_CHARS_MAX: usize = 300;
 
+/// A `Store` under a prefix of an S3 bucket.
 pub struct S3 {
     settings: Settings,
     /// The client's builder, before the settings and the keys are applied.

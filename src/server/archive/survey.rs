@@ -10,6 +10,7 @@ use super::names::{FolderName, NEXT, VERSION};
 use super::object::ObjectError;
 use super::store::Store;
 
+/// The folders that one listing of an archive has found.
 pub struct Survey {
     /// The folders, oldest first. The newest may have no objects, and be known only because its predecessor names it.
     pub folders: Vec<Folder>,
@@ -77,7 +78,7 @@ impl Survey {
         Ok(())
     }
 
-    /// If two writers have created folders at the same time, a message that the newest history is unknown.
+    /// Returns a message if two writers have created folders at the same time, so that the newest history is unknown.
     pub fn tie(&self) -> Option<String> {
         let last = &self.folders.last()?.name;
         let is_rival = |other: &&FolderName| {

@@ -337,7 +337,7 @@ impl Standby {
         *self = Standby::start(disk, store, retired, self.writer.piece_bytes, rebase);
     }
 
-    /// Returns false if the replica has diverged.
+    /// Updates the replica from `source`, and prepares the next `archive`. Returns false if the replica has diverged.
     pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
         let current = Some(CurrentState { at: Instant::now(), wall_us: now_us });
         match self.replica.round(source) {

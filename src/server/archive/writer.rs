@@ -44,6 +44,7 @@ pub struct Update {
     pub is_replaced: bool,
 }
 
+/// A time, on both clocks, at which the source had nothing newer than the file.
 #[derive(Clone, Copy)]
 pub struct CurrentState {
     pub at: Instant,
@@ -58,6 +59,7 @@ impl CurrentState {
     }
 }
 
+/// The result of an update of the archive that has not failed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// The archive has the whole file; this many bytes were new.
@@ -67,6 +69,7 @@ pub enum WriteOutcome {
     Undecided,
 }
 
+/// Why the archive was not updated.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// `--rebase` would begin a new timeline.
@@ -119,7 +122,8 @@ pub struct Writer {
     pub settings: Option<BTreeMap<String, String>>,
     /// The database was restored from this archive, and may begin a timeline under any name.
     pub takes_over: bool,
-    /// If the archive does not reach this end, nothing is written. If None, an empty or older archive is written again.
+    /// The end that the archive must already reach, or else the writer refuses to write. If None, the writer fills an
+    /// empty or older archive again.
     pub expected: Option<ExpectedEnd>,
     /// The newest time in the archive when it was first listed.
     first_seen_us: Option<u64>,
@@ -368,7 +372,8 @@ impl Writer {
         }
     }
 
-    /// Whether the file may be an earlier state of the archive's database, or have come from one.
+    /// Whether the file may be an earlier state of the archive's database, or have come from one. Also true if the
+    /// archive is empty or does not show which database it holds.
     fn is_related(
         &self,
         survey: &Survey,

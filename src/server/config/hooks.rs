@@ -13,6 +13,7 @@ use super::{ConfigError, Span};
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: u8 = 3;
 
+/// A table `[hook.NAME]` as it is written.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawHook {
@@ -23,6 +24,7 @@ pub struct RawHook {
     pub retries: Option<u8>,
 }
 
+/// A checked hook: an action, and the kinds of event that trigger it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Hook {
     /// The hook's name. The log and the history show only this, since URLs and arguments may contain secrets.
@@ -34,6 +36,7 @@ pub struct Hook {
     pub retries: u8,
 }
 
+/// What a hook does: it runs a program, or posts to a URL.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HookAction {
     Run { program: String, arguments: Vec<String> },

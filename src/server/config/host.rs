@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::{Config, Tls, host_and_port};
 use crate::security::{Files, Role};
 
+/// A problem of a configuration on this host.
 #[derive(Debug, PartialEq)]
 pub enum Finding {
     /// The configuration cannot work, so the node does not start.

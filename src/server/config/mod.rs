@@ -47,6 +47,7 @@ pub use units::{ByteSize, OneOrMore, Span};
 
 use crate::security::{Files, Role};
 
+/// Why a configuration cannot be read or is not valid.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration {}: {source}", path.display())]
@@ -164,6 +165,7 @@ pub struct Member {
     pub role: control::Role,
 }
 
+/// The checked table `[log]`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
     pub level: slog::Level,
@@ -174,6 +176,7 @@ pub struct Log {
     pub otlp: Option<Otlp>,
 }
 
+/// The format of the log's lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
     /// For people.

@@ -21,6 +21,7 @@ const CLIENTS_MAX: u64 = 16_384;
 const DRAIN: Duration = Duration::from_secs(5);
 const STALENESS_MAX: Duration = Duration::from_secs(3600);
 
+/// A proxy's configuration as it is written.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawProxy {
@@ -41,6 +42,7 @@ pub struct RawProxy {
     pub log: RawLog,
 }
 
+/// The checked configuration of a proxy.
 pub struct ProxyConfig {
     /// Peer addresses, each one once.
     pub nodes: Vec<String>,

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::security::PortFiles;
 
+/// A node's configuration as it is written.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawConfig {
@@ -52,6 +53,7 @@ pub struct RawConfig {
     pub log: RawLog,
 }
 
+/// The table `[listen]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawListen {
@@ -75,6 +77,7 @@ pub struct RawListener {
     pub limits: RawListenerLimits,
 }
 
+/// The limits of one `[[listener]]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawListenerLimits {
@@ -134,6 +137,7 @@ pub struct RawTls {
     pub key: Option<PathBuf>,
 }
 
+/// One table `[[member]]`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawMember {
@@ -161,6 +165,7 @@ pub struct RawTiming {
     pub busy_poll_us: Option<u64>,
 }
 
+/// The table `[log]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawLog {

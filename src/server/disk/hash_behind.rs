@@ -11,6 +11,7 @@ use sha1::{Digest, Sha1};
 const PIECE: usize = 256 << 10;
 const WAITING_MAX: usize = 16;
 
+/// A command for the hashing thread: add bytes, or send the hash back.
 enum Task {
     Update(Vec<u8>),
     Hash(Sender<Chain>),

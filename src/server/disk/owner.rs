@@ -13,7 +13,8 @@ use packmaster_core::datadir::identity;
 
 use crate::system::lock;
 
-/// The device and inode of the directory, and the id of the disk in its identity, as they were last seen.
+/// Detects that the data directory was replaced. Holds the device and inode of the directory, and the id of the disk in
+/// its identity, as they were last seen.
 #[derive(Default)]
 pub(super) struct Owner(Mutex<Option<((u64, u64), String)>>);
 

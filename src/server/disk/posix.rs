@@ -84,6 +84,7 @@ struct Shared {
     hook: std::sync::OnceLock<tests::Hook>,
 }
 
+/// The open files of a disk, and its directories that need a sync.
 #[derive(Default)]
 struct Table {
     /// Open files by device and inode, until they are closed.
@@ -458,6 +459,7 @@ struct OpenFile {
     always_waits: AtomicBool,
 }
 
+/// The descriptor of an open file, with its device and inode.
 struct Opened {
     /// None while it is being dropped. The file is closed before it is removed from the table.
     file: Option<Arc<File>>,
@@ -504,6 +506,7 @@ impl Drop for OpenFile {
     }
 }
 
+/// A handle of an open file of a `PosixDisk`.
 struct PosixFile {
     name: String,
     /// The full path, for error messages.

@@ -25,6 +25,7 @@ pub(super) struct WriteBehind {
     writer: Mutex<Writer>,
 }
 
+/// The caller's handle of the thread that writes one file.
 struct Writer {
     /// The name of the file, for errors.
     name: String,
@@ -38,6 +39,7 @@ struct Writer {
     pending: bool,
 }
 
+/// A command for the writing thread.
 enum Task {
     Write(u64, Vec<u8>),
     /// Answer when all earlier tasks are done.

@@ -30,6 +30,7 @@ const NOTE: &str = "enrolment.json";
 const HEAD: &str = "# Written by packmaster. It keeps the keys that you add or change, but no comments.\n\
                     # `packmaster config example` explains all keys of a node.\n\n";
 
+/// The path of the directory in which an enrolled node, proxy or administrator keeps its files.
 #[derive(Clone, Debug)]
 pub struct Home(PathBuf);
 
@@ -121,7 +122,7 @@ impl Home {
         Ok(replace(&self.removal_marker(), text, 0o644)?)
     }
 
-    /// If this node was removed from its cluster: a text that says so, and what to do.
+    /// A message that this node was removed from its cluster, with what to do. None if there is no such marker file.
     pub fn removal_notice(&self) -> Option<String> {
         let directory = quoted(&self.0.to_string_lossy());
         self.removal_marker().exists().then(|| {

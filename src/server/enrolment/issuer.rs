@@ -242,7 +242,8 @@ impl Issuer {
         Ok(all.iter().filter(|invitation| !invitation.is_unsent).map(listed).collect())
     }
 
-    /// Withdraws an open invitation. Returns false if this node knows no invitation with that name.
+    /// Withdraws an open invitation. Returns false if this node knows no invitation with that name, and true also for
+    /// one that has expired or was withdrawn before. Fails if the invitation was already used.
     pub fn withdraw(&self, name: &str) -> Result<bool> {
         self.with_ledger(|ledger| {
             if ledger.withdraw(name, now_s()) {

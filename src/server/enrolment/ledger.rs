@@ -23,6 +23,7 @@ pub(super) const OPEN_MAX: usize = 256;
 /// For this long after its expiry, an invitation is still listed, and a refusal still gives the true reason.
 const KEPT_S: u64 = 7 * 86_400;
 
+/// A member's stored record of the cluster's invitations, certificates and revocations.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Ledger {
@@ -42,6 +43,7 @@ pub(crate) struct Ledger {
     pub left_behind: BTreeSet<String>,
 }
 
+/// The ledger's record of one invitation, whether it is open or not.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Invitation {
@@ -63,6 +65,7 @@ pub(crate) struct Invitation {
     pub is_admitted: bool,
 }
 
+/// The serial numbers of one member's certificates, which are revoked when the member is removed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct CertifiedName {

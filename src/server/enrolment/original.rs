@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The file as it was at the import.
+/// The path, length and modification time that the imported file had at the import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Original {
     pub path: PathBuf,
@@ -35,13 +35,15 @@ impl Original {
         (self.len, self.modified) == (other.len, other.modified)
     }
 
-    /// Whether the file has changed since the import, or a program has it open for writing. False if it was moved away.
+    /// Whether the file has changed since the import, or a program holds a write lock on it, as stock Durus does. A
+    /// program that only has the file open is not detected. False if the file is no longer at its path.
     pub fn is_used(&self) -> bool {
         Original::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
     }
 }
 
-/// Whether stock Durus has locked the file. Reads /proc/locks, since trying the lock could make that program fail.
+/// Whether a program holds a write lock on the file. Reads /proc/locks, since trying the lock could make that program
+/// fail.
 fn is_held(path: &Path) -> bool {
     let Ok(file) = path.metadata() else { return false };
     let (major, minor) = (rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));

@@ -8,6 +8,7 @@ use std::os::unix::net::UnixListener;
 use listenfd::ListenFd;
 use rustix::net::sockopt::socket_acceptconn;
 
+/// Why a socket that systemd has passed cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ActivationError {
     #[error(

@@ -10,6 +10,7 @@ use slog::{Logger, warn};
 use crate::config::{Allow, Networks};
 use crate::telemetry::log::LogThrottle;
 
+/// The kinds of port, each of which has its own list of allowed networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     Durus,
@@ -30,12 +31,14 @@ impl Port {
     }
 }
 
+/// Checks the address of each connection against its port's allowed networks, and counts and logs refusals.
 pub struct Admission {
     log: Logger,
     /// In the order of `Port::ALL`.
     rules: [Rule; 3],
 }
 
+/// The allowed networks of one port, with the count of its refused connections.
 #[derive(Default)]
 struct Rule {
     networks: Networks,

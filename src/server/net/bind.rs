@@ -20,6 +20,7 @@ use super::sockets::tune_client;
 use super::unix_socket::{self, SocketFile, UnixError};
 use crate::config::{DurusAddress, UnixSockets, host_and_port};
 
+/// Why a listening socket cannot be opened. `key` is its key in the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     #[error("cannot listen on {name} ({key}): {source}{}", remedy(.name, source))]
@@ -59,6 +60,7 @@ pub struct Bound {
     _file: Option<SocketFile>,
 }
 
+/// A listening socket.
 enum Socket {
     Tcp(TcpListener),
     Unix(UnixListener),

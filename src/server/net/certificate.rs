@@ -22,6 +22,7 @@ use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
 /// several files are copied one after the other.
 pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 
+/// Reloads this node's certificate when its files change, and warns before it expires.
 pub struct CertificateWatch {
     keys: Arc<KeysInUse>,
     /// The stamp of the files when they were last read. `seen` is their stamp at the last poll.

@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 
 use crate::security::{Records, Socket};
 
+/// The sending side of a link's TCP connection, with or without TLS.
 pub struct Connection {
     stream: TcpStream,
     /// Encrypts what is sent; None for a connection without TLS.

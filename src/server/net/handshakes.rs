@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 16;
 /// Nice value: the thread gets a tenth of the processor time of one with normal priority.
 const NICE: i32 = 10;
 
-/// Decides where the handshakes of one port run.
+/// Decides whether a TLS handshake of one port runs at normal priority, or on the thread of low priority.
 pub struct Handshakes {
     /// When the present second began, and the number of handshakes since then, over all connections.
     second: Mutex<(Instant, u32)>,

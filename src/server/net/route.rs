@@ -70,11 +70,13 @@ impl From<io::Error> for Failure {
 
 type LookUp = JoinHandle<io::Result<Vec<SocketAddr>>>;
 
+/// Opens connections to one HOST:PORT, and remembers which of the host's addresses has worked.
 pub struct Route {
     address: String,
     state: Mutex<State>,
 }
 
+/// What earlier attempts to connect have found out about a host's addresses.
 #[derive(Default)]
 struct State {
     /// A name look-up in progress. It may take longer than one attempt to connect waits for it.

@@ -31,6 +31,7 @@ pub fn tune(stream: &TcpStream) -> io::Result<()> {
 /// The signal to stop. Dropping it gives the signal as well.
 pub struct Stop(watch::Sender<bool>);
 
+/// The receiving side of a `Stop`.
 #[derive(Clone)]
 pub struct StopSeen(watch::Receiver<bool>);
 

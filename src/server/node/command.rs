@@ -92,6 +92,7 @@ pub struct Args {
     exit_with_stdin: bool,
 }
 
+/// Why a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NodeError {
     #[error(transparent)]
@@ -215,12 +216,12 @@ pub(super) struct StartedNode {
     raft_log: RaftLog,
 }
 
-/// When a node with an empty data directory forms a cluster.
+/// Decides whether and when a node with an empty data directory forms a new cluster.
 #[derive(Clone, Copy)]
 pub(super) enum FormationRule {
-    /// At once, because an administrator has requested it.
+    /// The node forms the cluster at once, because an administrator has run `packmaster cluster init`.
     Now,
-    /// If all members in its list are new as well.
+    /// The node first listens for an existing cluster, and forms one only if all members in its list are new as well.
     WithAllListed,
     Never,
 }

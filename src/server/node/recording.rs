@@ -43,6 +43,7 @@ thread_local! {
     static HAS_LOGGED_ERROR: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The core, wrapped so that the flight recorder sees its steps.
 pub struct RecordedCore {
     pub core: Core,
     recorder: Recorder,
@@ -161,7 +162,7 @@ impl RecordedCore {
         done_reply(0, std::mem::take(&mut self.fetched).0, Vec::new())
     }
 
-    /// Returns false if the core has panicked.
+    /// Runs one step of the core, and saves a recording after a panic or a logged error. Returns false after a panic.
     fn try_step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) -> bool {
         IN_STEP.set(true);
         let ran = catch_unwind(AssertUnwindSafe(|| {

@@ -76,7 +76,7 @@ pub struct Exit {
 /// The pages of the HTTP port.
 pub type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
 
-/// The parts of a node.
+/// The configuration, disks, sockets and telemetry that a node needs to run its core.
 pub struct Parts {
     pub config: Arc<Config>,
     pub limits: Arc<Limits>,
@@ -247,7 +247,7 @@ pub fn stop_with_stdin(
         .map_err(|source| ServeError::Start { what: "to watch standard input", source })
 }
 
-/// Receives the core's actions.
+/// Passes each action of the core to the link, client or thread that carries it out.
 struct Outlets {
     config: Arc<Config>,
     book: AddressBook,

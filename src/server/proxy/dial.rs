@@ -37,6 +37,7 @@ pub enum NoLink {
     Refused(String),
 }
 
+/// Opens and reopens a proxy's links to nodes, and remembers why a link is down.
 pub struct Dialer {
     guard: Guard,
     cluster: String,

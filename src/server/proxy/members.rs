@@ -24,6 +24,7 @@ use crate::system::with_suffix;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+/// The addresses of nodes that a proxy has learned from its cluster.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct LearnedMembers {
     /// The origin of the members' cluster.
@@ -39,6 +40,8 @@ struct MembersJson {
     learned: LearnedMembers,
 }
 
+/// The file in which a proxy remembers learned members. Its contents are used only if they were stored for the same
+/// configured nodes, `listed`.
 #[derive(Clone)]
 pub struct MembersFile {
     path: PathBuf,

@@ -50,6 +50,7 @@ pub struct Report {
     pub syncs: SyncStatus,
 }
 
+/// Serves a proxy's status, on its Unix socket and its HTTP port.
 pub struct Monitor {
     gateway: AdminGateway,
     dialer: Arc<Dialer>,

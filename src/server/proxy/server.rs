@@ -51,6 +51,7 @@ use crate::system::boot_time_us;
 use crate::telemetry::observer::{Observer, PendingMeasures};
 use crate::telemetry::{self, TelemetryError};
 
+/// Why a proxy cannot start or continue.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
     #[error("there is no address for clients: name one, such as --listen /tmp/proxy.sock")]
@@ -292,6 +293,7 @@ fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch
     ))
 }
 
+/// What a proxy needs to open its listeners and links.
 struct Wiring {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
@@ -429,6 +431,7 @@ enum Pause {
     End,
 }
 
+/// Passes each action of a proxy's core to the client, link or task that carries it out.
 struct Outlets {
     clients: Replies,
     links: Outbox,

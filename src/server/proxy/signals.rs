@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::sys::signal::SigSet;
 use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 
+/// The signals that a proxy handles, and whether one of them has asked it to stop.
 pub struct Signals {
     handled: SigSet,
     asked_to_stop: Arc<AtomicBool>,

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag::register_conditional_shutdown;
 
+/// Lets SIGINT and SIGTERM terminate a node that is process 1, until its core is ready.
 #[derive(Clone)]
 pub(crate) struct EarlySignals {
     are_fatal: Arc<AtomicBool>,

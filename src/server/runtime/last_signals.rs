@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
+/// Records SIGINT and SIGTERM, so that a node that was asked to stop does not replace its process.
 #[derive(Default)]
 pub(crate) struct LastSignals {
     have_arrived: Arc<AtomicBool>,

@@ -44,9 +44,11 @@ pub enum ReadStatus {
     Ended,
 }
 
+/// Identifies a `Source` within its reactor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SourceId(u64);
 
+/// What other threads send to the reactor: inputs for the core, or a change of a source.
 enum QueueEntry {
     Input(Input),
     Inputs(Vec<Input>),
@@ -140,6 +142,7 @@ impl Drop for Attached {
     }
 }
 
+/// Collects the core's inputs from its queue and from the attached sockets.
 pub struct Reactor {
     poll: Poll,
     events: Events,
@@ -179,6 +182,7 @@ impl IdleAverage {
     }
 }
 
+/// An attached source, and its readiness.
 struct Registration {
     source: Box<dyn Source>,
     /// The source is in the queue `Reactor::ready`.
@@ -192,7 +196,8 @@ impl Reactor {
         self.busy_poll = longest;
     }
 
-    /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no sender is left.
+    /// Waits for inputs, but not longer than `wait`, and appends them to `out`. Returns false if no input is pending
+    /// and no sender is left.
     pub fn poll_inputs(&mut self, wait: Duration, out: &mut Vec<Input>) -> bool {
         let took_some = self.take_queued(out);
         let idle = out.is_empty() && self.ready.is_empty();
@@ -227,7 +232,8 @@ impl Reactor {
         self.rests.note(began.elapsed());
     }
 
-    /// Polls repeatedly for a short time. Returns false if nothing has arrived.
+    /// Polls without sleeping until `busy_poll` has passed since `began`. Returns whether an input or an event has
+    /// arrived.
     fn look(&mut self, began: Instant, out: &mut Vec<Input>) -> bool {
         while began.elapsed() < self.busy_poll {
             self.poll(Duration::ZERO);
@@ -266,7 +272,8 @@ impl Reactor {
         }
     }
 
-    /// Returns false if no sender is left.
+    /// Moves queued inputs to `out` until it holds a round's worth, and applies queued changes of sources. Returns
+    /// false if the queue is empty and no sender is left.
     fn take_queued(&mut self, out: &mut Vec<Input>) -> bool {
         while out.len() < ROUND_MAX {
             match self.queued.try_recv() {

@@ -31,7 +31,7 @@ const SLOW_STEP: Duration = Duration::from_millis(100);
 /// What the loop drives: the core, or a substitute in tests.
 pub trait Machine {
     fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>);
-    /// When to run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
+    /// The time at which the loop must run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
     fn deadline(&self) -> u64;
     /// All actions have been passed on, so work that is done now delays none of them.
     fn on_flushed(&mut self) {}

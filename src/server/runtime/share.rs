@@ -14,6 +14,7 @@ const STARVED_BELOW: Duration = Duration::from_millis(100);
 /// A turn at normal priority ends after this much processor time, or after one window.
 const TURN: Duration = Duration::from_millis(200);
 
+/// The scheduling priority of a job's thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     Low,

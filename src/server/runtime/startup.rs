@@ -11,6 +11,7 @@ use crate::system::lock;
 
 static STAGE: Mutex<Stage> = Mutex::new(Stage::Preparing);
 
+/// What a starting process is doing.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Stage {
     Preparing,

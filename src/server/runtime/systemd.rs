@@ -118,6 +118,7 @@ fn tell(states: &[NotifyState<'_>]) {
 #[derive(Default)]
 pub struct Watchdog(Option<Feeder>);
 
+/// The schedule and the channel for keepalives to systemd's watchdog.
 struct Feeder {
     /// The channel to a thread that notifies systemd, since notifying blocks while systemd does not read.
     fed: SyncSender<()>,
@@ -147,7 +148,7 @@ impl Watchdog {
         Ok(Watchdog(Some(Feeder { fed, every_us: every.as_micros() as u64, due_us: 0 })))
     }
 
-    /// When an idle loop must wake, in the time of `Now::mono_us`.
+    /// The time at which an idle loop must wake to feed the watchdog, in the time of `Now::mono_us`.
     pub(crate) fn deadline(&self) -> u64 {
         self.0.as_ref().map_or(u64::MAX, |feeder| feeder.due_us)
     }

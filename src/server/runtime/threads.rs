@@ -229,7 +229,7 @@ pub(crate) fn stand_back(nice: i32) -> rustix::io::Result<()> {
     rustix::process::setpriority_process(None, nice)
 }
 
-/// Reports if jobs cannot run with a lower priority.
+/// Logs once that jobs cannot run with a lower priority.
 struct NicePolicy {
     log: Logger,
     said: AtomicBool,
@@ -247,6 +247,7 @@ impl NicePolicy {
     }
 }
 
+/// A job and its progress, as the job's thread holds them.
 struct RunningJob {
     number: u64,
     job: Job,

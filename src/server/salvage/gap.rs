@@ -1,4 +1,4 @@
-//! Reads a gap: the bytes that no chain proves, up to the next proved transaction.
+//! Reads a gap: the bytes that no chain verifies, up to the next verified transaction.
 //!
 //! Records are found by their heads. A self-consistent record is skipped as a whole, so that an object which contains a
 //! Durus file is not mistaken for a part of the damaged file.
@@ -15,14 +15,14 @@ use super::record::{HEAD_BYTES, Head, is_readable, number};
 /// Bytes that are searched at a time.
 const PIECE: u64 = 64 << 10;
 
-/// What was found between two proved transactions.
+/// What was found between two verified transactions.
 #[derive(Default)]
 pub struct Gap {
     pub range: Range<u64>,
     pub items: Vec<Item>,
     /// The offset map. Found only if the gap begins at the start of the file.
     pub map: Option<MapShape>,
-    /// The number of chain records, the number of their unproved bytes, and the metadata of the last well-formed one.
+    /// The number of chain records, the number of their unverified bytes, and the metadata of the last well-formed one.
     pub chain_records: u64,
     pub chain_bytes: u64,
     pub claimed: Option<TxMeta>,
@@ -30,6 +30,7 @@ pub struct Gap {
     pub next: Option<ProvedTransaction>,
 }
 
+/// A part of a gap: a record, or bytes that may hide one.
 pub enum Item {
     Record(Record),
     /// Bytes that are not a record, but long enough to hide one. They begin like a record of an object in `guesses`.
@@ -39,25 +40,27 @@ pub enum Item {
     },
 }
 
+/// A record in a gap, which no chain verifies. Saved checksums may still verify it.
 pub struct Record {
     pub oid: Oid,
     pub range: Range<u64>,
-    /// Whether saved checksums prove the record's head, and whether they prove the whole record.
+    /// Whether saved checksums verify the record's head, and whether they verify the whole record.
     pub is_head_proved: bool,
     pub is_proved: bool,
-    /// The result of the function `is_readable`. False for a proved record, which is not checked.
+    /// The result of the function `is_readable`. False for a verified record, which is not checked.
     pub is_readable: bool,
     /// The record follows a transaction's length field.
     pub is_first: bool,
 }
 
+/// What a search in a gap has found: the head of a record, or of the offset map.
 enum GapItem {
     Record(Head),
     Map(MapShape),
 }
 
 impl Gap {
-    /// Reads from `start` up to a proved transaction for which `follows` holds.
+    /// Reads from `start` up to a verified transaction for which `follows` holds.
     pub fn read(
         prover: &mut Prover<'_>,
         start: u64,
@@ -153,8 +156,8 @@ impl Gap {
                 guesses = head.guesses(room);
             }
         }
-        // A real record is followed by another record. If proved bytes contradict that, the records since the last junk
-        // were the content of an object whose head is damaged.
+        // A real record is followed by another record. If verified bytes contradict that, the records since the last
+        // junk were the content of an object whose head is damaged.
         let next_head = range.start..range.end.min(range.start + 8 + HEAD_BYTES);
         if prover.source.unproved_bytes(next_head)? == 0
             && let Some(nth) = self.items.iter().rposition(|item| matches!(item, Item::Junk { .. }))

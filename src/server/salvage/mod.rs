@@ -1,9 +1,9 @@
 //! Makes a sound file out of a damaged one that no copy can repair: the work of `shelf salvage` and `ctl salvage`.
 //!
-//! A version of an object is *sound* if a hash chain, a seal or the saved checksums of its blocks prove its bytes.
-//! Bytes without such a proof are never believed, not even the oid of a record. So they may hide a newer version of any
-//! object, and an older version is either proved to be the newest one, or it is listed. A plain file of stock Durus has
-//! no proofs: there, a record counts as sound if it agrees with itself.
+//! A version of an object is *sound* if a hash chain, a seal or the saved checksums of its blocks verify its bytes.
+//! Unverified bytes are never trusted, not even the oid of a record. So they may hide a newer version of any object,
+//! and an older version is either known to be the newest one, or it is listed. A plain file of stock Durus has no
+//! hashes: there, a record counts as sound if it agrees with itself.
 //!
 //! * `source`: the bytes, from one file or from the pieces into which a node has cut it
 //! * `survey`: one pass that finds the sound versions, with `proof` for transactions and seals, and `gap` for what lies

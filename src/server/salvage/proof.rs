@@ -1,4 +1,4 @@
-//! Proves a transaction, or everything before the first seal, although bytes around it or in it are damaged.
+//! Verifies a transaction, or everything before the first seal, although bytes around it or in it are damaged.
 //!
 //! A chain covers neither the length of its transaction nor itself, and the offset map follows from the records. So
 //! such bytes are recomputed, and then verified by a hash.
@@ -24,7 +24,7 @@ const SEAL_BYTES: u64 = 8 + SEAL_RECORD_LEN as u64;
 const SEAL_CONSTANT_BYTES: usize = 79;
 /// Offset of the first record of the base.
 pub const BASE_START: u64 = 16;
-/// A damaged chain still proves its transaction if this many of its bytes are right. Chance does that once in 2^47
+/// A damaged chain still verifies its transaction if this many of its bytes are right. Chance does that once in 2^47
 /// tries.
 const EQUAL_BYTES_MIN: usize = 8;
 /// The search for a flipped bit can take a second, so it is limited to this many transactions, of at most this length.
@@ -33,7 +33,7 @@ const SEARCHED_BYTES_MAX: u64 = 16 << 10;
 /// Bytes that are hashed at a time.
 const PIECE: u64 = 1 << 20;
 
-/// A transaction whose bytes are proved.
+/// A transaction whose bytes are verified.
 pub struct ProvedTransaction {
     pub at: u64,
     pub tx: ParsedTx,
@@ -41,7 +41,7 @@ pub struct ProvedTransaction {
     pub is_restored: bool,
 }
 
-/// Reads a source from front to back.
+/// Reads a damaged file from front to back, and verifies its transactions by their chain.
 pub struct Prover<'a> {
     pub source: &'a Source,
     reader: Reader,
@@ -95,7 +95,7 @@ impl<'a> Prover<'a> {
         Ok(None)
     }
 
-    /// Proves the transaction at `at`. `before`, if given, replaces the preceding chain that is stored in the file.
+    /// Verifies the transaction at `at`. `before`, if given, replaces the preceding chain that is stored in the file.
     pub fn transaction(
         &mut self,
         at: u64,
@@ -121,7 +121,7 @@ impl<'a> Prover<'a> {
         Ok(None)
     }
 
-    /// Whether the stored chain, or the transaction that begins at `end`, proves `tx`. If so, corrects its chain.
+    /// Whether the stored chain, or the transaction that begins at `end`, verifies `tx`. If so, corrects its chain.
     fn restore_chain(
         &mut self,
         before: &Chain,
@@ -141,7 +141,7 @@ impl<'a> Prover<'a> {
         Ok(is_proved)
     }
 
-    /// Whether the chain proves `tx` with one bit flipped. If so, corrects that bit in `tx` and in later reads.
+    /// Whether the chain verifies `tx` with one bit flipped. If so, corrects that bit in `tx` and in later reads.
     fn restore_bit(&mut self, at: u64, before: &Chain, tx: &mut [u8]) -> bool {
         if self.searches == SEARCHES_MAX || tx.len() as u64 > SEARCHED_BYTES_MAX {
             return false;
@@ -154,7 +154,7 @@ impl<'a> Prover<'a> {
     }
 
     /// Tries to reconstruct the beginning of the file, the offset map and the first seal. Returns the end of the seal
-    /// if that proves all records before it. Later reads of the source then return the reconstructed bytes.
+    /// if the seal verifies all records before it. Later reads of the source then return the reconstructed bytes.
     pub fn restore_base(&mut self) -> Result<Option<u64>, DiskError> {
         let (map_start, base) = self.base_records()?;
         let Some(shape) = MapShape::new(map_start, base.last()) else { return Ok(None) };

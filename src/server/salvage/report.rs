@@ -66,7 +66,7 @@ pub enum ObjectOutcome {
     Older,
     /// The last sound version. The damage may hide a later one.
     MayBeOlder,
-    /// An unproved record that shows no sign of damage, since there is no sound version.
+    /// An unverified record that shows no sign of damage, since there is no sound version.
     Unverified,
     /// An empty object of the same class, since there is no usable version.
     Emptied,
@@ -83,7 +83,7 @@ pub struct Version {
 /// How much a salvage loses. Its text form is the value that an administrator gives to accept the loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// Objects whose newest version is damaged or unproved.
+    /// Objects whose newest version is damaged or unverified.
     pub objects: u64,
     /// The damage may hide versions of other objects.
     pub may_be_more: bool,

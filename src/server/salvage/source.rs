@@ -15,7 +15,7 @@ const BLANK_BYTES: u64 = (PREFIX.len() + 8 + 24 + 8 + SEAL_RECORD_LEN) as u64;
 /// After a failed read, pieces of this length are tried.
 const SECTOR: usize = 512;
 
-/// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was proved is
+/// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was verified is
 /// what is copied.
 pub struct Source {
     name: String,
@@ -25,7 +25,7 @@ pub struct Source {
     /// By block: the checksum from the table beside the file, and that of the first read.
     saved: Vec<Option<u32>>,
     seen: Mutex<Vec<Option<u32>>>,
-    /// Bytes that a hash has proved, which are read in place of those in the file.
+    /// Bytes that a hash has verified, which are read in place of those in the file.
     patches: Mutex<Vec<(u64, Vec<u8>)>>,
     /// Only for the file of a node: an incomplete transaction from this offset on was never acknowledged.
     pub(super) synced: Option<u64>,
@@ -90,7 +90,7 @@ impl Source {
         Ok(source)
     }
 
-    /// Whether the file is missing, or too short for an object.
+    /// Whether the file is missing, or too short to contain any object.
     pub fn is_blank(disk: &dyn Disk, name: &str) -> Result<bool, DiskError> {
         Ok(!disk.exists(name)? || disk.open(name)?.len()? <= BLANK_BYTES)
     }
@@ -207,7 +207,7 @@ impl Source {
         Ok(Some(seen() == Some(saved)))
     }
 
-    /// How many of these bytes no saved checksum proves.
+    /// How many of these bytes no saved checksum verifies.
     pub(super) fn unproved_bytes(&self, range: Range<u64>) -> Result<u64, DiskError> {
         let mut bytes = 0;
         for block in range.start / CHECK_BLOCK..range.end.div_ceil(CHECK_BLOCK) {
@@ -255,6 +255,7 @@ fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
     Some((time.parse().ok()?, name, own))
 }
 
+/// A `Source` as a read-only file.
 struct Shared(Arc<Source>);
 
 impl View for Shared {

@@ -15,7 +15,7 @@ use super::record::Head;
 use super::report::Damage;
 use super::source::Source;
 
-/// An epoch or seq this large in an unproved chain record counts as damaged.
+/// An epoch or seq this large in an unverified chain record counts as damaged.
 const CLAIMED_MAX: u64 = 1 << 40;
 
 /// What a pass over a file has found. Versions are identified by the offsets of their records.
@@ -23,28 +23,28 @@ const CLAIMED_MAX: u64 = 1 << 40;
 pub struct Survey {
     /// The newest sound version of each object.
     pub sound: OidMap,
-    /// Objects of which a later record is damaged or unproved.
+    /// Objects of which a later record is damaged or unverified.
     pub named: RoaringTreemap,
-    /// For objects in `named`: the newest unproved record that shows no sign of damage.
+    /// For objects in `named`: the newest unverified record that shows no sign of damage.
     pub unproved: OidMap,
     /// The end of the last bytes that may hide a newer version of any object; 0 if there are none.
     pub hidden_to: u64,
-    /// Some bytes that may have been a record are not proved.
+    /// Some bytes that may have been a record are not verified.
     pub has_doubts: bool,
     pub damage: Vec<Damage>,
-    /// The proved transactions, in the order of the file.
+    /// The verified transactions, in the order of the file.
     pub stamps: Vec<Stamp>,
-    /// The chain of the last proved transaction.
+    /// The chain of the last verified transaction.
     chain: Chain,
     /// The epoch and seq at the end of the file, according to its chain records.
     pub end: (Epoch, Seq),
-    /// The generation in the last proved seal; 0 without one.
+    /// The generation in the last verified seal; 0 without one.
     pub generation: Generation,
     /// The file has no trace of a chain.
     pub is_plain: bool,
 }
 
-/// A proved transaction.
+/// The end offset, epoch, seq and time of a verified transaction.
 #[derive(Clone, Copy)]
 pub struct Stamp {
     /// The offset after the transaction.
@@ -94,7 +94,7 @@ impl Survey {
         Ok(survey)
     }
 
-    /// Collects what an ordinary scan proves. Also returns how the file ends, unless it is corrupt.
+    /// Collects what an ordinary scan verifies. Also returns how the file ends, unless it is corrupt.
     fn scan(source: &Arc<Source>) -> Result<(Survey, Option<End>), ShelfError> {
         let mut survey = Survey::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
@@ -131,8 +131,8 @@ impl Survey {
         Ok((survey, end))
     }
 
-    /// Whether a proved transaction belongs at its offset. A disk may have written it to the wrong place, or it may be
-    /// the content of an object.
+    /// Whether a verified transaction belongs at its offset. A disk may have written it to the wrong place, or it may
+    /// be the content of an object.
     fn follows(&self, next: &ProvedTransaction) -> bool {
         let meta = &next.tx.meta;
         self.stamps.last().is_none_or(|last| {
@@ -143,7 +143,7 @@ impl Survey {
         })
     }
 
-    /// Adds a proved transaction, and returns its end offset.
+    /// Adds a verified transaction, and returns its end offset.
     fn add_proved(&mut self, ProvedTransaction { at, tx, is_restored }: &ProvedTransaction) -> u64 {
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
@@ -265,7 +265,7 @@ fn ends_in_record(gap: &Gap) -> bool {
     matches!(gap.items.last(), Some(Item::Record(record)) if is_last(record))
 }
 
-/// Whether the damage is in this record for certain, or more likely than not.
+/// Whether the damage is probably in this record: it has a bad block, or more than half of the suspect bytes.
 fn is_culprit(record: &Record, suspect_bytes: u64, source: &Source) -> Result<bool, DiskError> {
     Ok(2 * source.unproved_bytes(record.range.clone())? > suspect_bytes
         || source.has_bad_block(record.range.clone())?)

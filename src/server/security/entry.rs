@@ -1,5 +1,5 @@
-//! TLS for enrolment connections, the port of entry (`proto/entry.proto`): the caller need not have a certificate, and
-//! may know only the fingerprint of the CA.
+//! TLS for the enrolment endpoint (`proto/entry.proto`): the caller need not have a certificate, and may know only the
+//! fingerprint of the CA.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub use super::guard::any_name;
 use super::verify::{self, NodesOf, TrustStore, provider, wrong_name};
 use super::{Identity, Keys};
 
-/// The ALPN protocol name of the port of entry.
+/// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
 pub const PROTOCOL: &[u8] = b"packmaster-entry/1";
 
 pub fn sha256(bytes: &[u8]) -> Vec<u8> {
@@ -72,6 +72,7 @@ fn without_certificate(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
     Ok(Arc::new(config))
 }
 
+/// Accepts only one node's certificate, from the CA with the fingerprint `authority`.
 #[derive(Debug)]
 struct PinnedVerifier {
     authority: Vec<u8>,

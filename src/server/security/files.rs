@@ -21,7 +21,7 @@ use super::verify::{self, TrustStore};
 use super::{SecurityError, words};
 use crate::system::wall_us;
 
-/// Where the files are.
+/// The paths of the PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
     /// The certificates of all trusted CAs.
@@ -31,7 +31,7 @@ pub struct Files {
     pub key: PathBuf,
 }
 
-/// Everything needed for a connection.
+/// A loaded certificate with its key, the trusted CAs, and the TLS configurations that are built from them.
 #[derive(Clone, Debug)]
 pub struct Keys {
     pub identity: Identity,
@@ -50,7 +50,7 @@ pub struct Keys {
     pub client: Arc<ClientConfig>,
     /// The server configuration, which only nodes have.
     pub server: Option<Arc<ServerConfig>>,
-    /// The server configuration for the port of entry, which only nodes have.
+    /// The server configuration for the enrolment endpoint, which only nodes have.
     pub(super) entry: Option<Arc<ServerConfig>>,
 }
 
@@ -160,7 +160,8 @@ impl Keys {
         replacement(&self.identity, self.renews_itself())
     }
 
-    /// If the certificate expires soon: when, and what to do. The text follows the name of the certificate.
+    /// A warning that says when the certificate expires and what to do; None unless it expires soon or has expired. The
+    /// caller puts the name of the certificate before the text.
     pub fn expiry_warning(&self) -> Option<String> {
         let when = expiry_text(self.days_left(), self.limited_by.as_deref());
         let remedy = match (&self.limited_by, self.renews_itself()) {

@@ -155,7 +155,7 @@ impl Socket {
         PeerCertificate(connection.peer_certificates().unwrap_or_default().to_vec())
     }
 
-    /// Whether the connection is for the port of entry, where the other side may have shown no certificate.
+    /// Whether the connection is for the enrolment endpoint, where the other side may have shown no certificate.
     pub(crate) fn is_entry(&self) -> bool {
         matches!(self, Socket::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
     }

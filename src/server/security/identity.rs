@@ -60,6 +60,7 @@ impl Role {
     }
 }
 
+/// The cluster, role and name in a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: String,

@@ -28,7 +28,8 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 pub struct KeysInUse {
     files: Files,
     keys: RwLock<Arc<Keys>>,
-    /// Whether the node has a port of entry.
+    /// Whether the node accepts enrolment connections. They arrive on the peer port like all others, and the caller
+    /// chooses the enrolment endpoint by ALPN (`entry::PROTOCOL`).
     pub(super) has_entry: AtomicBool,
 }
 
@@ -57,7 +58,7 @@ impl KeysInUse {
         Ok(KeysInUse { files, keys, has_entry: AtomicBool::new(false) })
     }
 
-    /// From now on, handshakes for the port of entry are accepted.
+    /// Makes the peer port accept handshakes for the enrolment endpoint.
     pub(crate) fn open_entry(&self) {
         self.has_entry.store(true, Ordering::Relaxed);
     }

@@ -116,6 +116,7 @@ pub(crate) struct Bundle {
     lists: Vec<List>,
 }
 
+/// The certificate revocation list of one CA.
 #[derive(Clone, Debug, PartialEq)]
 struct List {
     issuer: Vec<u8>,

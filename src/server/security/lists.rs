@@ -15,7 +15,7 @@ pub const LISTS: &str = "crl.pem";
 
 type List = CertificateRevocationListDer<'static>;
 
-/// The lists of a file.
+/// The revocation lists that were chosen from a file, and warnings about those that may have no effect.
 pub struct Lists {
     pub used: Vec<List>,
     /// A sentence for each list that has no effect, or may have none.

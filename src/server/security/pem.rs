@@ -58,7 +58,7 @@ pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, SecurityError>
     Ok(all)
 }
 
-/// When a certificate chain expires.
+/// The time at which a certificate chain expires, and the certificate that expires first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Expiry {
     /// In seconds since 1970.

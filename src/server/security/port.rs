@@ -42,6 +42,7 @@ pub enum Callers {
     Administrators,
 }
 
+/// The TLS settings of a Durus listener or the HTTP port, whose files can be reloaded.
 pub struct PortTls {
     files: PortFiles,
     callers: Callers,
@@ -50,6 +51,7 @@ pub struct PortTls {
     loaded: RwLock<Arc<LoadedConfig>>,
 }
 
+/// The TLS configuration from one reading of a port's files.
 struct LoadedConfig {
     server: Arc<ServerConfig>,
     trust: Option<TrustStore>,

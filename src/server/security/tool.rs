@@ -80,7 +80,7 @@ impl Credentials {
     }
 }
 
-/// A connection of a tool.
+/// A tool's connection to a node.
 pub enum Stream {
     Plain(TcpStream),
     Tls(Box<StreamOwned<ClientConnection, TcpStream>>),

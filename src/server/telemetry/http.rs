@@ -95,12 +95,14 @@ where
     axum::routing::get(handler.clone()).options(handler)
 }
 
+/// The query parameter of a health check that limits a slave's lag.
 #[derive(Deserialize)]
 struct LagQuery {
     /// A slave that is further behind does not count.
     lag_bytes: Option<u64>,
 }
 
+/// The query parameter of the status page.
 #[derive(Deserialize)]
 struct PageQuery {
     /// The length of the time axis.

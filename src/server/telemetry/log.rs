@@ -35,6 +35,7 @@ use crate::terminal::escaped;
 /// Number of records that can wait to be written.
 const QUEUE_MAX: usize = 8192;
 
+/// Why the log or the export of traces cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     #[error("cannot open the log file {}: {source}", path.display())]
@@ -191,6 +192,7 @@ fn open(
     Ok((Logger::root(filter, slog::o!()), guard))
 }
 
+/// The format of the log, with its destination.
 enum Format {
     /// Only warnings and errors, on standard error. `ctl log` has the rest.
     Brief,

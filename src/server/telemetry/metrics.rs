@@ -21,6 +21,7 @@ use prometheus_client::registry::Registry;
 #[derive(Debug, Default)]
 pub struct Exposition(Vec<Family>);
 
+/// One metric, with a value for each set of labels.
 #[derive(Debug)]
 struct Family {
     name: String,

@@ -20,6 +20,7 @@ use crate::config::Config;
 /// Adds the metrics of other parts of the process.
 type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 
+/// Holds a node's metrics, timeline and log state, for the HTTP pages and `ctl`.
 pub struct Monitor {
     pub(super) measures: Arc<Measures>,
     pub(super) timeline: Mutex<Timeline>,

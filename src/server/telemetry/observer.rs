@@ -23,6 +23,7 @@ use super::log::Control;
 use super::metrics::Measures;
 use super::otlp::Exporter;
 
+/// Turns the core's steps and milestones into metrics, log lines and spans.
 pub struct Observer {
     to: Outputs,
     /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.

@@ -31,6 +31,7 @@ const RETRY_PAUSES_MS: [u64; 4] = [500, 1000, 2000, 4000];
 /// At most this many bytes of an answer are read.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
+/// A finished span of a trace.
 pub(super) struct Span {
     pub trace: u128,
     pub name: &'static str,
@@ -41,6 +42,7 @@ pub(super) struct Span {
     pub attributes: Vec<(&'static str, String)>,
 }
 
+/// Chooses the commits to trace, and queues spans for export.
 pub struct Exporter {
     queue: mpsc::Sender<Span>,
     commits_one_in: u64,
@@ -89,6 +91,7 @@ impl Exporter {
     }
 }
 
+/// Why the collector has not accepted spans.
 #[derive(Debug, thiserror::Error)]
 enum ExportError {
     #[error(transparent)]
@@ -99,6 +102,7 @@ enum ExportError {
     Rejected { spans: u64, why: String },
 }
 
+/// Posts the queued spans to the collector.
 struct Sender {
     client: reqwest::Client,
     endpoint: reqwest::Url,

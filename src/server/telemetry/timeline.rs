@@ -25,6 +25,7 @@ impl Latency {
     }
 }
 
+/// One point of the timeline: the cluster's verdict, latency, lag and commits.
 #[derive(Clone, Copy)]
 pub struct Sample {
     pub wall_us: u64,

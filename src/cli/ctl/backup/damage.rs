@@ -14,7 +14,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
-/// What has become of the damage.
+/// The outcome of waiting for the cluster to repair its damage.
 pub(super) enum RepairWait {
     /// The status shows no damage, or there is no status.
     NoDamage,

@@ -78,7 +78,8 @@ impl<'a> Lineage<'a> {
         self.plan.provenance.rollback.is_some_and(|rollback| backup.last.epoch < rollback)
     }
 
-    /// Whether `backup` is an earlier state of this database. `proved` are backups that are already known to be.
+    /// Whether `backup` is verified to be an earlier state of this database. False also if a file of the cluster cannot
+    /// be read. `proved` are the backups that are already verified.
     pub fn includes<'b>(
         &self,
         backup: &Backup,

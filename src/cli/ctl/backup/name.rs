@@ -19,6 +19,7 @@ const STAMP: StaticFormatDescription =
 /// Number of the origin's hex digits in a name.
 const TAG_LEN: usize = 12;
 
+/// Whether a backup has the current state, an earlier one, or one that no majority has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Current,
@@ -26,7 +27,7 @@ pub(super) enum Kind {
     Stale,
 }
 
-/// A backup name that packmaster has generated.
+/// The classification of a backup name that packmaster has generated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum BackupName {
     /// The name has this cluster's origin.

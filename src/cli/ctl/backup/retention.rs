@@ -2,6 +2,7 @@
 
 use time::Date;
 
+/// The options that determine which backups a rotation keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, clap::Args)]
 pub(super) struct Retention {
     /// In a directory: keep this many backups of this cluster and remove older ones. Files with other names, stale

@@ -22,7 +22,8 @@ use crate::client::{Failure, refused};
 #[derive(Default)]
 pub(super) struct RotationResult {
     pub removed: Vec<String>,
-    /// Not proved to be of this database: named by version 0.2.0, perhaps for another cluster, or from before a rescue.
+    /// Backups that are not verified to be of this database: named by version 0.2.0, perhaps for another cluster, or
+    /// from before a rescue.
     pub unproved: Vec<String>,
     /// Unreadable or incomplete files. They must not take the place of a good backup, and a person should look at them.
     pub incomplete: Vec<String>,
@@ -117,7 +118,7 @@ pub(super) fn rotate(
             None => {}
         }
     }
-    // The newest first, since a backup proves the earlier ones of its generation.
+    // The newest first, since a backup verifies the earlier ones of its generation.
     doubtful.sort_by(|a, b| b.cmp(a));
     for backup in doubtful {
         if lineage.includes(&backup, own.iter().chain([&new])) {

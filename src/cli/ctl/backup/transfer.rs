@@ -132,7 +132,8 @@ impl<'a> Transfer<'a> {
         Err(refused(format!("no node provides that state ({})\n{next}", causes.join("; "))))
     }
 
-    /// Tries the nodes in turn. Returns `None` if all have failed, and adds the reasons to `causes`.
+    /// Calls `attempt` for the nodes in turn, and adds the reason of each failure to `causes`. Returns `None` if every
+    /// attempt has failed, and an error if a failure is final or no node offers its files.
     fn with_each_node<T>(
         &self,
         mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
@@ -249,6 +250,7 @@ fn of_node(why: impl ToString) -> AttemptError {
     AttemptError::OfNode(why.to_string())
 }
 
+/// Standard output as the destination of a backup. Records whether writing has begun.
 struct Stream<'a> {
     out: &'a mut dyn Write,
     is_begun: bool,
@@ -278,6 +280,7 @@ struct BufferedSource {
     pending: Mutex<UnwrittenBytes>,
 }
 
+/// Bytes that were read from a node, and are not yet written to the backup.
 #[derive(Default)]
 struct UnwrittenBytes {
     /// The offset of `bytes` in the file. Everything before it is written.

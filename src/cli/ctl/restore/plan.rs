@@ -30,6 +30,7 @@ use crate::tools::{error_text, open_read_only, progress};
 
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
+/// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
     plan: Plan,
     /// The state in words.

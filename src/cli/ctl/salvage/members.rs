@@ -22,6 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Nodes also get this many times as long as they took to read their files.
 const PATIENCE_READS: u32 = 10;
 
+/// The members of the cluster, divided into those that answer and those that do not.
 pub struct Members {
     pub answering: Vec<Member>,
     /// The names of the members that do not answer, each with the reason.
@@ -31,11 +32,12 @@ pub struct Members {
     patience: Duration,
 }
 
+/// A member that answers, and the client for requests to it.
 #[derive(Clone)]
 pub struct Member {
     pub id: u64,
     pub name: String,
-    /// Whether the member reports itself as the open master.
+    /// Whether the member reports itself as the serving master, in the newest known epoch.
     pub is_master: bool,
     is_witness: bool,
     /// What the examination of its file has found. `None` before the examination.

@@ -23,6 +23,7 @@ pub(super) struct Object {
     pub after: Vec<u8>,
 }
 
+/// What reverting a transaction would change, and what prevents it.
 #[derive(Default)]
 pub(super) struct Undo {
     pub time_us: u64,

@@ -7,8 +7,10 @@ use packmaster_server::security::Stream;
 
 use crate::client::{Failure, refused};
 
+/// A connection to a node that uses the Durus protocol, for one transaction.
 pub(super) struct Session(BufReader<Stream>);
 
+/// The answer to loading one object.
 #[derive(PartialEq)]
 pub(super) enum LoadOutcome {
     Record(Vec<u8>),

@@ -16,6 +16,7 @@ pub struct ClientObservations {
     pub disconnected: bool,
 }
 
+/// A simulated client of one node, and the figures of its commits.
 #[derive(Default)]
 pub struct Client {
     /// The oid of the client's object. Until the client has one, it only collects answers.

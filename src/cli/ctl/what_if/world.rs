@@ -32,12 +32,14 @@ const CLIENT_US: u64 = 1000;
 /// A killed node is dialled this often.
 const DIAL_EVERY_US: u64 = 250_000;
 
+/// The simulated durations of a disk sync and of a message's delivery.
 #[derive(Default)]
 pub struct Delays {
     pub sync_us: u64,
     pub one_way_us: u64,
 }
 
+/// A simulated node with its disk and its client.
 struct Node {
     name: String,
     /// The node's core. `None` if its process has exited.
@@ -47,6 +49,7 @@ struct Node {
     client: Client,
 }
 
+/// The simulated cluster: its nodes, network and clock.
 #[derive(Default)]
 pub struct World {
     nodes: Vec<Node>,

@@ -20,6 +20,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A TCP connection or a Unix socket. Once it is set up, both are read and written like a file.
 pub type Socket = File;
 
+/// A blocking connection to a Durus server.
 pub struct Client {
     read: BufReader<Socket>,
     write: BufWriter<Socket>,

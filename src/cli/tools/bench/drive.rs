@@ -45,6 +45,7 @@ struct Conversation {
     read: usize,
 }
 
+/// The part of the server's answer that a client waits for.
 #[derive(Default)]
 enum ExpectedAnswer {
     #[default]
@@ -141,7 +142,7 @@ impl Conversation {
         Some(u32::from_be_bytes(bytes.try_into().expect("four")))
     }
 
-    /// Takes one object's answer. Returns false if it is not complete yet.
+    /// Consumes the answer for one object from `buf`. Returns false if that answer has not arrived completely.
     fn object(&mut self) -> io::Result<bool> {
         match self.buf.get(self.read) {
             None => Ok(false),
@@ -169,10 +170,11 @@ impl Conversation {
     }
 }
 
+/// One client's connection, and its request in progress.
 struct BenchClient {
     socket: Socket,
     conversation: Conversation,
-    /// When its request was sent.
+    /// The time at which the client's current request was sent.
     began: Option<Instant>,
     /// Bytes that could not be sent at once.
     unsent: VecDeque<u8>,

@@ -22,6 +22,7 @@ const BEHIND_MAX_S: f64 = EVERY_S as f64 + 2.0;
 const ROUNDING_S: f64 = 0.001;
 const POLL: Duration = Duration::from_millis(100);
 
+/// Assigns an archive location to each cluster of a drill.
 pub struct Archive {
     /// A directory or S3 prefix that only this drill uses.
     root: String,

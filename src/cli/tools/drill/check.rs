@@ -57,6 +57,7 @@ pub struct Record {
     errors: Vec<(Time, String)>,
 }
 
+/// A read that a client has recorded, with the states of the books that it saw.
 #[derive(Debug)]
 struct Read {
     connection: usize,
@@ -65,6 +66,7 @@ struct Read {
     seen: Vec<BookState>,
 }
 
+/// A commit that a client has recorded.
 #[derive(Debug)]
 struct Commit {
     tag: Tag,
@@ -73,6 +75,7 @@ struct Commit {
     outcome: Outcome,
 }
 
+/// The outcome of a commit, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
     Acknowledged(Time),
@@ -102,7 +105,7 @@ impl Period {
 pub struct Restore {
     /// The time of the restored state. No commit was in progress then.
     pub state: Time,
-    /// When the command was started; `done` is when it had exited.
+    /// The time at which `ctl restore` was started. `done` is the time at which it had exited.
     pub asked: Time,
     pub done: Time,
 }
@@ -309,12 +312,13 @@ pub fn check(
     Ok(())
 }
 
-/// What follows from the books, for each book and each length that it has had.
+/// The constraints that every read must satisfy, for each book and each length that the book has had.
 struct Order<'a> {
     books: &'a Books,
     states: Vec<Vec<State>>,
 }
 
+/// The constraints on a read that sees one book at one length.
 #[derive(Clone)]
 struct State {
     /// When the last entry of this state was sent.

@@ -72,6 +72,7 @@ impl Python {
     }
 }
 
+/// The client processes of a drill, and what they have recorded.
 pub struct Clients {
     python: Python,
     directory: PathBuf,
@@ -79,7 +80,7 @@ pub struct Clients {
     records: Vec<Record>,
     /// The newest content of the database.
     books: Books,
-    /// When `books` was requested. Everything before that time has been checked.
+    /// The time at which `books` was requested. Everything before that time has been checked.
     pub checked_until: Time,
     given_up: Vec<Period>,
     restores: Vec<Restore>,

@@ -9,6 +9,7 @@ use super::check::Tally;
 
 const WIDTH: usize = 100;
 
+/// The result of a whole drill.
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub verdict: Verdict,
@@ -30,6 +31,7 @@ pub struct Report {
     pub archive: Option<String>,
 }
 
+/// How a drill has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -38,6 +40,7 @@ pub enum Verdict {
     Interrupted,
 }
 
+/// The result of one step of a drill.
 #[derive(Debug, Serialize)]
 pub struct StepReport {
     pub name: &'static str,

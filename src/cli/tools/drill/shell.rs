@@ -20,6 +20,7 @@ const LOG_LINES: usize = 8;
 /// The error of every wait after a signal.
 pub const INTERRUPTED: &str = "a signal has ended the drill";
 
+/// Runs command lines, and records them for the report.
 pub struct Shell {
     home: PathBuf,
     stop: Stop,
@@ -143,7 +144,7 @@ impl Shell {
     }
 }
 
-/// The pauses of a loop that waits for something.
+/// Paces a polling loop, and ends the loop after a timeout or a signal.
 pub struct Wait {
     what: String,
     interval: Duration,

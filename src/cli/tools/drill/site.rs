@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// At the end of the drill, nodes that have not stopped after this time are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
 
-/// All processes are stopped when this is dropped.
+/// The hosts and the proxy of a drill. All their processes are stopped when this is dropped.
 pub struct Site {
     pub shell: Shell,
     /// The hosts that are in use, in the order of their nodes' ids.
@@ -37,6 +37,7 @@ pub struct Site {
     stop: Stop,
 }
 
+/// A directory that acts as one host, and the node that runs in it.
 pub struct Host {
     /// Its directory, relative to that of the drill.
     pub dir: String,
@@ -56,7 +57,7 @@ impl Host {
     }
 }
 
-/// How a configuration describes the cluster.
+/// How a node is configured to get its cluster: by a list of members, by joining, or by a list and a file to import.
 #[derive(Clone, Copy)]
 pub enum Start<'a> {
     Listed,

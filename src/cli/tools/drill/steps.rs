@@ -17,6 +17,7 @@ use super::archive::{self, Archive};
 use super::clients::{CLIENTS, Clients};
 use super::site::{CLUSTER, Site, Start};
 
+/// One step of a drill, and the most that it may cost the clients.
 pub struct Step {
     pub name: &'static str,
     pub run: fn(&mut Drill) -> Result<String>,

@@ -30,6 +30,7 @@ const REST: Duration = Duration::from_secs(1);
 /// A cluster that is not healthy this long after a fault has failed.
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
+/// A message from the chaos thread to the supervisor.
 pub enum Event {
     /// Send this signal to the node with this index.
     Signal(usize, Signal),
@@ -38,6 +39,7 @@ pub enum Event {
     Ended(Result<()>),
 }
 
+/// The kind of fault that a round injects.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Fault {
@@ -79,6 +81,7 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = Draw> {
     })
 }
 
+/// The settings of a chaos run.
 pub struct Options {
     pub seed: u64,
     /// The number of rounds. `None` runs until a signal arrives.
@@ -87,6 +90,7 @@ pub struct Options {
     pub output: Output,
 }
 
+/// Injects one fault in each round, while the writers commit.
 struct Chaos {
     options: Options,
     nodes: Vec<NodePlan>,

@@ -39,6 +39,7 @@ pub struct Plan {
     pub is_relayed: bool,
 }
 
+/// The name, addresses and paths of one node, decided before it is started.
 #[derive(Clone, Debug)]
 pub struct NodePlan {
     pub id: u64,

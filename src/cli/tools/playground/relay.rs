@@ -24,6 +24,7 @@ const PROBE_EVERY: Duration = Duration::from_millis(10);
 /// Pairs of node ids. Both directions are cut.
 type Cuts = Vec<[u64; 2]>;
 
+/// The TCP relays between all pairs of nodes, and the set of links that are cut.
 pub struct Relays {
     cuts: watch::Sender<Cuts>,
     _runtime: Runtime,
@@ -58,6 +59,7 @@ impl Relays {
     }
 }
 
+/// The link between two nodes, as its relay sees it: whole or cut.
 #[derive(Clone)]
 struct Link {
     ends: [u64; 2],

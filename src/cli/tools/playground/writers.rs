@@ -21,9 +21,10 @@ const PACE: Duration = Duration::from_millis(20);
 const COMMITS_PER_CONNECTION: usize = 100;
 const NUMBERS_PER_PAGE: usize = 200;
 
-/// The writers end when this is dropped.
+/// The clients that commit during a chaos run. They stop when this is dropped.
 pub struct Writers(Arc<Shared>);
 
+/// The state that the writers' threads share.
 struct Shared {
     addresses: Vec<String>,
     /// The oid of each writer's newest page.
@@ -32,6 +33,7 @@ struct Shared {
     told: Mutex<Acknowledgements>,
 }
 
+/// The commits that were acknowledged to the writers, and the longest pause between two of them.
 struct Acknowledgements {
     /// The acknowledged numbers of each writer.
     numbers: Vec<Vec<u64>>,
@@ -39,6 +41,7 @@ struct Acknowledgements {
     longest_pause: Duration,
 }
 
+/// The result of comparing the acknowledged commits with the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Tally {
     pub acknowledged: usize,

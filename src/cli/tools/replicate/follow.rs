@@ -39,6 +39,7 @@ const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
 /// How long the round under way may take after a signal.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
+/// The state of the loop that keeps a replica up to date.
 struct Follower {
     args: Args,
     replica: Replica,
@@ -57,6 +58,7 @@ struct Follower {
     rereading: ScrubState,
 }
 
+/// Whether the replica is being scrubbed, or waits for its next scrub.
 enum ScrubState {
     Resting { until: Instant },
     Reading { began: Instant, last_step: Instant },

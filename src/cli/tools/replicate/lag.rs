@@ -18,6 +18,7 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Clone, Default)]
 pub struct Lag(Arc<Mutex<State>>);
 
+/// The current values of the metrics.
 #[derive(Default)]
 struct State {
     /// When the replica was last in sync with its source.
@@ -30,6 +31,7 @@ struct State {
     archive: Option<Archive>,
 }
 
+/// The current values of the archive's metrics.
 struct Archive {
     every: Duration,
     /// When the archive last had everything that the replica had, or else when this process started.

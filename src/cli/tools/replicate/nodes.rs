@@ -57,6 +57,7 @@ pub struct NoNode {
     pub was_turned_away: bool,
 }
 
+/// The node that currently acts as the source, and the connection to it.
 struct Node {
     address: String,
     remote: Remote,

@@ -25,12 +25,14 @@ const RETIRED_MAX: usize = 16;
 #[derive(Clone)]
 pub struct ArchiveQueue(Arc<Shared>);
 
+/// The state of the queue, and the condition variable that signals its changes.
 struct Shared {
     replica: PathBuf,
     state: Mutex<State>,
     changed: Condvar,
 }
 
+/// The files in the queue, and any pending reason to wake the writer.
 #[derive(Default)]
 struct State {
     /// The old files that wait, oldest first.
@@ -51,6 +53,7 @@ pub enum Call {
     Last,
 }
 
+/// A replica's file that has been replaced, and is kept until the archive has it.
 struct RetiredFile {
     number: u64,
     held: ReplicaFile,

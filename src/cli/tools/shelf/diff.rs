@@ -33,6 +33,7 @@ pub struct Args {
     output: Output,
 }
 
+/// How an object differs between the two states.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Added,

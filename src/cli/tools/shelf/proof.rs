@@ -26,7 +26,7 @@ const RUN_BYTES: u64 = 4 << 20;
 /// Bytes read between two messages to the other threads.
 const STEP_BYTES: u64 = 4 << 20;
 
-/// The result for a whole file.
+/// The result of verifying a whole file.
 pub struct FileProof {
     pub scan: Scan,
     pub end: End,
@@ -34,6 +34,7 @@ pub struct FileProof {
     pub bad: Vec<Mismatch>,
 }
 
+/// A part of a file that does not match its hash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Mismatch {
     /// Something before this seal is damaged.

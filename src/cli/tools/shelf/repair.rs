@@ -1,4 +1,4 @@
-//! `packmaster shelf repair`: repairs a damaged file that no server uses, with bytes that hashes prove to be right.
+//! `packmaster shelf repair`: repairs a damaged file that no server uses, with bytes that are verified by hashes.
 
 use std::path::PathBuf;
 use std::sync::Arc;

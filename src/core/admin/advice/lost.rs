@@ -41,7 +41,8 @@ pub(super) fn others_suffice(view: &ClusterView, member: &Member) -> bool {
     2 * voters.iter().filter(|id| remembers(id)).count() > voters.len()
 }
 
-/// Whether the member runs but is not heard, and its disk is not in doubt: it is frozen, or TLS or versions mismatch.
+/// Whether the member's process accepts connections or is starting, but sends no heartbeats, and no other disk was seen
+/// under its name. Such a process may be frozen, or its TLS settings or version may not match.
 fn runs_unheard(view: &ClusterView, id: NodeId) -> bool {
     (view.accepting.contains(&id) || view.is_starting(id))
         && view.fresh_beat(id).is_none()

@@ -132,7 +132,8 @@ fn failed_pack(view: &ClusterView, status: &Status) -> Option<Advice> {
         .then(|| Advice::PackAgain { why: without_pack_id(&last.why).to_owned() })
 }
 
-/// Whether a silent node probably runs well: another node hears it, or most nodes are silent.
+/// Whether a silent node is probably only cut off from this one: a voter has heard it recently, or most voters are
+/// silent here without refusing connections.
 pub(super) fn is_only_cut_off(view: &ClusterView, silent: NodeId) -> bool {
     let voters = view.raft_voters();
     let is_silent = |id: &&NodeId| view.fresh_beat(**id).is_none() && !view.refused.contains(id);

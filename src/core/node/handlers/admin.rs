@@ -72,6 +72,7 @@ impl Admin {
     }
 }
 
+/// An administrator's request that is not answered yet.
 #[derive(Serialize, Deserialize)]
 struct OpenRequest {
     /// The shell's number for the answer.

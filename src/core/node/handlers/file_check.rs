@@ -17,6 +17,7 @@ use crate::storage::file_check::{ExpectedFiles, FileCheck};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
+/// The periodic check that this node's files still exist under their names.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct FileChecker {
     /// When the next check begins, in microseconds of the monotonic clock.

@@ -30,6 +30,7 @@ pub struct Heartbeats {
     lacking: OldestMissing,
 }
 
+/// When one peer was last sent each part of this node's report.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct ReportSent {
     report: Retry,

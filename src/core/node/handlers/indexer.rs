@@ -28,6 +28,7 @@ use crate::types::{Chain, Tip};
 /// Indexes are written no faster than this on average, in bytes per millisecond: 4 MB/s.
 const BYTES_PER_MS: u64 = 4000;
 
+/// The handler that saves and removes the index of the current data file.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct Indexer {
     /// The base hash of the file to which the other fields refer.

@@ -10,6 +10,7 @@ use crate::failover::election::Report;
 use crate::node::state::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
 
+/// Runs the failover controller while this node is the Raft leader.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Leader {
     controller: Controller,

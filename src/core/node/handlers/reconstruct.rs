@@ -57,7 +57,7 @@ pub(in crate::node) struct Reconstruction {
     lending: compare_server::CompareServer,
 }
 
-/// The time before the next attempt.
+/// The backoff before the next attempt, and what the failed attempts have shown.
 #[derive(Serialize, Deserialize)]
 struct Pause {
     since: Now,
@@ -70,6 +70,7 @@ struct Pause {
     useless: Option<u32>,
 }
 
+/// One attempt to reconstruct the damaged file from the other nodes' copies.
 #[derive(Serialize, Deserialize)]
 struct Attempt {
     damaged: DamagedFile,
@@ -81,6 +82,7 @@ struct Attempt {
     stage: Stage,
 }
 
+/// The stage that an attempt has reached.
 #[derive(Serialize, Deserialize)]
 enum Stage {
     Summing { job: u64 },

@@ -50,7 +50,7 @@ pub(in crate::node) struct BlockRepair {
 }
 
 impl BlockRepair {
-    /// When the next action is due, in microseconds of the monotonic clock.
+    /// When the next step of a repair is due, in microseconds of the monotonic clock.
     pub(in crate::node) fn repair_due_us(&self, cx: &Context) -> Option<u64> {
         match &self.case {
             Some(case) => case.due_us(),

@@ -21,6 +21,7 @@ use crate::pack::{Job, JobError, JobOutcome, Rates};
 use crate::shelf::{INDEX, ShelfError, Verify, VerifySummary};
 use crate::types::{Generation, Now, Seq, Tip};
 
+/// The handler that schedules scrub passes, and keeps their results.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Scrub {
     running: Option<ScrubRun>,
@@ -42,6 +43,7 @@ pub(in crate::node) struct Scrub {
     fatal: Option<String>,
 }
 
+/// A scrub pass in progress.
 #[derive(Serialize, Deserialize)]
 struct ScrubRun {
     job: u64,
@@ -222,7 +224,7 @@ impl Scrub {
             && !cx.file.cutting()
             && !cx.stopping.is_leaving()
             && local_file::bad_from(cx).is_none();
-        // For a moment after a flip, the committed position can be before the file's seal.
+        // A scrub waits until the file's cut is committed and durable. Just after a flip, that may not be so yet.
         settled
             && cx.file.committed().min(cx.file.durable().seq) >= cx.file.shelf().cut()
             && (self.asked

@@ -13,6 +13,7 @@ use crate::delays::ARCHIVE_FAILED_MS;
 use crate::node::state::{Context, time};
 use crate::types::Now;
 
+/// What the shell has reported about the archive and about backups.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Archive {
     /// The shell's last report, and when it came.

@@ -45,6 +45,7 @@ impl<E: ToString> From<E> for BadMessage {
     }
 }
 
+/// The state that all handlers share, and the actions that they queue for the shell.
 #[derive(Serialize, Deserialize)]
 pub struct Context {
     pub setup: Setup,
@@ -98,6 +99,7 @@ pub enum Loopback {
     Reply(Reply),
 }
 
+/// The action that makes this process exit, and its place among the queued actions.
 struct End {
     /// The number of actions that were queued before the exit.
     after: usize,

@@ -10,6 +10,7 @@ use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::types::{Epoch, NodeId, Seq, Tip};
 
+/// Something that has happened in one handler, and that other handlers must react to.
 #[derive(Serialize, Deserialize)]
 pub enum Event {
     /// The node has heard from enough other nodes since its start, and takes part now.
@@ -50,6 +51,7 @@ pub enum Event {
     NotRegistered(Epoch),
 }
 
+/// The file that a rebase has produced, which replaces the current file.
 #[derive(Serialize, Deserialize)]
 pub struct RebasedFile {
     pub shelf: Shelf,

@@ -334,8 +334,9 @@ pub enum Poll {
 }
 
 impl Input {
-    /// When to poll, if `next` is the following input of this round. Only the traffic of loads and commits shares a
-    /// poll. Every other input finds the handlers up to date, and has its effects at once.
+    /// Returns when to poll the handlers after this input, if `next` is the following input of this round. Only the
+    /// traffic of loads and commits shares a poll. Every other input finds the handlers up to date, and has its effects
+    /// at once.
     pub fn poll_before(&self, next: Option<&Input>) -> Poll {
         if self.is_traffic() && next.is_some_and(Input::is_traffic) {
             Poll::Later

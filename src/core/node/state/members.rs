@@ -52,6 +52,7 @@ pub struct Members {
 /// Greatest number of remembered newcomers, since anybody can claim to be one.
 const NEWCOMERS_MAX: usize = 16;
 
+/// A disk from which a member sends heartbeats, although the replicated state has another disk for that member.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct OtherDisk {
     pub uuid: [u8; 16],
@@ -63,6 +64,7 @@ pub struct OtherDisk {
     pub heard: Now,
 }
 
+/// An address that a member reports, and that the replicated state does not have.
 #[derive(Serialize, Deserialize)]
 pub struct NewAddress {
     pub peer: String,

@@ -21,6 +21,7 @@ mod flow;
 
 pub use flow::{check_flow, flow_report};
 
+/// What this node has observed of the other nodes, and what it reports to them about its certificates.
 #[derive(Serialize, Deserialize)]
 pub struct Peers {
     health: Health,

@@ -10,6 +10,7 @@ use crate::node::state::Context;
 use crate::policy::way_back::{self, PreRestoreFiles};
 use crate::types::Generation;
 
+/// Which pre-restore states an administrator has asked this node to release.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Releases {
     /// The generation of the newest restore when this node was asked for a release.

@@ -11,6 +11,7 @@ use crate::types::{LinkId, NodeId, Now};
 /// The least delay of an answer that the proxy allows for.
 const DELAY_MS_MIN: u64 = 15;
 
+/// Probes the followed node while clients wait for it, and decides when the node is overdue.
 #[derive(Default)]
 pub(super) struct NodeWatch {
     watch: Watch,

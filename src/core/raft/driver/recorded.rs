@@ -16,6 +16,7 @@ const ROLES: [StateRole; 4] =
 const STATES: [ProgressState; 3] =
     [ProgressState::Probe, ProgressState::Replicate, ProgressState::Snapshot];
 
+/// The serializable form of `Driver`. It is not a Raft snapshot.
 #[derive(Serialize, Deserialize)]
 struct DriverSnapshot {
     id: u64,

@@ -7,6 +7,7 @@ use crate::storage::{DiskError, DiskFile, crc};
 /// Bytes written or read at a time.
 const PIECE: usize = 1 << 20;
 
+/// Writes an index file through a buffer, and computes the checksum of what it writes.
 pub(super) struct Sink {
     file: Arc<dyn DiskFile>,
     buf: Vec<u8>,

@@ -69,12 +69,14 @@ pub(super) fn apply(patches: &Patches, offset: u64, bytes: &mut [u8]) {
     }
 }
 
+/// A file that provides the bytes `from..to` of a `LayeredFile`.
 struct Layer {
     from: u64,
     to: u64,
     file: Arc<dyn DiskFile>,
 }
 
+/// A view of several files as one. Later layers hide earlier ones, and bytes in no layer are zero.
 struct LayeredFile {
     layers: Vec<Layer>,
     end: u64,
@@ -106,6 +108,7 @@ impl View for LayeredFile {
     }
 }
 
+/// A view of a file in which the patches replace its bytes, from offset `from` on.
 struct PatchedFile {
     file: Arc<dyn DiskFile>,
     patches: Arc<Patches>,

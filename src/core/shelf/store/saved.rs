@@ -10,7 +10,8 @@ use crate::storage::DiskError;
 use crate::types::Tip;
 
 impl Shelf {
-    /// Announces that a job will save the index up to `until`. Returns false if `rely_on` could not use the result.
+    /// Announces that a job will save the index up to `until`. Returns false if the objects stored since `until` are
+    /// unknown, so that `rely_on` could not use the result.
     pub fn expect_index(&mut self, until: &Tip) -> bool {
         replay_log::read(|| self.index.expect_saved(until.offset))
     }

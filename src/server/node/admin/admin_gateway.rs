@@ -25,9 +25,11 @@ use crate::telemetry::monitor::Monitor;
 /// The core normally answers much earlier, if only with an error. This limit is for a core that hangs.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
+/// Passes each request of an administrator to the core or to its handler, and returns the reply.
 #[derive(Clone)]
 pub struct AdminGateway(Arc<Inner>);
 
+/// The state that all clones of an `AdminGateway` share.
 struct Inner {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,

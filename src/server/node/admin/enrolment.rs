@@ -40,6 +40,7 @@ use crate::telemetry::parse_status;
 /// A request that the peer port listen at another address, with the channel for the result.
 pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
 
+/// A node's enrolment service: it handles invitations, and keeps certificates current.
 pub(crate) struct Enrolment {
     home: Home,
     keys: Arc<KeysInUse>,

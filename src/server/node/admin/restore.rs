@@ -23,6 +23,7 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The results of this many plans are kept, for administrators who ask at the same time.
 const PLANS_MAX: usize = 4;
 
+/// Receives the uploads of `ctl restore`, and computes its plans.
 pub(in crate::node) struct RestoreHandler {
     directory: PathBuf,
     disk: Arc<dyn Disk>,

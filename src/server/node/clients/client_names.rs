@@ -10,6 +10,7 @@ use packmaster_proto::admin::AdminReply;
 
 use crate::system::lock;
 
+/// Where each connected Durus client comes from, by its connection number.
 #[derive(Clone, Default)]
 pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
 

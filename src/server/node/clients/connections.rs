@@ -43,6 +43,7 @@ const PARTS_MAX: usize = 16;
 #[derive(Clone, Default)]
 pub struct Clients(Arc<Mutex<HashMap<ConnId, Client>>>);
 
+/// The handle through which the core's thread sends to one client's connection.
 struct Client {
     /// The name of its listener.
     listener: Arc<str>,
@@ -54,7 +55,7 @@ struct Client {
     unread: Arc<AtomicBool>,
 }
 
-/// Data that waits to be sent to one client.
+/// Counts the bytes that wait to be sent to one client, and signals when they exceed the limit. Holds no data.
 #[derive(Default)]
 struct SendQueue {
     bytes: AtomicUsize,
@@ -81,6 +82,7 @@ impl SendQueue {
     }
 }
 
+/// An item in the queue of a connection's writing task.
 enum Outgoing {
     Data(Bytes),
     /// Closes the connection after all earlier data was sent.
@@ -236,7 +238,7 @@ impl Clients {
     }
 }
 
-/// What all connections share.
+/// The state that all connections of Durus clients share.
 pub struct DurusPort {
     pub names: super::client_names::ClientNames,
     pub clients: Clients,
@@ -429,6 +431,7 @@ impl Source for ReadHalf {
     }
 }
 
+/// Why a client's connection has ended.
 enum ConnectionEnd {
     /// The client has closed its side and got all answers, or the node is stopping.
     Left,

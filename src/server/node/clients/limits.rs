@@ -24,12 +24,13 @@ pub const SESSION_BYTES_MAX: &str = "session_bytes_max";
 pub const COMMAND_MAX: &str = packmaster_core::durus::COMMAND_MAX;
 pub const PEER_QUEUE_BYTES_MAX: &str = "peer_queue_bytes_max";
 
-/// All limits, by their keys in `[limits]`.
+/// Counts and logs how often each limit was exceeded, by its key in `[limits]`. Enforces none of them.
 pub struct Limits {
     log: Logger,
     by_key: BTreeMap<&'static str, Limit>,
 }
 
+/// The value of one limit, and how often it was exceeded.
 struct Limit {
     /// A count, bytes or seconds.
     value: f64,

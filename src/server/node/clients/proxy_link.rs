@@ -45,10 +45,11 @@ pub struct ProxyLinks {
     made: Arc<AtomicU64>,
     to_core: InputSender,
     unsent_bytes_max: usize,
-    /// When the core has last ended a round.
+    /// The time at which the core last ended a round.
     flushed: Arc<Mutex<Instant>>,
 }
 
+/// One open connection between a proxy and a node.
 struct Link {
     stream: Stream,
     /// The TLS state; None without TLS. The core's thread decrypts while the task encrypts.
@@ -62,6 +63,7 @@ struct Link {
     end: UnboundedSender<String>,
 }
 
+/// Bytes that wait for a link's writing task. `is_sealed` means that they need no further encryption.
 struct QueuedBytes {
     bytes: Bytes,
     is_sealed: bool,

@@ -25,6 +25,7 @@ pub(in crate::node) fn believed_us(directory: &Path) -> Option<u64> {
     read(&directory.join(NAME)).map(|(believed_us, _)| believed_us)
 }
 
+/// The file that holds a time that the core trusts, once the core has distrusted the clock.
 pub(in crate::node) struct BelievedTime {
     path: PathBuf,
     /// How long processes have distrusted the clock. None while there is no file.

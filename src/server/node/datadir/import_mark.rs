@@ -36,6 +36,7 @@ pub(in crate::node) struct Mark {
     path: PathBuf,
 }
 
+/// Whether an import's marker file exists, and whether it matches the imported file.
 #[derive(PartialEq)]
 enum MarkMatch {
     Nothing,

@@ -28,6 +28,7 @@ use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::system::wall_us;
 
+/// Why the data directory cannot be prepared.
 #[derive(Debug, thiserror::Error)]
 pub enum PrepareError {
     #[error("cannot create the data directory {}: {source}", path.display())]

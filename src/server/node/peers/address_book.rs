@@ -14,9 +14,11 @@ use tokio::sync::watch;
 
 use crate::config::{Config, Member};
 
+/// The members and their addresses, shared between tasks that can wait for changes.
 #[derive(Clone)]
 pub struct AddressBook(watch::Sender<PeerAddresses>);
 
+/// The contents of an `AddressBook`.
 #[derive(Default)]
 struct PeerAddresses {
     members: Vec<Member>,

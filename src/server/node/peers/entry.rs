@@ -1,4 +1,4 @@
-//! Serves an enrolment connection (the port of entry) on the peer port: one request, and its reply.
+//! Serves a connection to the enrolment endpoint on the peer port: one request, and its reply.
 
 use std::net::IpAddr;
 

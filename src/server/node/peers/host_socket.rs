@@ -33,6 +33,7 @@ use crate::security::{Identity, Principal, Role};
 /// The name of the socket in the node's own directory.
 const NAME: &str = "ctl.sock";
 
+/// The listening Unix sockets for `ctl`, with the roles of their users.
 pub struct HostListener {
     // Fields are dropped in this order.
     sockets: Vec<UnixListener>,

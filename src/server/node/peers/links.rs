@@ -75,6 +75,7 @@ pub struct Links {
     tasks: JoinSet<()>,
 }
 
+/// The links to one peer, one for each lane.
 struct Lanes {
     addresses: Addresses,
     lanes: [Link; LANES.len()],
@@ -96,6 +97,7 @@ pub struct Wiring {
 /// A member's address and, if the member has moved, its address in the configuration if that differs.
 type Addresses = (String, Option<String>);
 
+/// The end of one link through which the core's thread sends.
 struct Link {
     queue: UnboundedSender<QueuedMessage>,
     gate: Arc<Gate>,
@@ -139,6 +141,7 @@ struct QueuedMessage {
     charge: QueueShare,
 }
 
+/// The contents of a `QueuedMessage`.
 enum QueuedPayload {
     Message(Box<PeerMessage>),
     /// Encoded messages.
@@ -148,6 +151,7 @@ enum QueuedPayload {
     Rest(Weak<Connection>, Bytes),
 }
 
+/// Counts `bytes` towards the length of a link's queue until it is dropped.
 struct QueueShare {
     bytes: usize,
     gate: Arc<Gate>,
@@ -393,6 +397,7 @@ struct Dialler {
     turned_away: Option<(Instant, bool)>,
 }
 
+/// Why a link's connection has ended.
 enum LinkEnd {
     /// This node has closed the queue, and everything was sent.
     Finished,

@@ -55,7 +55,7 @@ mod read_half;
 
 const TOOL_IDLE: Duration = Duration::from_secs(120);
 
-/// What all connections share.
+/// The state that all connections on the peer port share.
 pub struct PeerPort {
     pub book: AddressBook,
     pub me: OwnIdentity,
@@ -132,7 +132,7 @@ impl LatestConnections {
         (number, replaced)
     }
 
-    /// Returns true if this connection was still the newest.
+    /// Unregisters a connection. Returns false, and changes nothing, unless it is the newest one of its peer and lane.
     fn leave(&self, node: NodeId, lane: Lane, number: u64) -> bool {
         let mut of = lock(&self.of);
         let key = (node, lane.into());
@@ -454,7 +454,8 @@ pub(in crate::node) fn identify(
     }
 }
 
-/// The reason to refuse a connection in a member's name. None if it has proved that it comes from the member's address.
+/// The reason to refuse a connection in a member's name. None if its tokens show that it comes from the process at the
+/// member's address, or if the address book has no such member.
 fn turned_away(
     port: &PeerPort,
     (node, disk): (NodeId, [u8; 16]),

@@ -20,6 +20,7 @@ use crate::security::{Identity, Principal, Role, Socket};
 /// `ctl` waits 2 s for the answer to its hello.
 const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
 
+/// Where a request of `ctl` is answered: on this node, or by another member through this connection.
 pub(super) enum Route {
     /// The address is this node's own.
     Here,

@@ -33,6 +33,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// every start, and its name servers cache for 30 s.
 const NAME_LAGS: Duration = Duration::from_secs(45);
 
+/// The address validation tokens that this node has exchanged with each peer.
 #[derive(Clone, Default)]
 pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, Peer>>>);
 
@@ -43,6 +44,7 @@ fn new_token() -> Result<Bytes, getrandom::Error> {
     Ok(Bytes::copy_from_slice(&token))
 }
 
+/// The tokens that were sent to one peer, and those that were received in its name.
 #[derive(Default)]
 struct Peer {
     /// The token that was sent to the peer's address, and nowhere else.

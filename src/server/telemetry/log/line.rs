@@ -90,6 +90,7 @@ impl fmt::Display for Line {
     }
 }
 
+/// Collects the keys and values of a log record as JSON.
 #[derive(Default)]
 struct Fields(Map<String, Value>);
 

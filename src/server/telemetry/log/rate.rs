@@ -14,6 +14,7 @@ const DEBUG_EVERY: Duration = Duration::from_millis(1);
 /// The file and the line of the statement that logs. So the number of kinds is fixed.
 type Kind = (&'static str, u32);
 
+/// Limits the rate of lines from each logging statement, and counts the dropped lines.
 #[derive(Default)]
 pub(super) struct Rates {
     /// For each kind: the time up to which its rate is used up, and how many lines were dropped since the last one.

@@ -45,6 +45,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
     ),
 ];
 
+/// The error for an unknown name of a component or a level.
 #[derive(Debug, thiserror::Error)]
 pub enum Unknown {
     #[error("there is no log component {0:?}; the components are {all}", all = Vec::from_iter(names()).join(", "))]
@@ -78,7 +79,7 @@ pub(super) fn level_name(level: Level) -> &'static str {
     LEVELS[level.as_usize() - 1]
 }
 
-/// A room that logs more than is configured.
+/// A component that logs more than is configured.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RaisedLevel {
     pub room: String,
@@ -86,7 +87,8 @@ pub struct RaisedLevel {
     pub seconds_left: u64,
 }
 
-/// No room ever logs less than is configured, so that nobody can hide something from the log.
+/// The log level of each component. No component ever logs less than is configured, so that nobody can hide something
+/// from the log.
 pub(super) struct Levels {
     configured: Level,
     /// By room: the level, and when it ends.

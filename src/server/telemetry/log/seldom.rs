@@ -12,6 +12,7 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct LogThrottle(Mutex<LastLogged>);
 
+/// The time of a throttle's last line, and the number of events since then.
 #[derive(Default)]
 struct LastLogged {
     at: Option<Instant>,

@@ -25,6 +25,7 @@ pub struct Excerpt {
     pub raised: Vec<RaisedLevel>,
 }
 
+/// A line of the log in memory, with its number and size.
 struct BufferedLine {
     number: u64,
     bytes: usize,
@@ -32,12 +33,14 @@ struct BufferedLine {
     line: Line,
 }
 
+/// The newest lines, oldest first, and their total size.
 #[derive(Default)]
 struct Ring {
     kept: VecDeque<BufferedLine>,
     bytes: usize,
 }
 
+/// The newest lines of the log, from which `ctl log` is answered.
 pub(super) struct Tail {
     process: u64,
     next: u64,

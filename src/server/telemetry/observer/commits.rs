@@ -12,6 +12,7 @@ use crate::telemetry::otlp::Span;
 /// Greatest length of each list. Some commits never reach their next milestone, for example those that are refused.
 const FOLLOWED_MAX: usize = 16_384;
 
+/// Follows the commits in progress, to measure, log and trace their phases.
 #[derive(Default)]
 pub(super) struct Commits {
     /// On the master: commits that are not appended yet.
@@ -23,6 +24,7 @@ pub(super) struct Commits {
     pub is_master: bool,
 }
 
+/// The times at which one commit has reached each phase on the master.
 struct CommitTrace {
     id: CommitId,
     seq: Seq,

@@ -8,13 +8,16 @@ use super::Outputs;
 use crate::telemetry::metrics::reason_name;
 use crate::telemetry::otlp::Span;
 
+/// Logs the cluster's decisions, and follows the election in progress.
 pub(super) struct Decisions {
     node: String,
-    /// When this process started. It applies older decisions again, which an earlier process has logged and counted.
+    /// The time at which this process started. The process applies older decisions again, which an earlier process has
+    /// logged and counted.
     started_wall_us: u64,
     election: Option<Election>,
 }
 
+/// What is known of the election in progress, for its trace.
 struct Election {
     trace: u128,
     reason: Reason,

@@ -17,6 +17,7 @@ const POINTS: u64 = 180;
 /// If events are closer than this share of the axis, only the newest one is labelled with its number.
 const LABEL_DISTANCE: f64 = 0.07;
 
+/// The time axis that all charts share, with the samples and events on it.
 struct Axis<'a> {
     from_us: u64,
     length_us: u64,

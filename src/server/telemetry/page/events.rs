@@ -10,6 +10,7 @@ use super::{clock, parse_time, span};
 /// Number of events that are shown. Older ones are folded away.
 const SHOWN: usize = 4;
 
+/// An election or a pack, as the status page shows it.
 #[derive(Debug)]
 pub struct Event {
     /// The number of the event's first decision.

@@ -17,6 +17,7 @@ use sha1::{Digest, Sha1};
 use super::text::Plan;
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, Unit};
 
+/// The user and group as which a service runs.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct ServiceUser {
     pub uid: u32,

@@ -89,7 +89,8 @@ fn journal(path: &Path) -> PathBuf {
     with_suffix(path, "-journal")
 }
 
-/// Whether the file may contain a part of a transaction. Until then, SQLite leaves the journal's first byte zero.
+/// Whether the file may contain a part of a transaction. SQLite leaves the journal's first byte zero until it
+/// begins to write to the file.
 fn is_being_written(path: &Path) -> Result<bool> {
     let (journal, mut first) = (journal(path), [0]);
     match File::open(&journal).and_then(|mut file| file.read(&mut first)) {

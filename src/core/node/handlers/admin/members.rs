@@ -333,7 +333,8 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
     Ok(())
 }
 
-/// Whether a member that answers has not reached its role yet, or is not in sync. During an election, no voter is.
+/// Whether a member that answers has not reached its role yet, or is a voter that is not in sync. Also true whenever no
+/// master is serving.
 fn is_changing(own: &Beat, cx: &Context) -> bool {
     let (view, state) = (consensus::view(own, cx), &cx.control);
     let has_its_role = |member: &Member, beat: &Beat| {

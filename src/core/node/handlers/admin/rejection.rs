@@ -8,6 +8,7 @@ use super::reply;
 use crate::control::Refusal;
 use crate::node::state::Context;
 
+/// Why a request was refused, and whether it is worth repeating.
 pub(super) struct Rejection {
     why: Refusal,
     try_again: TryAgain,

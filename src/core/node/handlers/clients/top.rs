@@ -20,7 +20,7 @@ const ASKERS_MAX: usize = 16;
 /// Greatest number of record bytes that are read to find the classes of the listed objects.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// A count in progress.
+/// A count of the clients' activity that is in progress (`ctl top`).
 #[derive(Serialize, Deserialize)]
 pub(super) struct ActivityCount {
     since: Now,

@@ -47,6 +47,7 @@ pub struct BaseFetch {
     stage: BaseFetchStage,
 }
 
+/// The stage that the fetch of a base has reached.
 #[derive(Serialize, Deserialize)]
 enum BaseFetchStage {
     Listing(ListDownload),
@@ -59,6 +60,7 @@ enum BaseFetchStage {
     Fetching(Box<BlockDownload>),
 }
 
+/// The download of the list of a base's block hashes.
 #[derive(Default, Serialize, Deserialize)]
 struct ListDownload {
     asked: Option<(NodeId, Now)>,
@@ -67,13 +69,14 @@ struct ListDownload {
     not_now: BTreeMap<NodeId, Now>,
 }
 
-/// A complete list, and the peer that sent it.
+/// The complete list of a base's block hashes, and the peer that sent it.
 #[derive(Serialize, Deserialize)]
 struct List {
     blocks: Arc<Blocks>,
     from: NodeId,
 }
 
+/// The download of a base's blocks into a file.
 #[derive(Serialize, Deserialize)]
 struct BlockDownload {
     list: List,
@@ -166,8 +169,8 @@ impl Generations {
         }
     }
 
-    /// When the next block may be requested, in microseconds of the monotonic clock. None if nothing waits
-    /// for that.
+    /// When the next block may be requested, in microseconds of the monotonic clock. None if no blocks are being
+    /// fetched, or if no request waits for a time.
     pub fn fetch_deadline_us(&self) -> Option<u64> {
         match &self.base_fetch.as_ref()?.stage {
             BaseFetchStage::Fetching(fetching) => fetching.plan.due_us(),

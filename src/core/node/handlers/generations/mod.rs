@@ -43,7 +43,7 @@ pub fn discard(done: JobDone, cx: &mut Context) {
     }
 }
 
-/// Whether this is the name of a base that is being built, or that a crash has left unfinished.
+/// Whether this is the name of an unfinished base: one that is being built, or one that a crash has left behind.
 pub fn is_building(name: &str) -> bool {
     name.starts_with(BUILDING)
 }

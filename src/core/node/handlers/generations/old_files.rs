@@ -31,6 +31,7 @@ pub struct OldFiles {
     evicted: Generation,
 }
 
+/// A data file of an older generation that is still on the disk.
 #[derive(Serialize, Deserialize)]
 struct RetainedFile {
     name: String,

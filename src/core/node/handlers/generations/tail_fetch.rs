@@ -44,6 +44,7 @@ pub enum Goal {
     OldTail { until: Seq, chain: Chain },
 }
 
+/// The stage that a tail fetch has reached.
 #[derive(Serialize, Deserialize)]
 enum TailFetchStage {
     /// Asking for the common point, or whether the peer has the file.
@@ -73,7 +74,7 @@ pub struct TailFetch {
     base_hash: Chain,
     source: NodeId,
     failed: Vec<NodeId>,
-    /// When the source first said that it is opening the file.
+    /// When the source first reported that it is opening the file.
     opening: Option<Now>,
     stage: TailFetchStage,
     /// The length of the source's file in bytes, according to the source.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::node::state::Context;
 use crate::types::{NodeId, Seq};
 
-/// By member: the transaction, and its time in microseconds since 1970.
+/// By member: the oldest transaction that the member is missing, and its time in microseconds since 1970.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct OldestMissing(BTreeMap<NodeId, (Seq, u64)>);
 

@@ -19,6 +19,7 @@ use crate::types::{BootId, Now};
 /// out periods in which this node is suspended or has no master.
 const CHECKS: u64 = 20;
 
+/// Detects dead proxies: counts the consecutive checks in which no node has reported each enrolled proxy.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Expiry {
     missed: BTreeMap<BootId, u64>,

@@ -3,7 +3,7 @@
 //!
 //! All of it is one ordered stream. So the node knows the proxy's position at the moment when a record arrives, and can
 //! say whether the record is still current there. Changes come from the memory of the commit checker, which every node
-//! has. If that does not reach back to the proxy's position, or the position is not proved, the feed has a gap.
+//! has. If that does not reach back to the proxy's position, or the position is not verified, the feed has a gap.
 
 use std::collections::VecDeque;
 
@@ -55,6 +55,7 @@ impl Flip {
     }
 }
 
+/// The sending end of one proxy's feed: the proxy's position, and its unanswered loads.
 #[derive(Serialize, Deserialize)]
 pub struct Feed {
     link: LinkId,
@@ -63,7 +64,7 @@ pub struct Feed {
     seq: Seq,
     generation: Generation,
     oldest: Seq,
-    /// If set, the next message is a gap with this value as `proved_from`.
+    /// Set if the proxy's position is unverified: the next message is then a gap with this value as `proved_from`.
     unproved: Option<Seq>,
     /// The proxy has connected without a chain, and is sent one even if nothing changes.
     lacks_chain: bool,

@@ -16,6 +16,7 @@ use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, Reply, Request};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
+/// A proxy that follows this node.
 #[derive(Serialize, Deserialize)]
 pub struct Follower {
     link: LinkId,

@@ -39,6 +39,7 @@ const PONG_EVERY_US: u64 = PING_EVERY_MS * 1500;
 /// While a long message arrives, the proxy's pings wait behind it. So the node sends a pong unasked at this interval.
 const PONG_WHILE_READING_US: u64 = 20_000;
 
+/// The handler for the proxies that are connected to this node.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Proxies {
     links: BTreeMap<LinkId, Link>,
@@ -57,6 +58,7 @@ pub struct Proxies {
     learned: Retry,
 }
 
+/// The connection of one proxy, which need not follow this node.
 #[derive(Serialize, Deserialize)]
 struct Link {
     peer: String,
@@ -265,7 +267,7 @@ impl Proxies {
         heard.filter_map(|link| link.stray.clone()).take(STRAYS_MAX).collect()
     }
 
-    /// Notes the proxies whose positions other nodes have proved.
+    /// Notes the proxies whose positions other nodes have verified.
     fn learn_known(&mut self, cx: &Context) {
         let beats = cx.control.members().filter_map(|member| cx.peers.health().beat(member.id));
         let reports = beats.flat_map(|beat| &beat.report().proxies);

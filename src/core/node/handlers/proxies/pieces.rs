@@ -28,12 +28,14 @@ pub struct LongRecord {
     pub(super) offset: u64,
 }
 
+/// The next part of a long record to send.
 pub enum NextPart {
     Piece(pb::Piece),
     /// The rest fits into the answer.
     End(LongRecord),
 }
 
+/// Sends long records to one proxy in pieces.
 #[derive(Serialize, Deserialize)]
 pub struct Pieces {
     /// The size of a piece. None if the proxy takes only whole records.

@@ -25,6 +25,7 @@ pub struct Claim {
     commit_id: Option<CommitId>,
 }
 
+/// Whether a proxy's position belongs to this node's history.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
     /// This node has not reached the position yet. If the master has not either, the position is lost.

@@ -24,6 +24,7 @@ pub(super) struct CompareServer {
     jobs: BTreeMap<NodeId, Comparison>,
 }
 
+/// The job that compares this node's file for one request.
 #[derive(Serialize, Deserialize)]
 struct Comparison {
     job: u64,

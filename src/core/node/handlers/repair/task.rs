@@ -63,6 +63,7 @@ pub(super) struct RepairTask {
     stage: RepairStage,
 }
 
+/// The stage that a repair has reached.
 #[derive(Serialize, Deserialize)]
 enum RepairStage {
     /// The list of the base's blocks is needed first.
@@ -88,6 +89,7 @@ enum RepairStage {
     },
 }
 
+/// A request for a range of bytes that this node has sent to a peer.
 #[derive(Serialize, Deserialize)]
 struct BlockRequest {
     of: NodeId,

@@ -72,7 +72,7 @@ impl Role {
         !holding
     }
 
-    /// When held commits continue, in microseconds of the monotonic clock.
+    /// When the master stops holding commits for a handover, in microseconds of the monotonic clock.
     pub fn handover_due_us(&self) -> Option<u64> {
         let Role::Master(master) = self else { return None };
         let (_, since) = master.handover.hold.filter(|_| !master.held.is_empty())?;

@@ -38,7 +38,9 @@ impl Role {
         }
     }
 
-    /// Whether this node is the open master, or follows the current master in the current generation.
+    /// Whether this node is in sync: it is the serving master, or a slave of the current epoch whose file is a verified
+    /// prefix of the master's and whose link is not stalled. Always false while the node is quarantined or recovering,
+    /// and while its file is not the current generation's, is being cut back, or has lost its name.
     pub fn in_step(&self, cx: &Context) -> bool {
         if cx.voter.quarantined().is_some()
             || cx.voter.recovering().is_some()

@@ -98,7 +98,8 @@ impl Role {
         }
     }
 
-    /// When the present reservation expires, in microseconds of the monotonic clock. None if nothing waits for that.
+    /// When the present reservation expires, in microseconds of the monotonic clock. None if there is no reservation,
+    /// or if no commit or session waits for its end.
     pub fn reservation_due_us(&self) -> Option<u64> {
         let Role::Master(master) = self else { return None };
         let lapses = master.reservations.lapses_us();

@@ -106,7 +106,7 @@ impl Role {
         }
     }
 
-    /// When the master has something to send to a slave, in microseconds of the monotonic clock.
+    /// When the master must next send something to a slave, in microseconds of the monotonic clock.
     pub fn followers_due_us(&self, cx: &Context) -> Option<u64> {
         let Role::Master(master) = self else { return None };
         let due = master.followers.values().filter_map(|follower| follower.deadline_us()).min()?;

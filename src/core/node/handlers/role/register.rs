@@ -26,6 +26,7 @@ use crate::node::state::{Context, HandlerResult, bad, consensus};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
 
+/// What the master remembers of a node or proxy that has registered the oids of its sessions.
 #[derive(Serialize, Deserialize)]
 pub struct Registration {
     pub(super) boot: BootId,

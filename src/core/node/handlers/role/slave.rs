@@ -27,7 +27,7 @@ pub struct Slave {
     boot: BootId,
     /// An append of this epoch has matched this node's file.
     pub(super) matched: bool,
-    /// Appends of this epoch have proved that this node's file equals the master's up to this transaction.
+    /// Appends of this epoch have verified that this node's file equals the master's up to this transaction.
     proved: Seq,
     /// The committed position that the master has announced last. The status shows how far this node is behind it.
     pub(super) announced: Tip,
@@ -73,7 +73,7 @@ fn checked(append: pb::Append) -> Result<ParsedAppend, wire::WireError> {
 }
 
 impl Slave {
-    /// Whether this node's file, which ends at `tip`, is proved to be a prefix of the master's file.
+    /// Whether this node's file, which ends at `tip`, is verified to be a prefix of the master's file.
     pub fn is_prefix(&self, tip: Seq) -> bool {
         self.matched && (self.proved >= tip || mutants::broken(Mutant::ForkMatches))
     }
@@ -219,9 +219,9 @@ impl Role {
         }
     }
 
-    /// Takes the committed position from an append, which counts only once this node's file is proved to be a prefix of
-    /// the master's. `proved`: this append has proved that the files are equal up to this transaction. `forks`: they
-    /// differ after it. `before`: the end of this node's file before the append.
+    /// Takes the committed position from an append, which counts only once this node's file is verified to be a prefix
+    /// of the master's. `proved`: this append has verified that the files are equal up to this transaction. `forks`:
+    /// they differ after it. `before`: the end of this node's file before the append.
     fn matched(
         &mut self,
         from: NodeId,
@@ -241,7 +241,7 @@ impl Role {
             cx.heartbeat_soon();
         }
         // If the chain of the announced position is not in this file, only its seq is used: it says how much of the
-        // proved part is committed. It must be plausible.
+        // verified part is committed. It must be plausible.
         let far = within("commit position", commit.seq.0, proved.0, SEQ_AHEAD_MAX);
         if let Err(number) = far
             && !by_chain
@@ -507,6 +507,7 @@ impl Role {
     }
 }
 
+/// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
 enum AppendOutcome {
     New(Bytes, Seq),
     Known(Seq),

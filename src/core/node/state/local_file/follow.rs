@@ -31,7 +31,7 @@ pub struct NextGeneration {
     pub removed: Option<RoaringTreemap>,
     /// This node has reported that this file is complete.
     pub said_ready: bool,
-    /// When the last step was made.
+    /// When the last step of re-chaining was made.
     pub followed: Now,
     /// A long transaction that is being re-chained in several steps.
     pub long: Option<LongTransaction>,
@@ -99,8 +99,8 @@ pub fn poll_follow(cx: &mut Context) {
     }
 }
 
-/// When the next step is due, in microseconds of the monotonic clock. What was just appended is re-chained at once, or
-/// with the next batch.
+/// When the next step of re-chaining is due, in microseconds of the monotonic clock. What was just appended is
+/// re-chained at once, or with the next batch.
 pub fn follow_due_us(cx: &Context) -> Option<u64> {
     let next = cx.file.next.as_ref()?;
     let end = cx.file.shelf.end_of(next.shelf.tip().seq)?;

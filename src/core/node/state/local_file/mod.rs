@@ -217,8 +217,8 @@ impl LocalFile {
         self.shelf.tip().offset.saturating_sub(self.shelf.base_end())
     }
 
-    /// If the current file has no name, what is durable up to `tip` does not count yet. In that case, keeps `tip` for
-    /// later and returns true.
+    /// Keeps `tip` for later and returns true if the current file has lost its name in the directory: until the name is
+    /// back, synced data does not count as durable. Otherwise returns false.
     pub fn hold_nameless(&mut self, generation: Generation, tip: Tip) -> bool {
         if self.nameless.is_none() {
             return false;

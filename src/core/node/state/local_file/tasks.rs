@@ -73,6 +73,7 @@ pub struct LastSyncMarker {
     at: Now,
 }
 
+/// A disk task that has not ended.
 #[derive(Serialize, Deserialize)]
 struct Task {
     purpose: Purpose,
@@ -88,7 +89,7 @@ pub struct Tasks {
     under_way: BTreeMap<u64, Task>,
     /// Bytes that all unfinished tasks write.
     bytes: u64,
-    /// When the last task ended. The next one has waited until then.
+    /// When the last task ended. The next task has waited for the disk until then.
     ended: Now,
     /// How long some of the last appends took, in milliseconds. They do not overlap, so one slow sync is in only one of
     /// them.

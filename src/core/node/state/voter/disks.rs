@@ -21,6 +21,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, members, peers};
 use crate::types::NodeId;
 
+/// A member's newer disk, and the disk that it replaces.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct NewerDisk {
     /// The disk that this node's state had for the member.

@@ -12,6 +12,7 @@ use crate::archive::local_path;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
+/// Checks regularly that this host sees the archive's directory.
 #[derive(Default)]
 pub(super) struct MountCheck {
     /// The result of the last check. A running check holds a clone, on its own thread since a network file system may

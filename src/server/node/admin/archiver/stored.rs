@@ -15,6 +15,7 @@ const NAME: &str = "archive-state";
 /// A report in which only the progress has changed is stored at most this often.
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
+/// The file in the data directory that holds the newest report about the archive.
 pub(super) struct StoredReport {
     path: PathBuf,
     /// The last report that was written, or whose write was attempted.

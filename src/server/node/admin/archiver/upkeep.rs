@@ -20,6 +20,7 @@ const AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// Old folders are removed at most this often. An attempt reads a whole folder, so a retry waits up to a day.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 
+/// The state of the thread that lists, verifies and prunes the archive.
 struct ArchiveMaintenance<'a> {
     term: &'a Assignment,
     store: Arc<dyn Store>,
@@ -30,9 +31,9 @@ struct ArchiveMaintenance<'a> {
     lost_piece: Option<(String, String)>,
     reviewed: Instant,
     probed: Instant,
-    /// When folders may be removed again.
+    /// The earliest time for the next removal of old folders.
     prune_due: Instant,
-    /// When a verification may begin again after one that has failed.
+    /// The earliest time for the next verification, after one has failed.
     verification_due: Instant,
     /// Why the last verification has failed. A successful listing does not clear this.
     verification_error: Option<String>,
@@ -127,7 +128,8 @@ impl ArchiveMaintenance<'_> {
         Ok(())
     }
 
-    /// Probes the store if that is due. Returns false if the oldest piece is unavailable, or a lost piece is back.
+    /// Probes the store if that is due and no fault is known. Returns false if the probe of the oldest piece fails for
+    /// any reason, or finds that a lost piece is back. Returns true otherwise, also if nothing was probed.
     fn probe(&mut self) -> bool {
         let every = if self.term.is_s3() {
             IDLE_S3_EVERY
@@ -189,7 +191,7 @@ impl ArchiveMaintenance<'_> {
 struct PacedStore {
     store: Arc<dyn Store>,
     term: Arc<Assignment>,
-    /// When the next read may begin.
+    /// The earliest time for the next read.
     due: std::sync::Mutex<Instant>,
 }
 

@@ -34,6 +34,7 @@ pub(in crate::node) enum Call {
     Unknown,
 }
 
+/// The other side of a connection to the enrolment endpoint.
 pub(in crate::node) struct Caller<'a> {
     pub certificate: Option<CertificateFields>,
     pub address: IpAddr,

@@ -11,6 +11,7 @@ use crate::outln;
 /// A start that takes longer than this is explained once.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 
+/// Prints that the node is ready, or why it is not ready yet.
 pub(super) struct Console {
     began: Instant,
     has_explained: bool,

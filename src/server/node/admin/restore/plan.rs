@@ -67,6 +67,7 @@ pub struct Changes {
     pub brought_back: u64,
 }
 
+/// The number of commits in a range, the first and the last of them, and optionally a list.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Commits {
     pub count: u64,
@@ -76,6 +77,7 @@ pub struct Commits {
     pub listed: VecDeque<Commit>,
 }
 
+/// One commit in a list: its seq and time, and the number and classes of its objects.
 #[derive(Serialize, Deserialize)]
 pub struct Commit {
     pub at: TransactionRef,

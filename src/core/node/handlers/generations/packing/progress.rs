@@ -158,7 +158,7 @@ mod tests {
 
     const NOW: Now = Now { mono_us: 1, wall_us: 1 };
 
-    /// It showed 100 % from the first byte on.
+    /// Regression: the progress of re-chaining showed 100 % from the first byte on.
     #[test]
     fn the_progress_of_re_chaining_is_reported() {
         let disk = Arc::new(MemDisk::default());

@@ -132,7 +132,7 @@ fn a_node_that_is_late_for_the_switch_continues_and_flips() {
     assert!(local_file::is_current_file(&core.cx) && core.cx.file.next().is_none());
 }
 
-/// It could never finish: a rebase must decide what to do about a file that cannot be read.
+/// Re-chaining could never finish: a rebase must decide what to do about a file that cannot be read.
 #[test]
 fn a_late_node_that_cannot_read_its_own_file_rebases() {
     let mut core = re_chaining();

@@ -19,6 +19,7 @@ const READ_BYTES: u64 = 4 << 20;
 #[derive(Default, Serialize, Deserialize)]
 pub struct CatchUpReads(BTreeMap<NodeId, Read>);
 
+/// The last prefetch for one slave. `from` is its offset in the file.
 #[derive(Serialize, Deserialize)]
 struct Read {
     from: u64,

@@ -542,7 +542,8 @@ fn stores_much(core: &Core, id: u64, base: Seq) -> Message {
     Message::ClientRequest(request)
 }
 
-/// It was copied and hashed in the step in which it arrived. A commit of 51 MB blocked the node for 0.4 s.
+/// Regression: a large commit was copied and hashed in the step in which it arrived. A commit of 51 MB blocked the node
+/// for 0.4 s.
 #[test]
 fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     let mut core = two_sessions();
