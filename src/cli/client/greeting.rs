@@ -27,7 +27,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Why a node cannot be asked.
 #[derive(Debug)]
-pub(crate) enum NoGreeting {
+pub(crate) enum GreetingError {
     /// Nothing accepts a connection.
     Unreachable(String),
     /// Something has accepted the connection, but TLS or the exchange of hellos has failed, or the node is starting.
@@ -36,17 +36,21 @@ pub(crate) enum NoGreeting {
     TurnedAway(String),
 }
 
-impl NoGreeting {
-    fn of(refusal: &Hello) -> NoGreeting {
+impl GreetingError {
+    fn of(refusal: &Hello) -> GreetingError {
         let why = shell::printable(&refusal.refused);
-        if refusal.is_starting { NoGreeting::Failed(why) } else { NoGreeting::TurnedAway(why) }
+        if refusal.is_starting {
+            GreetingError::Failed(why)
+        } else {
+            GreetingError::TurnedAway(why)
+        }
     }
 }
 
-type GreetingResult = (String, Result<Stream, NoGreeting>);
+type GreetingResult = (String, Result<Stream, GreetingError>);
 
 /// The nodes, in the order in which they answer the greeting.
-pub(super) struct Greetings<'a> {
+pub(super) struct GreetingRace<'a> {
     client: &'a Client,
     pub(super) waiting: VecDeque<String>,
     under_way: Vec<String>,
@@ -56,14 +60,14 @@ pub(super) struct Greetings<'a> {
     pub(super) turned_away: Option<(String, String)>,
 }
 
-impl<'a> Greetings<'a> {
+impl<'a> GreetingRace<'a> {
     pub(super) fn new(client: &'a Client, deadline: Instant) -> Self {
         let slow = lock(&client.slow).clone();
         let (later, first): (Vec<_>, Vec<_>) =
             client.nodes.iter().cloned().partition(|node| slow.contains(node));
         let waiting = first.into_iter().chain(later).collect();
         let (under_way, ends, turned_away) = (Vec::new(), mpsc::channel(), None);
-        Greetings { client, waiting, under_way, ends, deadline, turned_away }
+        GreetingRace { client, waiting, under_way, ends, deadline, turned_away }
     }
 
     /// The next node that answers; None after the last. Failures are added to `troubles`.
@@ -97,10 +101,10 @@ impl<'a> Greetings<'a> {
                     lock(&self.client.slow).extend(overtaken);
                     return Some((node, stream));
                 }
-                Err(NoGreeting::Unreachable(why) | NoGreeting::Failed(why)) => {
+                Err(GreetingError::Unreachable(why) | GreetingError::Failed(why)) => {
                     troubles.push(format!("{node}: {why}"));
                 }
-                Err(NoGreeting::TurnedAway(why)) => {
+                Err(GreetingError::TurnedAway(why)) => {
                     self.turned_away.get_or_insert((node, why));
                 }
             }
@@ -113,19 +117,19 @@ pub(crate) fn greet(
     node: &str,
     deadline: Instant,
     credentials: &Credentials,
-) -> Result<(Stream, Hello), NoGreeting> {
+) -> Result<(Stream, Hello), GreetingError> {
     if node.starts_with(['/', '@']) {
         let stream = connect_here(node, left(deadline).min(GREETING_MAX));
-        let mut stream = stream.map_err(|error| NoGreeting::Unreachable(error.to_string()))?;
+        let mut stream = stream.map_err(|error| GreetingError::Unreachable(error.to_string()))?;
         return match hello(&mut stream) {
             Ok(accepted) if accepted.refused.is_empty() => Ok((stream, accepted)),
-            Ok(refused) => Err(NoGreeting::of(&refused)),
-            Err(error) => Err(NoGreeting::Failed(error.to_string())),
+            Ok(refused) => Err(GreetingError::of(&refused)),
+            Err(error) => Err(GreetingError::Failed(error.to_string())),
         };
     }
     let addresses = node.to_socket_addrs();
     let addresses: Vec<_> =
-        addresses.map_err(|error| NoGreeting::Unreachable(error.to_string()))?.collect();
+        addresses.map_err(|error| GreetingError::Unreachable(error.to_string()))?.collect();
     let mut why = "the name has no address".to_owned();
     let mut is_mute = false;
     // An address that does not answer leaves time for the others.
@@ -142,22 +146,22 @@ pub(crate) fn greet(
         let greeted = credentials.connect(node, stream).map_err(ConnectionError::from);
         match greeted.and_then(|mut stream| hello(&mut stream).map(|theirs| (stream, theirs))) {
             Ok((stream, accepted)) if accepted.refused.is_empty() => return Ok((stream, accepted)),
-            Ok((_, refused)) => return Err(NoGreeting::of(&refused)),
+            Ok((_, refused)) => return Err(GreetingError::of(&refused)),
             // The node may have another address.
             Err(ConnectionError::TimedOut) => is_mute = true,
             Err(ConnectionError::Version(why)) => {
-                return Err(NoGreeting::Failed(why.to_string()));
+                return Err(GreetingError::Failed(why.to_string()));
             }
             Err(why) => {
                 let why = other_port::recognise(node, &address).unwrap_or_else(|| why.to_string());
-                return Err(NoGreeting::Failed(why));
+                return Err(GreetingError::Failed(why));
             }
         }
     }
     if is_mute {
-        return Err(NoGreeting::Failed(ConnectionError::TimedOut.to_string()));
+        return Err(GreetingError::Failed(ConnectionError::TimedOut.to_string()));
     }
-    Err(NoGreeting::Unreachable(why))
+    Err(GreetingError::Unreachable(why))
 }
 
 /// A connection to the member at `node`, relayed by the local node at `socket`. `None` if that node does not relay.

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 pub use failure::Failure;
 pub(crate) use failure::{accepted, refused, unknown};
 pub(crate) use frame::{receive, receive_next, send};
-use greeting::Greetings;
-pub(crate) use greeting::{NoGreeting, greet, hello};
+use greeting::GreetingRace;
+pub(crate) use greeting::{GreetingError, greet, hello};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::{STARTING, Status};
 use packmaster_core::admin::words::NodeRole;
@@ -58,7 +58,7 @@ pub struct Client {
 
 /// Why there is no status from an address.
 #[derive(Debug)]
-pub(super) enum NoStatus {
+pub(super) enum StatusRequestError {
     /// Nothing accepts a connection at the address.
     Absent(String),
     /// Something accepts connections at the address, but has returned no status.
@@ -97,7 +97,7 @@ impl Client {
     }
 
     /// Connects to `node`. Uses the relay only without a certificate, which may allow more than the role on this host.
-    fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, NoGreeting> {
+    fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
         let relay = self.relay.as_ref().filter(|_| self.credentials.is_empty());
         match relay.and_then(|socket| greeting::greet_through(socket, node, deadline)) {
             Some(stream) => Ok(stream),
@@ -154,20 +154,22 @@ impl Client {
     }
 
     /// The status of the node at this address.
-    pub(super) fn status_of(&self, node: &str) -> Result<Status, NoStatus> {
+    pub(super) fn status_of(&self, node: &str) -> Result<Status, StatusRequestError> {
         let deadline = Instant::now() + self.timeout;
         let stream = self.greet(node, deadline).map_err(|error| match error {
-            NoGreeting::Unreachable(why) => NoStatus::Absent(why),
-            NoGreeting::Failed(why) | NoGreeting::TurnedAway(why) => NoStatus::Running(why),
+            GreetingError::Unreachable(why) => StatusRequestError::Absent(why),
+            GreetingError::Failed(why) | GreetingError::TurnedAway(why) => {
+                StatusRequestError::Running(why)
+            }
         })?;
         let reply = self.ask_one(stream, Verb::Status(admin::Status {}), false, deadline);
         let reply =
             reply.map_err(|(RequestFailure::Before(why) | RequestFailure::After(why))| {
-                NoStatus::Running(why)
+                StatusRequestError::Running(why)
             })?;
         let status =
             accepted(reply).and_then(|reply| parse_status(&reply.json).map_err(not_understood));
-        status.map_err(|failure| NoStatus::Running(failure.to_string()))
+        status.map_err(|failure| StatusRequestError::Running(failure.to_string()))
     }
 
     /// All decisions that are kept; or with a `number` other than 0, those of the epoch of that decision.
@@ -235,7 +237,7 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         let mut troubles = Vec::new();
         let (mut silent, mut ignorant) = (false, None);
-        let mut greeted = Greetings::new(self, deadline);
+        let mut greeted = GreetingRace::new(self, deadline);
         while let Some((node, stream)) = greeted.next(&mut troubles) {
             match self.ask_one(stream, verb.clone(), changes, deadline) {
                 Ok(reply) if reply.outcome() == Outcome::Elsewhere => {
@@ -291,9 +293,9 @@ impl Client {
         };
         let lost = |why: &dyn std::fmt::Display| Failure::Unreachable(format!("{node}: {why}"));
         let mut stream = self.greet(node, Instant::now() + self.timeout).map_err(
-            |(NoGreeting::Unreachable(why)
-             | NoGreeting::Failed(why)
-             | NoGreeting::TurnedAway(why))| lost(&why),
+            |(GreetingError::Unreachable(why)
+             | GreetingError::Failed(why)
+             | GreetingError::TurnedAway(why))| lost(&why),
         )?;
         let request = AdminRequest {
             id: 1,

@@ -15,21 +15,21 @@ use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::directories_marked_in;
 use packmaster_server::runtime::systemd::StatusKind;
 
-use super::units::{self, Unit};
+use super::units::{self, SystemdUnit};
 use super::{greeting, here, process};
 
 const HELLO_WITHIN: Duration = Duration::from_secs(1);
 
 /// A node that runs on this host, or is starting.
-struct Candidate {
+struct LocalNodeCandidate {
     address: String,
     /// The node's directory. `None` if this user cannot see the process.
     home: Option<Home>,
 }
 
-impl Candidate {
-    fn at(address: String) -> Candidate {
-        Candidate { home: home_of_process(&address), address }
+impl LocalNodeCandidate {
+    fn at(address: String) -> LocalNodeCandidate {
+        LocalNodeCandidate { home: home_of_process(&address), address }
     }
 
     /// The origin of the node's cluster. `None` if the node does not know it yet, or does not answer.
@@ -42,7 +42,7 @@ impl Candidate {
         self.home.as_ref().is_some_and(|own| own.shares_authority(home))
     }
 
-    fn is_in_cluster_of(&self, other: &Candidate) -> bool {
+    fn is_in_cluster_of(&self, other: &LocalNodeCandidate) -> bool {
         self.address == other.address
             || other.home.as_ref().is_some_and(|home| self.shares_authority(home))
             || self.origin().is_some_and(|origin| Some(origin) == other.origin())
@@ -64,8 +64,8 @@ fn real(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-fn running() -> Vec<Candidate> {
-    Vec::from_iter(findable::all().into_iter().map(|node| Candidate::at(node.address)))
+fn running() -> Vec<LocalNodeCandidate> {
+    Vec::from_iter(findable::all().into_iter().map(|node| LocalNodeCandidate::at(node.address)))
 }
 
 /// The candidates for node directories: those in the working directory, those into which one of its files was imported,
@@ -82,7 +82,7 @@ fn directories_here() -> Vec<PathBuf> {
 /// clusters.
 pub(crate) fn of_working_directory() -> Result<Vec<String>> {
     let directories = directories_here();
-    let is_here = |node: &Candidate| {
+    let is_here = |node: &LocalNodeCandidate| {
         node.home.as_ref().is_some_and(|home| directories.iter().any(|path| path == home.path()))
     };
     let (near, far): (Vec<_>, Vec<_>) = running().into_iter().partition(is_here);
@@ -95,7 +95,8 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
     );
     stopped.sort_by(|one, other| one.path().cmp(other.path()));
     stopped.dedup_by(|one, other| one.path() == other.path());
-    let is_fellow = |node: &Candidate| stopped.iter().any(|home| node.shares_authority(home));
+    let is_fellow =
+        |node: &LocalNodeCandidate| stopped.iter().any(|home| node.shares_authority(home));
     let fellows = Vec::from_iter(far.into_iter().filter(is_fellow));
     if !fellows.is_empty() {
         return of_one_cluster(fellows);
@@ -105,7 +106,8 @@ pub(crate) fn of_working_directory() -> Result<Vec<String>> {
     let (hidden, stopped): (Vec<_>, Vec<_>) =
         stopped.into_iter().partition(|home| here::connect(&socket(home)).is_ok());
     if !hidden.is_empty() {
-        let candidate = |home: Home| Candidate { address: socket(&home), home: Some(home) };
+        let candidate =
+            |home: Home| LocalNodeCandidate { address: socket(&home), home: Some(home) };
         return of_one_cluster(hidden.into_iter().map(candidate).collect());
     }
     stopped.iter().for_each(|home| errln!("{}", why_silent(home)));
@@ -117,7 +119,7 @@ fn why_silent(home: &Home) -> String {
     if let Some(notice) = home.removal_notice() {
         return notice;
     }
-    let (title, unit) = (printable(&home.title()), Unit::of(home));
+    let (title, unit) = (printable(&home.title()), SystemdUnit::of(home));
     let state = unit.as_ref().and_then(|unit| unit.state().ok());
     let reason = state.as_ref().map_or(String::new(), |state| printable(&state.text));
     match unit {
@@ -170,9 +172,9 @@ pub(crate) fn of_host() -> Result<Vec<String>> {
     of_one_cluster(running())
 }
 
-fn of_one_cluster(nodes: Vec<Candidate>) -> Result<Vec<String>> {
+fn of_one_cluster(nodes: Vec<LocalNodeCandidate>) -> Result<Vec<String>> {
     if nodes.iter().any(|node| !node.is_in_cluster_of(&nodes[0])) {
-        let choice = |node: &Candidate| {
+        let choice = |node: &LocalNodeCandidate| {
             let place = node.home.as_ref().map(|home| format!("  # {}", home.path().display()));
             format!(
                 "\n  --node {}{}",

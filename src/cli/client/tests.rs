@@ -30,7 +30,7 @@ fn a_node_that_accepts_but_does_not_answer_is_skipped() {
     let nodes = vec![stuck.1, also.1, node.address.clone()];
     let client = Client::new(nodes, Duration::from_secs(5));
     assert_eq!(client.change(pause()).unwrap().message, "here");
-    let next_time = Greetings::new(&client, Instant::now()).waiting;
+    let next_time = GreetingRace::new(&client, Instant::now()).waiting;
     assert_eq!(next_time[0], node.address, "the others are tried last");
 }
 

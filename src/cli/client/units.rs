@@ -21,7 +21,7 @@ pub(crate) const CONDITION: &str = "ConditionPathExists=";
 
 /// A systemd unit that runs a node or a proxy.
 #[derive(Clone, Debug)]
-pub(crate) struct Unit {
+pub(crate) struct SystemdUnit {
     /// The unit's name, with the suffix `.service`.
     pub name: String,
     /// The unit file, or the drop-in of a packaged unit.
@@ -42,7 +42,7 @@ pub(crate) fn own_user_units() -> Option<PathBuf> {
     )
 }
 
-fn units_in(directory: &Path, user: Option<String>) -> Vec<Unit> {
+fn units_in(directory: &Path, user: Option<String>) -> Vec<SystemdUnit> {
     let unit = |entry: std::fs::DirEntry| {
         let name =
             entry.file_name().into_string().ok().filter(|name| name.starts_with("packmaster"))?;
@@ -54,13 +54,13 @@ fn units_in(directory: &Path, user: Option<String>) -> Vec<Unit> {
         let text = std::fs::read_to_string(&file).ok().filter(|_| name.ends_with(".service"))?;
         let config = text.lines().find_map(|line| line.strip_prefix(CONDITION))?.replace("%%", "%");
         let home = Home::new(Path::new(config.strip_suffix(CONFIGURATION)?)).ok()?;
-        Some(Unit { name, file, user: user.clone(), home })
+        Some(SystemdUnit { name, file, user: user.clone(), home })
     };
     std::fs::read_dir(directory).into_iter().flatten().flatten().filter_map(unit).collect()
 }
 
 /// The system's units, and those of the user who runs this command.
-pub(crate) fn installed() -> Vec<Unit> {
+pub(crate) fn installed() -> Vec<SystemdUnit> {
     let mut all = units_in(Path::new(SYSTEM_UNITS), None);
     all.extend(
         own_user_units().iter().flat_map(|own| units_in(own, Some(user_name(geteuid().as_raw())))),
@@ -68,9 +68,9 @@ pub(crate) fn installed() -> Vec<Unit> {
     all
 }
 
-impl Unit {
+impl SystemdUnit {
     /// The unit for `home`. The units of the user who owns that directory are searched too.
-    pub fn of(home: &Home) -> Option<Unit> {
+    pub fn of(home: &Home) -> Option<SystemdUnit> {
         let owner =
             home.path().metadata().ok().and_then(|directory| Account::with_uid(directory.uid()));
         let theirs =

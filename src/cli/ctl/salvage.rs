@@ -24,7 +24,7 @@ use packmaster_server::salvage::{Damage, Report};
 use serde_json::json;
 
 use super::Answer;
-use crate::client::{Client, Failure, NoStatus, refused};
+use crate::client::{Client, Failure, StatusRequestError, refused};
 use crate::tools::command_replacing;
 
 #[derive(Debug, clap::Args)]
@@ -134,7 +134,7 @@ fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
         state.iter().flat_map(|state| state.members()).partition(|member| member.id == node);
     let name = own.first().map_or(dir, |own| own.name.as_str());
     for other in &others {
-        if !matches!(client.status_of(&other.peer), Err(NoStatus::Absent(_))) {
+        if !matches!(client.status_of(&other.peer), Err(StatusRequestError::Absent(_))) {
             return Err(Failure::Refused(format!(
                 "{} is running, and may have more data than {name}. Start {name}, and run: packmaster ctl salvage \
                  --node {}",

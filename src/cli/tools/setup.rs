@@ -21,7 +21,7 @@ use packmaster_server::system::fail;
 
 use super::error_text;
 use crate::client::process;
-use crate::client::units::Unit;
+use crate::client::units::SystemdUnit;
 
 fn exit(command: &str, result: Result<()>) -> ExitCode {
     result.map_or_else(
@@ -46,7 +46,7 @@ fn claim(home: &Home) -> Result<DirLock> {
 /// Locks the directory for a start. With `as_service`, a running node keeps the lock until everything else has worked.
 fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
     check_service(home, as_service)?;
-    match (process::find(home), Unit::of(home)) {
+    match (process::find(home), SystemdUnit::of(home)) {
         (Some(_), _) if as_service => Ok(None),
         (_, Some(unit)) if !as_service && unit.state().is_ok_and(|state| state.is_running) => {
             anyhow::bail!(
@@ -61,7 +61,7 @@ fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
 
 /// Refuses a start that would harm this directory's service, or a directory unfit for a service. Changes nothing.
 fn check_service(home: &Home, as_service: bool) -> Result<()> {
-    let Some(unit) = Unit::of(home) else {
+    let Some(unit) = SystemdUnit::of(home) else {
         return if as_service { service::check_directory(home) } else { Ok(()) };
     };
     if let Some(problem) = unit.missing_directory() {

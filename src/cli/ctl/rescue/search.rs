@@ -13,7 +13,7 @@ use packmaster_core::datadir::survivors::Survivors;
 use packmaster_server::config::host_and_port;
 use packmaster_server::disk::posix::{DirLock, PosixDisk};
 
-use crate::client::{Client, Failure, NoStatus};
+use crate::client::{Client, Failure, StatusRequestError};
 
 /// A node at whose address something accepts connections, but returns no status.
 pub(super) struct SilentNode {
@@ -58,8 +58,8 @@ impl SearchResult {
             } else {
                 match client.status_of(place) {
                     Ok(status) => found.remains.survivors.push(survivor::running(place, &status)),
-                    Err(NoStatus::Absent(why)) => absent.push((place.clone(), why)),
-                    Err(NoStatus::Running(why)) => found.note_unread(place, place, why),
+                    Err(StatusRequestError::Absent(why)) => absent.push((place.clone(), why)),
+                    Err(StatusRequestError::Running(why)) => found.note_unread(place, place, why),
                 }
             }
         }
@@ -126,8 +126,8 @@ impl SearchResult {
                     self.remains.survivors.push(survivor::running(peer, &status));
                 }
             }
-            Err(NoStatus::Absent(_)) => {}
-            Err(NoStatus::Running(why)) => self.note_unread(name, peer, why),
+            Err(StatusRequestError::Absent(_)) => {}
+            Err(StatusRequestError::Running(why)) => self.note_unread(name, peer, why),
         }
     }
 

@@ -14,7 +14,7 @@ use packmaster_server::node::datadir::identity;
 use packmaster_server::node::datadir::salvage::SalvageReport;
 use packmaster_server::salvage::Report;
 
-use crate::client::{Client, Failure, NoStatus, refused, unknown};
+use crate::client::{Client, Failure, StatusRequestError, refused, unknown};
 use crate::ctl::POLL;
 
 /// Time beyond `--timeout` that nodes get to restart and to fetch the new file.
@@ -89,8 +89,8 @@ impl Members {
                 Ok(_) => {
                     missing.push((row.name.clone(), "another node has its address".to_owned()))
                 }
-                Err(NoStatus::Absent(why)) => missing.push((row.name.clone(), why)),
-                Err(NoStatus::Running(why)) => {
+                Err(StatusRequestError::Absent(why)) => missing.push((row.name.clone(), why)),
+                Err(StatusRequestError::Running(why)) => {
                     return Err(refused(format!(
                         "{} is running, but cannot be asked: {why}. This command must reach the peer port of each \
                          running member; with TLS, it needs an administrator's certificate (--tls). If a node hangs, \

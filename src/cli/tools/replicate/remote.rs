@@ -23,7 +23,7 @@ use packmaster_proto::control::Hello;
 use packmaster_server::security::{Credentials, Stream};
 
 use crate::client;
-use crate::client::NoGreeting;
+use crate::client::GreetingError;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -125,8 +125,8 @@ impl Remote {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
         let (stream, hello) = greeted.map_err(|why| match why {
-            NoGreeting::Unreachable(why) | NoGreeting::Failed(why) => lost(why),
-            NoGreeting::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
+            GreetingError::Unreachable(why) | GreetingError::Failed(why) => lost(why),
+            GreetingError::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
         Ok(Remote { hello, ..Remote::on(Transport::Node(stream), address) })
     }

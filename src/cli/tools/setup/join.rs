@@ -19,7 +19,7 @@ use super::{
     claim_to_start, exit, imported, refuse_if_left, refuse_if_removed, service, word, write_node,
 };
 use crate::client::here;
-use crate::client::units::{self, Unit};
+use crate::client::units::{self, SystemdUnit};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -161,7 +161,7 @@ fn start_proxy(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
             args.port.unwrap_or(DURUS_PORT),
         ));
     }
-    if args.service || Unit::of(home).is_some() {
+    if args.service || SystemdUnit::of(home).is_some() {
         claim_to_start(home, args.service)?;
     }
     proxy::set_up(home, token, &listen, args.http.as_deref())?;

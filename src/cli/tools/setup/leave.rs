@@ -27,7 +27,7 @@ use packmaster_server::{errln, outln};
 use super::{claim, exit, refuse_if_left, word};
 use crate::client::here::{self, RunningNode};
 use crate::client::process;
-use crate::client::units::{self, Unit};
+use crate::client::units::{self, SystemdUnit};
 use crate::tools::destination::check_new_file;
 use crate::tools::shelf::past::{self, PointInTime};
 use crate::tools::shelf::{export, verify};
@@ -115,7 +115,7 @@ fn leave(args: &Args) -> Result<()> {
         file.display(),
         word(&file)
     );
-    if let Some(unit) = Unit::of(&home) {
+    if let Some(unit) = SystemdUnit::of(&home) {
         let command = unit.removal_command();
         leftovers
             .insert(0, format!("{command}  # on this host: the service, which no longer starts"));

@@ -22,7 +22,7 @@ use sha1::{Digest, Sha1};
 pub(super) use self::place::packaged_directory;
 use self::text::Plan;
 use super::{exit, word};
-use crate::client::units::{self, Unit, own_user_units};
+use crate::client::units::{self, SystemdUnit, own_user_units};
 use crate::client::{here, process};
 
 /// The file in the directory `tls` that has the hash of everything with which the service was last started.
@@ -86,11 +86,11 @@ fn install(args: &Args) -> Result<()> {
     super::refuse_if_removed(&home)?;
     check_systemd()?;
     if home.is_node() {
-        Unit::of(&home).iter().try_for_each(check_installer)?;
+        SystemdUnit::of(&home).iter().try_for_each(check_installer)?;
         // The directory may have been moved.
         super::write_node(&home, home.read_node()?)?;
     }
-    let is_first = Unit::of(&home).is_none();
+    let is_first = SystemdUnit::of(&home).is_none();
     let plan = write(&home, false)?;
     let (unit, title) = (&plan.unit, home.title());
     let was_running = unit.state()?.is_running;
@@ -114,7 +114,7 @@ fn install(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn is_in_terminal(unit: &Unit) -> bool {
+fn is_in_terminal(unit: &SystemdUnit) -> bool {
     let is_other = |pid: Pid| {
         unit.state().is_ok_and(|state| state.pid.cast_signed() != pid.as_raw_nonzero().get())
     };
@@ -122,7 +122,7 @@ fn is_in_terminal(unit: &Unit) -> bool {
 }
 
 /// A new service that cannot start is removed. Otherwise it could take a port later, and serve old data there.
-fn after_failure(unit: &Unit, is_first: bool, error: &anyhow::Error) -> anyhow::Error {
+fn after_failure(unit: &SystemdUnit, is_first: bool, error: &anyhow::Error) -> anyhow::Error {
     let has_failed = unit.state().is_ok_and(|state| !state.has_started);
     if is_first && has_failed && remove_unit(unit).is_ok() {
         return anyhow!(
@@ -138,7 +138,7 @@ fn after_failure(unit: &Unit, is_first: bool, error: &anyhow::Error) -> anyhow::
 
 /// Installs and starts the service for `--service`, and waits until it is ready.
 pub(super) fn start(home: &Home) -> Result<()> {
-    let is_first = Unit::of(home).is_none();
+    let is_first = SystemdUnit::of(home).is_none();
     let plan = write(home, is_first)?;
     let unit = &plan.unit;
     if is_in_terminal(unit) {
@@ -170,7 +170,7 @@ pub(super) fn check_directory(home: &Home) -> Result<()> {
         "{} has other files, and a service needs a directory of its own: name a new one with --data",
         home.path().display()
     );
-    let is_copy = |unit: &Unit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
+    let is_copy = |unit: &SystemdUnit| !unit.home.is_same(home) && unit.home.is_copy_of(home);
     if let Some(original) = units::installed().into_iter().find(is_copy) {
         bail!(
             "{} is already a service, in {}. Two copies must not both run. If {} replaces that directory, first run: \
@@ -184,7 +184,7 @@ pub(super) fn check_directory(home: &Home) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn check_installer(unit: &Unit) -> Result<()> {
+pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
     ensure!(
         !unit.is_foreign() && (unit.user.is_some() || geteuid().is_root()),
         "{} was already installed by {1}: run this command as {1}",
@@ -269,7 +269,7 @@ fn restart_if_changed(plan: &Plan) -> Result<bool> {
     start_unit(plan).map(|()| true)
 }
 
-fn stop_unit(unit: &Unit) -> Result<()> {
+fn stop_unit(unit: &SystemdUnit) -> Result<()> {
     for name in text::socket_unit(unit).iter().chain([&unit.name]) {
         unit.systemctl(&["stop", name])?;
     }
@@ -280,7 +280,7 @@ fn remove(given: Option<&Path>) -> Result<()> {
     let home = match given {
         Some(directory) => Home::new(directory)?,
         None => {
-            let found = here::homes(|home| Unit::of(home).is_some());
+            let found = here::homes(|home| SystemdUnit::of(home).is_some());
             ensure!(
                 !found.is_empty(),
                 "no service of `packmaster serve` or `join` is installed here, for this user"
@@ -288,7 +288,7 @@ fn remove(given: Option<&Path>) -> Result<()> {
             here::only(&found, "")?
         }
     };
-    let Some(unit) = Unit::of(&home) else {
+    let Some(unit) = SystemdUnit::of(&home) else {
         ensure!(
             home.has_note(),
             "{} is not a directory of `packmaster serve` or `join`, or this user cannot read it",
@@ -307,7 +307,7 @@ fn remove(given: Option<&Path>) -> Result<()> {
     Ok(())
 }
 
-fn remove_unit(unit: &Unit) -> Result<()> {
+fn remove_unit(unit: &SystemdUnit) -> Result<()> {
     // After `apt remove`, only the drop-in of a packaged unit is left.
     if !unit.is_packaged() || place::has_packaged(&unit.name) {
         stop_unit(unit)?;

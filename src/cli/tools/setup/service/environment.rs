@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::client::units::Unit;
+use crate::client::units::SystemdUnit;
 
 const HEAD: &str = "# Variables for the service, such as AWS_ACCESS_KEY_ID=... for an archive in S3.\n\
                     # After a change, run `packmaster service`.\n";
 
 /// The file's path: outside the data directory, so that a system service's user cannot make systemd read other files.
-pub(super) fn file(unit: &Unit) -> PathBuf {
+pub(super) fn file(unit: &SystemdUnit) -> PathBuf {
     // A unit of a user is in CONFIG/systemd/user.
     let config = unit.user.as_ref().and_then(|_| unit.file.ancestors().nth(3));
     config

@@ -15,7 +15,7 @@ use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
 use super::text::Plan;
-use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, Unit};
+use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
 /// The user and group as which a service runs.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,13 +70,13 @@ pub(super) fn usual_name(home: &Home) -> Result<String> {
 }
 
 /// The unit that this directory has, or else a new one.
-pub(super) fn unit(home: &Home) -> Result<Unit> {
-    if let Some(unit) = Unit::of(home) {
+pub(super) fn unit(home: &Home) -> Result<SystemdUnit> {
+    if let Some(unit) = SystemdUnit::of(home) {
         return Ok(unit);
     }
     let (usual, role) = (usual_name(home)?, home.identity()?.role);
     if let Some((name, file)) = packaged_drop_in(role).filter(|(_, file)| !file.exists()) {
-        return Ok(Unit { name, file, user: None, home: home.clone() });
+        return Ok(SystemdUnit { name, file, user: None, home: home.clone() });
     }
     let user = (!geteuid().is_root()).then(|| user_name(geteuid().as_raw()));
     let directory = match user {
@@ -89,7 +89,7 @@ pub(super) fn unit(home: &Home) -> Result<Unit> {
         let hash = Sha1::digest(home.path().as_os_str().as_bytes());
         name = format!("{usual}-{:02x}{:02x}{:02x}.service", hash[0], hash[1], hash[2]);
     }
-    Ok(Unit { file: directory.join(&name), name, user, home: home.clone() })
+    Ok(SystemdUnit { file: directory.join(&name), name, user, home: home.clone() })
 }
 
 fn owner_of(path: &Path) -> std::io::Result<ServiceUser> {

@@ -22,7 +22,7 @@ use packmaster_server::system::user_name;
 use super::environment;
 use super::place::{ServiceUser, packaged_name, usual_name};
 use crate::client::here;
-use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, Unit};
+use crate::client::units::{CONDITION, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
 /// The settings of deploy/systemd/packmaster.service that a user's instance of systemd can apply too.
 const FOR_ALL: &str = "\
@@ -67,7 +67,7 @@ const MOUNTS: [&str; 2] = ["/mnt", "/media"];
 
 /// What a unit is made from.
 pub(super) struct Plan {
-    pub unit: Unit,
+    pub unit: SystemdUnit,
     pub user: ServiceUser,
     pub program: PathBuf,
     /// The configuration, without what the process changes by itself.
@@ -86,7 +86,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub fn new(unit: Unit, user: ServiceUser) -> Result<Plan> {
+    pub fn new(unit: SystemdUnit, user: ServiceUser) -> Result<Plan> {
         let (home, program) = (unit.home.clone(), std::env::current_exe()?);
         let mut plan = Plan {
             readable: BTreeSet::from_iter(environment::named_files(&environment::file(&unit))),
@@ -282,12 +282,12 @@ impl Plan {
 }
 
 /// The socket unit that a packaged proxy needs.
-pub(super) fn socket_unit(unit: &Unit) -> Option<String> {
+pub(super) fn socket_unit(unit: &SystemdUnit) -> Option<String> {
     let name = packaged_name(Role::Proxy);
     (unit.name == format!("{name}.service")).then(|| format!("{name}.socket"))
 }
 
-pub(super) fn socket_drop_in(unit: &Unit) -> Option<PathBuf> {
+pub(super) fn socket_drop_in(unit: &SystemdUnit) -> Option<PathBuf> {
     Some(Path::new(SYSTEM_UNITS).join(socket_unit(unit)? + ".d").join(DROP_IN))
 }
 

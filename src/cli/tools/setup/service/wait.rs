@@ -9,7 +9,7 @@ use packmaster_server::proxy::local_proxies;
 use packmaster_server::runtime::systemd::StatusKind;
 
 use crate::client::here;
-use crate::client::units::{Unit, UnitState};
+use crate::client::units::{SystemdUnit, UnitState};
 
 const POLL: Duration = Duration::from_millis(200);
 /// Time limit without progress. A start that makes progress may take any time.
@@ -20,7 +20,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(6);
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
 /// Describes the progress of the start. `None` when the service is ready.
-fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
+fn stage(unit: &SystemdUnit, state: &UnitState) -> Option<String> {
     if !unit.home.is_node() {
         let proxy = local_proxies().into_iter().find(|proxy| proxy.pid == state.pid);
         let is_ready = proxy.is_some_and(|proxy| proxy.is_ready);
@@ -38,7 +38,7 @@ fn stage(unit: &Unit, state: &UnitState) -> Option<String> {
 }
 
 /// Waits until the service is ready. Without `needs_cluster`, it is enough that the process has started.
-pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
+pub(super) fn until_ready(unit: &SystemdUnit, needs_cluster: bool) -> Result<()> {
     let (spinner, began) = (ProgressBar::new_spinner(), Instant::now());
     let (mut last, mut since, mut first) = (String::new(), began, None);
     let problem = loop {
@@ -73,7 +73,7 @@ pub(super) fn until_ready(unit: &Unit, needs_cluster: bool) -> Result<()> {
 }
 
 /// Why the service has stopped: what the process has reported to systemd, or else its last lines in the journal.
-fn reason(unit: &Unit, state: &UnitState) -> String {
+fn reason(unit: &SystemdUnit, state: &UnitState) -> String {
     if StatusKind::of(&state.text) == StatusKind::CannotStart {
         return state.text.clone();
     }
