@@ -9,7 +9,7 @@ use packmaster_proto::entry::{Order, Replace};
 use packmaster_server::errln;
 
 use super::invite::send;
-use super::{Answer, POLL};
+use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure, refused, unknown};
 
 /// Time limit for each step of replacing the CA. A step takes about 15 s while all members run.
@@ -88,17 +88,17 @@ fn copy(client: &Client, name: &String) -> Result<(), Failure> {
     Ok(())
 }
 
-fn revoke(client: &Client, name: &str, force: bool) -> Result<Answer, Failure> {
+fn revoke(client: &Client, name: &str, force: bool) -> Result<CtlOutput, Failure> {
     let has_key = running_holders(&client.status()?).next().is_some();
     send(client, Order { revoke: name.to_owned(), force, ..Order::default() })?;
     let when =
         if has_key { "within a minute" } else { "only when a member with the CA key runs again" };
     let text =
         format!("All certificates of {} are revoked. The nodes refuse them {when}.", quoted(name));
-    Ok(Answer { json: serde_json::json!({"outcome": "done", "message": text}), text, code: 0 })
+    Ok(CtlOutput { json: serde_json::json!({"outcome": "done", "message": text}), text, code: 0 })
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut authority = read(client)?;
     if let Some(name) = &args.revoke {
         return revoke(client, name, args.force);
@@ -130,7 +130,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         String::new()
     };
     let text = format!("authority {}\n{holders}{change}{next}", authority.fingerprint);
-    Ok(Answer { text, json: serde_json::to_value(authority).map_err(refused)?, code: 0 })
+    Ok(CtlOutput { text, json: serde_json::to_value(authority).map_err(refused)?, code: 0 })
 }
 
 fn read(client: &Client) -> Result<AuthorityStatus, Failure> {

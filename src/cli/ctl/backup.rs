@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use lineage::Lineage;
-use name::Kind;
+use lineage::LineageChecker;
+use name::BackupFreshness;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{
@@ -36,14 +36,14 @@ use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
-use part::Part;
+use part::PartialBackupFile;
 use prost::Message;
 use retention::Retention;
 use serde_json::json;
-use transfer::{Plan, Transfer, VerifiedCopy};
+use transfer::{Transfer, TransferPlan, VerifiedCopy};
 use unnamed::UnnamedFile;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::{check_local, check_new_file, names_directory};
 use crate::tools::shelf::past::{self, PointInTime};
@@ -74,7 +74,7 @@ pub struct Args {
     /// A new file; or a directory, in which the backup gets a name with the time; or - for standard output
     dest: PathBuf,
     #[command(flatten)]
-    state: State,
+    state: WantedStateArgs,
     #[command(flatten)]
     retention: Retention,
 }
@@ -86,7 +86,7 @@ a temporary file without a name, in TMPDIR.
 Example: packmaster ctl at --at-time 24h --listen 127.0.0.1:2999")]
 pub struct AtArgs {
     #[command(flatten)]
-    state: State,
+    state: WantedStateArgs,
     /// HOST:PORT for Durus clients
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:2999")]
     listen: String,
@@ -94,7 +94,7 @@ pub struct AtArgs {
 
 /// Which state of the database is wanted.
 #[derive(Clone, Copy, Debug, clap::Args)]
-struct State {
+struct WantedStateArgs {
     #[command(flatten)]
     at: PointInTime,
     /// If no node has a majority, copy the node with the most data; acknowledged commits may then be missing
@@ -102,7 +102,7 @@ struct State {
     allow_stale: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
     args.state.at.check_clock(client)?;
     let answer = write(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
@@ -112,7 +112,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     Ok(answer)
 }
 
-fn write(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+fn write(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
     let (dest, transfer) = (&args.dest, Transfer::new(client, args.state));
     if dest == Path::new(OUT) {
         if args.retention.is_given() {
@@ -123,7 +123,7 @@ fn write(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure
             Output::Table => errln!("{}", answer.text),
             Output::Json => errln!("{:#}", answer.json),
         }
-        return Ok(Answer::silent());
+        return Ok(CtlOutput::silent());
     }
     check_local(dest).map_err(refused)?;
     if dest.is_dir() {
@@ -138,12 +138,12 @@ fn write(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure
         )));
     }
     check_new_file(dest).map_err(refused)?;
-    let (part, copied) = transfer.run(|_| Part::claim(dest))?;
+    let (part, copied) = transfer.run(|_| PartialBackupFile::claim(dest))?;
     part.finish()?;
     Ok(answer(&dest.to_string_lossy(), &copied))
 }
 
-fn to_standard_output(transfer: &Transfer<'_>) -> Result<Answer, Failure> {
+fn to_standard_output(transfer: &Transfer<'_>) -> Result<CtlOutput, Failure> {
     if io::stdout().is_terminal() {
         return Err(refused(
             "a backup is binary data, and standard output is a terminal: add >FILE or a pipe, or name a file",
@@ -164,16 +164,16 @@ fn to_directory(
     transfer: &Transfer<'_>,
     dir: &Path,
     keep: Retention,
-) -> Result<Answer, Failure> {
+) -> Result<CtlOutput, Failure> {
     // Only files that were complete before this backup began are its predecessors. So two backups that run at the same
     // time never remove each other.
     let before = rotation::files_in(dir)?;
     let mut cleared = Vec::new();
-    let (part, copied) = transfer.run(|plan: &Plan| {
+    let (part, copied) = transfer.run(|plan: &TransferPlan| {
         if plan.provenance.confirmed {
             cleared.extend(rotation::clear_unfinished(dir, &before, plan.provenance.origin));
         }
-        Part::claim_in(dir, plan.provenance.origin, Kind::of(plan))
+        PartialBackupFile::claim_in(dir, plan.provenance.origin, BackupFreshness::of(plan))
     })?;
     let file = part.finish()?;
     let mut answer = answer(&file.to_string_lossy(), &copied);
@@ -181,7 +181,7 @@ fn to_directory(
     if !keep.is_given() {
         return Ok(answer);
     }
-    if Kind::of(&copied.plan) != Kind::Current {
+    if BackupFreshness::of(&copied.plan) != BackupFreshness::Current {
         answer.text += "\nnothing was removed: --keep applies only to backups of the present state";
         return Ok(answer);
     }
@@ -197,7 +197,7 @@ fn to_directory(
         answer.text += &format!("\nnothing was removed, since {why}");
         return Ok(answer);
     }
-    let lineage = Lineage::new(transfer.source(), &copied.plan, &noted.restores);
+    let lineage = LineageChecker::new(transfer.source(), &copied.plan, &noted.restores);
     let rotated = rotation::rotate(dir, &before, &file, keep, &lineage);
     let rotated =
         rotated.map_err(|why| refused(format!("{} is complete, but {why}", file.display())))?;
@@ -222,7 +222,7 @@ fn to_directory(
 }
 
 /// Serves the database as of the requested point in time, until the process is stopped.
-pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
+pub(super) fn at(client: &Client, args: &AtArgs) -> Result<CtlOutput, Failure> {
     args.state.at.check_clock(client)?;
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
@@ -233,10 +233,10 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<Answer, Failure> {
     }
     let objects = past::objects(Arc::new(ReadOnly(file)), None).map_err(refused)?;
     serve::run(&listener, objects, "the cluster").map_err(refused)?;
-    Ok(Answer::silent())
+    Ok(CtlOutput::silent())
 }
 
-fn answer(file: &str, copied: &VerifiedCopy) -> Answer {
+fn answer(file: &str, copied: &VerifiedCopy) -> CtlOutput {
     let VerifiedCopy { plan, len, seq, time_us } = copied;
     let time = rfc3339(*time_us).map_or_else(
         || ", the beginning of the file; earlier transactions are not in it".to_owned(),
@@ -252,7 +252,7 @@ fn answer(file: &str, copied: &VerifiedCopy) -> Answer {
         "stale_seconds": stale_for(copied).map(|age| age.as_secs()),
         "removed": [], "cleared": [], "unproved": [], "incomplete": [], "discarded": [], "misdated": [],
     });
-    Answer { text, json, code: 0 }
+    CtlOutput { text, json, code: 0 }
 }
 
 /// For how long the cluster may have made commits that the copy is missing. `None` if it is current, or if unknown.
@@ -277,7 +277,7 @@ fn stale_warning(copied: &VerifiedCopy) -> Option<String> {
     })
 }
 
-impl Answer {
+impl CtlOutput {
     /// Adds names of files as a field of the JSON, and as a line of the text if there are any.
     fn add(&mut self, field: &str, label: &str, names: &[String]) {
         self.json[field] = json!(names);

@@ -9,7 +9,7 @@ use packmaster_proto::admin::admin_request::Verb as Ask;
 
 use packmaster_server::errln;
 
-use super::{Answer, done};
+use super::{CtlOutput, done};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::Keys;
 
@@ -38,7 +38,7 @@ Examples: packmaster ctl config set pack.garbage_share 50
     },
 }
 
-pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
         Verb::Show => show(client),
         Verb::Set { name, value } => {
@@ -55,7 +55,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     }
 }
 
-fn set(client: &Client, name: &str, value: &str) -> Result<Answer, Failure> {
+fn set(client: &Client, name: &str, value: &str) -> Result<CtlOutput, Failure> {
     let set = admin::ConfigSet { name: name.to_owned(), value: value.to_owned() };
     client.change(Ask::ConfigSet(set)).map(done)
 }
@@ -67,7 +67,7 @@ fn is_faulty_archive(client: &Client, url: &str) -> bool {
 }
 
 /// Turns the archive off and on again. The nodes forget what they know of an archive when the setting changes.
-fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
+fn begin_archive_again(client: &Client, url: &str) -> Result<CtlOutput, Failure> {
     errln!("turning the archive off and on again; if this is interrupted, repeat the command");
     set(client, ARCHIVE_URL, "default")?;
     let mut answer = set(client, ARCHIVE_URL, url)?;
@@ -75,11 +75,11 @@ fn begin_archive_again(client: &Client, url: &str) -> Result<Answer, Failure> {
     Ok(answer)
 }
 
-fn show(client: &Client) -> Result<Answer, Failure> {
+fn show(client: &Client) -> Result<CtlOutput, Failure> {
     let shown: ConfigListing = client.read(Ask::ConfigShow(admin::ConfigShow {}))?;
     let text = table(&shown, Table::new().width().unwrap_or(WIDTH)).to_string();
     let json = serde_json::to_value(&shown).expect("settings are always representable");
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 fn table(shown: &ConfigListing, width: u16) -> Table {

@@ -7,7 +7,7 @@ use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::Drain;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::{Answer, POLL, done};
+use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -29,7 +29,7 @@ pub struct Args {
     reason: String,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let name = &args.member;
     let reply = client.change(Verb::Drain(Drain {
         node: name.clone(),
@@ -59,7 +59,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 }
 
 /// The command's answer once the node is drained. `None` while it has clients, or no other node is master.
-fn drained(status: &Status, name: &String) -> Option<Answer> {
+fn drained(status: &Status, name: &String) -> Option<CtlOutput> {
     let master = status.master.as_ref().filter(|master| *master != name)?;
     let node = status
         .node(name)
@@ -75,5 +75,5 @@ fn drained(status: &Status, name: &String) -> Option<Answer> {
          {name} --undo"
     );
     let json = serde_json::json!({"outcome": "done", "message": text, "master": master, "can_stop": can_stop});
-    Some(Answer { text, json, code: 0 })
+    Some(CtlOutput { text, json, code: 0 })
 }

@@ -5,7 +5,7 @@ use packmaster_core::admin::render;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure};
 
 pub(super) const HELP: &str = "\
@@ -14,9 +14,9 @@ still
 needs are always kept.
 Example: packmaster ctl generations";
 
-pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     let told: Generations = client.read(Verb::Generations(admin::Generations {}))?;
     let text = render::generations(&told).trim_end().to_owned();
     let json = serde_json::to_value(&told).expect("generations are always representable");
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }

@@ -12,7 +12,7 @@ use packmaster_server::errln;
 use packmaster_server::node::admin::restore::plan::Commit;
 use serde_json::json;
 
-use super::Answer;
+use super::CtlOutput;
 use super::restore::plan::ask_any;
 use crate::client::{Client, Failure};
 use crate::tools::moments::time_us;
@@ -42,7 +42,7 @@ pub struct Args {
     commits: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
     if args.commits {
         return commits(client, args.since.unwrap_or(0));
     }
@@ -60,7 +60,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
     if args.follow {
         // An error means that standard output is closed.
         let _ = follow(client, history.decisions, newest, output);
-        return Ok(Answer::silent());
+        return Ok(CtlOutput::silent());
     }
     let text = match args.explain {
         Some(number) => render::explain(&history, number),
@@ -70,10 +70,10 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
         None => render::history(&history, io::stdout().is_terminal()),
     };
     let json = serde_json::to_value(&history).expect("a history is always representable");
-    Ok(Answer { text: text.trim_end().to_owned(), json, code: 0 })
+    Ok(CtlOutput { text: text.trim_end().to_owned(), json, code: 0 })
 }
 
-fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
+fn commits(client: &Client, since_us: u64) -> Result<CtlOutput, Failure> {
     let commits =
         ask_any(client, State::CommitsSinceWallUs(since_us))?.given_up.unwrap_or_default();
     let left_out = commits.count - commits.listed.len() as u64;
@@ -97,7 +97,7 @@ fn commits(client: &Client, since_us: u64) -> Result<Answer, Failure> {
             "{left_out} older commits are not shown; `packmaster shelf log` lists all commits of a file"
         );
     }
-    Ok(Answer { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
+    Ok(CtlOutput { text, json: json!({"commits": rows, "left_out": left_out}), code: 0 })
 }
 
 /// Prints `new`, and then all decisions after the number `known`.

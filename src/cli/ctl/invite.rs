@@ -13,7 +13,7 @@ use packmaster_server::enrolment::token::certified_role;
 use packmaster_server::errln;
 use serde_json::{Value, json};
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Args)]
@@ -98,14 +98,14 @@ pub(super) fn send(client: &Client, order: Order) -> Result<Value, Failure> {
     serde_json::from_slice(&reply.json).map_err(refused)
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.list {
         return list(client);
     }
     if let Some(name) = &args.withdraw {
         order(client, Kind::Withdraw(name.clone()))?;
         let text = format!("the invitation for {} is withdrawn", quoted(name));
-        return Ok(Answer { json: json!({"outcome": "done", "message": text}), text, code: 0 });
+        return Ok(CtlOutput { json: json!({"outcome": "done", "message": text}), text, code: 0 });
     }
     let invite = Invite {
         role: args.role().into(),
@@ -127,10 +127,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     );
     let text = format!("packmaster join {token}");
     json["command"] = text.clone().into();
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
-fn list(client: &Client) -> Result<Answer, Failure> {
+fn list(client: &Client) -> Result<CtlOutput, Failure> {
     let json = order(client, Kind::List(List {}))?;
     let all: Vec<InvitationRow> = serde_json::from_value(json.clone()).map_err(refused)?;
     let mut table = comfy_table::Table::new();
@@ -146,5 +146,5 @@ fn list(client: &Client) -> Result<Answer, Failure> {
     }
     let text =
         if table.is_empty() { "there are no invitations".to_owned() } else { table.trim_fmt() };
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }

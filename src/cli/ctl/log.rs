@@ -14,7 +14,7 @@ use packmaster_server::telemetry::log::{Excerpt, Line, rooms};
 use packmaster_server::terminal::EscapingWriter;
 
 use super::record::client_of;
-use super::{Answer, POLL};
+use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
@@ -64,7 +64,7 @@ impl Client {
 }
 
 /// Reads one node's log, and sets its log level.
-struct Source {
+struct NodeLogReader {
     name: String,
     client: Client,
     wanted: ReadLog,
@@ -72,7 +72,7 @@ struct Source {
     level: Option<SetLogLevel>,
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
     let mut sources = sources(client, args)?;
     let results: Vec<_> = std::thread::scope(|scope| {
         let threads =
@@ -107,15 +107,15 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer
         }
         let _ = ended.recv();
     }
-    Ok(Answer { code, ..Answer::silent() })
+    Ok(CtlOutput { code, ..CtlOutput::silent() })
 }
 
-fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
+fn sources(client: &Client, args: &Args) -> Result<Vec<NodeLogReader>, Failure> {
     let source = |name: &str, client: Client| {
         let [room, level, trace] =
             [&args.room, &args.level, &args.trace].map(|option| option.clone().unwrap_or_default());
         let for_seconds = args.lasts.as_secs().try_into().unwrap_or(u32::MAX);
-        Source {
+        NodeLogReader {
             name: name.to_owned(),
             client,
             level: args.level.clone().map(|level| SetLogLevel {
@@ -146,7 +146,7 @@ fn sources(client: &Client, args: &Args) -> Result<Vec<Source>, Failure> {
     Ok(rows.into_iter().map(|row| source(&row.name, client_of(client, &status, row))).collect())
 }
 
-impl Source {
+impl NodeLogReader {
     fn read(&mut self) -> Result<Excerpt, Failure> {
         if let Some(level) = &self.level {
             self.client.change(Verb::SetLogLevel(level.clone()))?;

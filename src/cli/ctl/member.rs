@@ -19,7 +19,7 @@ use packmaster_server::errln;
 
 use self::request::request;
 use super::options::{http_address, peer_address};
-use super::{Answer, POLL, done};
+use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, unknown};
 use crate::tools::word_of;
 
@@ -37,7 +37,7 @@ On the new host, put the peer address of a member into `join` in the configurati
 data
 directory. It asks the others to join, and waits for this command. The other configurations need no change.
 Example: packmaster ctl member add n4")]
-    Add(Add),
+    Add(AddArgs),
     /// Change the name, the role, the priority or the addresses of a member
     #[command(after_help = "\
 Everything takes effect without a restart. A new role is taken step by step; a master hands over first.
@@ -47,7 +47,7 @@ effect when it starts. If a host moves, name its new peer address; the other con
 Examples: packmaster ctl member set n2 --priority 5
           packmaster ctl member set n3 --role learner --wait
           packmaster ctl member set n3 --peer 10.0.0.9:3972 --reason 'new rack'")]
-    Set(Set),
+    Set(SetArgs),
     /// Remove a member; it stops when the others continue without it
     #[command(after_help = "\
 A master hands over first. The id of a removed member is never used again.
@@ -63,7 +63,7 @@ If the new disk cannot be admitted yet, for example during an election, the comm
 If the old disk returns, it cannot rejoin by itself: run the same command to admit it again.
 Examples: packmaster ctl member replace n2 --dry-run
           packmaster ctl member replace n2 --peer 10.0.0.9:3972 --wait")]
-    Replace(Replace),
+    Replace(ReplaceArgs),
 }
 
 /// A member's role, as given on the command line.
@@ -79,7 +79,7 @@ enum Role {
 
 /// The arguments that all commands for changing a member have in common.
 #[derive(Clone, Debug, clap::Args)]
-struct Common {
+struct MemberChangeArgs {
     /// Name of the node, as in its configuration
     // The argument has its own id, because every command also has a flag `--node`.
     #[arg(id = "member", value_name = "NODE")]
@@ -95,7 +95,7 @@ struct Common {
     reason: Option<String>,
 }
 
-impl Common {
+impl MemberChangeArgs {
     /// The node, whether this is a dry run, and the reason, as a request has them.
     fn fields(&self) -> (String, bool, String) {
         (self.node.clone(), self.dry_run, self.reason.clone().unwrap_or_default())
@@ -104,9 +104,9 @@ impl Common {
 
 /// The arguments of `ctl member add`.
 #[derive(Debug, clap::Args)]
-pub struct Add {
+pub struct AddArgs {
     #[command(flatten)]
-    common: Common,
+    common: MemberChangeArgs,
     /// Refuse unless the node reports this peer address
     #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
@@ -118,11 +118,11 @@ pub struct Add {
 /// The arguments of `ctl member set`.
 #[derive(Debug, clap::Args)]
 #[command(override_usage = "packmaster ctl member set [OPTIONS] <NODE>")]
-pub struct Set {
+pub struct SetArgs {
     #[command(flatten)]
-    common: Common,
+    common: MemberChangeArgs,
     #[command(flatten)]
-    change: Change,
+    change: MemberAttributeArgs,
     /// Change it even if the cluster then survives fewer failures, or the node still runs at its old address
     #[arg(long, requires = "reason")]
     force: bool,
@@ -131,7 +131,7 @@ pub struct Set {
 /// The attributes of a member that `ctl member set` can change.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
+struct MemberAttributeArgs {
     /// Its new name. The old one stays valid in its configuration and its certificate
     #[arg(long)]
     name: Option<String>,
@@ -143,7 +143,7 @@ struct Change {
     priority: Option<i64>,
     /// Whether it can be elected. It stores the data and votes in any case
     #[arg(long, value_enum, value_name = "yes|no")]
-    may_be_master: Option<Choice>,
+    may_be_master: Option<YesOrNo>,
     /// Address for the other nodes and for `packmaster ctl`
     #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
@@ -157,7 +157,7 @@ struct Change {
 
 /// The value of an option that takes `yes` or `no`.
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
-enum Choice {
+enum YesOrNo {
     Yes,
     No,
 }
@@ -166,7 +166,7 @@ enum Choice {
 #[derive(Debug, clap::Args)]
 pub struct Remove {
     #[command(flatten)]
-    common: Common,
+    common: MemberChangeArgs,
     /// Remove it even if the cluster then survives fewer failures
     #[arg(long, requires = "reason")]
     force: bool,
@@ -177,9 +177,9 @@ pub struct Remove {
 
 /// The arguments of `ctl member replace`.
 #[derive(Debug, clap::Args)]
-pub struct Replace {
+pub struct ReplaceArgs {
     #[command(flatten)]
-    common: Common,
+    common: MemberChangeArgs,
     /// The new disk is in another host, with this peer address
     #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
@@ -193,11 +193,11 @@ pub(super) fn run(
     client: &Client,
     verb: &Verb,
     certificate: Option<&Path>,
-) -> Result<Answer, Failure> {
+) -> Result<CtlOutput, Failure> {
     let has_settled = |row: Option<&NodeStatus>| row.is_some_and(NodeStatus::has_its_role);
     match verb {
         Verb::List => list(client),
-        Verb::Add(Add { common, peer, role }) => {
+        Verb::Add(AddArgs { common, peer, role }) => {
             let (node, dry_run, reason) = common.fields();
             let (peer, role) =
                 (peer.clone().unwrap_or_default(), role.map(word_of).unwrap_or_default());
@@ -211,7 +211,11 @@ pub(super) fn run(
     }
 }
 
-fn remove(client: &Client, args: &Remove, certificate: Option<&Path>) -> Result<Answer, Failure> {
+fn remove(
+    client: &Client,
+    args: &Remove,
+    certificate: Option<&Path>,
+) -> Result<CtlOutput, Failure> {
     let Remove { common, force, keep_certificate } = args;
     let (node, dry_run, reason) = common.fields();
     let before = client.status()?;
@@ -228,7 +232,10 @@ fn remove(client: &Client, args: &Remove, certificate: Option<&Path>) -> Result<
     Ok(answer)
 }
 
-fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result<Answer, Failure> {
+fn replace(
+    client: &Client,
+    ReplaceArgs { common, peer, force }: &ReplaceArgs,
+) -> Result<CtlOutput, Failure> {
     let (node, dry_run, reason) = common.fields();
     let replace = admin::ReplaceDisk { node, dry_run, force: *force, reason };
     if let Some(peer) = peer {
@@ -250,13 +257,13 @@ fn replace(client: &Client, Replace { common, peer, force }: &Replace) -> Result
     })
 }
 
-fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
-    let Set { common, change: asked, force } = args;
+fn set(client: &Client, args: &SetArgs) -> Result<CtlOutput, Failure> {
+    let SetArgs { common, change: asked, force } = args;
     let new = MemberChange {
         name: asked.name.clone(),
         role: asked.role.map(word_of),
         priority: asked.priority,
-        may_be_master: asked.may_be_master.map(|choice| choice == Choice::Yes),
+        may_be_master: asked.may_be_master.map(|choice| choice == YesOrNo::Yes),
         peer: asked.peer.clone(),
         durus: asked.durus.as_ref().map(DurusAddress::to_string),
         http: asked.http.clone(),
@@ -264,7 +271,7 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
     let (node, dry_run, reason) = common.fields();
     let set = admin::SetMember { node, dry_run, force: *force, reason, change: Some(new) };
     let node = asked.name.as_ref().unwrap_or(&common.node).clone();
-    let common = &Common { node, ..common.clone() };
+    let common = &MemberChangeArgs { node, ..common.clone() };
     let reply = request(client, Request::SetMember(set), false)?;
     follow(client, common, reply, "is changed, and in sync", |row| {
         row.is_some_and(|row| {
@@ -279,11 +286,11 @@ fn set(client: &Client, args: &Set) -> Result<Answer, Failure> {
 /// Answers with the reply. With `--wait`, polls the node's status row until `is_complete`, and answers with `complete`.
 fn follow(
     client: &Client,
-    Common { node, wait, .. }: &Common,
+    MemberChangeArgs { node, wait, .. }: &MemberChangeArgs,
     reply: AdminReply,
     complete: &str,
     is_complete: impl Fn(Option<&NodeStatus>) -> bool,
-) -> Result<Answer, Failure> {
+) -> Result<CtlOutput, Failure> {
     let answer = done(reply);
     if !wait {
         return Ok(answer);
@@ -297,7 +304,7 @@ fn follow(
             if is_complete(row) {
                 let text = format!("{node} {complete}");
                 let json = serde_json::json!({"outcome": "done", "message": text});
-                return Ok(Answer { text, json, code: 0 });
+                return Ok(CtlOutput { text, json, code: 0 });
             }
             let is_silent = row.is_some_and(|row| !row.answering && !row.is(NodeRole::Leaving));
             if is_silent && disk_checked.elapsed() >= SHOW_EVERY {
@@ -347,7 +354,7 @@ fn progress(row: &NodeStatus, status: &Status) -> String {
     )
 }
 
-fn list(client: &Client) -> Result<Answer, Failure> {
+fn list(client: &Client) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let json = status.nodes.iter().map(|node| {
         serde_json::json!({
@@ -355,5 +362,5 @@ fn list(client: &Client) -> Result<Answer, Failure> {
             "id": node.id, "disk_id": node.disk_id, "priority": node.priority, "may_be_master": node.may_be_master
         })
     });
-    Ok(Answer { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
+    Ok(CtlOutput { text: render::members(&status).to_string(), json: json.collect(), code: 0 })
 }

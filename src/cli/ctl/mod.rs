@@ -1,7 +1,7 @@
 //! `packmaster ctl`: the commands of administrators.
 //!
 //! There is one file for each command. A command sends its request to the peer port of any node, which finds the leader
-//! itself, and turns the answer into an `Answer` or a [`Failure`]. Only [`run`] prints: data to standard output,
+//! itself, and turns the answer into an `CtlOutput` or a [`Failure`]. Only [`run`] prints: data to standard output,
 //! messages to standard error. A command that changes something is never sent twice. If its answer does not arrive, ctl
 //! reports that the outcome is unknown.
 
@@ -171,7 +171,7 @@ enum Verb {
 
 /// The result of a command.
 #[derive(Debug, Default)]
-struct Answer {
+struct CtlOutput {
     /// The output for people, without a newline at the end.
     text: String,
     /// The output for scripts.
@@ -180,10 +180,10 @@ struct Answer {
     code: u8,
 }
 
-impl Answer {
+impl CtlOutput {
     /// The answer of a command that has already printed everything.
-    fn silent() -> Answer {
-        Answer::default()
+    fn silent() -> CtlOutput {
+        CtlOutput::default()
     }
 }
 
@@ -254,10 +254,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 /// The answer of a command that only reports success.
-fn done(reply: AdminReply) -> Answer {
+fn done(reply: AdminReply) -> CtlOutput {
     let data = serde_json::from_slice(&reply.json).unwrap_or(serde_json::Value::Null);
     let json = serde_json::json!({"outcome": "done", "message": reply.message, "data": data});
-    Answer { text: reply.message, json, code: 0 }
+    CtlOutput { text: reply.message, json, code: 0 }
 }
 
 #[cfg(test)]

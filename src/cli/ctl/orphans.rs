@@ -18,7 +18,7 @@ use packmaster_proto::admin::admin_request::Verb as Ask;
 use packmaster_proto::admin::{ListFiles, OfferedFile, ReadFile, STALE_FILE};
 use serde_json::json;
 
-use super::Answer;
+use super::CtlOutput;
 use super::backup::take;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::check_new_file;
@@ -65,7 +65,7 @@ struct Orphan {
     cut: Option<Cut>,
 }
 
-pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
         Verb::List => list(client),
         Verb::Show { name } => show(client, name),
@@ -152,7 +152,7 @@ impl Orphan {
     }
 }
 
-fn list(client: &Client) -> Result<Answer, Failure> {
+fn list(client: &Client) -> Result<CtlOutput, Failure> {
     let (orphans, troubles) = all(client)?;
     let orphans: Vec<Orphan> =
         orphans.into_iter().map(|orphan| orphan.with_header(client)).collect::<Result<_, _>>()?;
@@ -180,7 +180,7 @@ fn list(client: &Client) -> Result<Answer, Failure> {
     };
     let json =
         json!({"orphans": orphans.iter().map(row).collect::<Vec<_>>(), "unreachable": troubles});
-    Ok(Answer { text, json, code: u8::from(!troubles.is_empty()) })
+    Ok(CtlOutput { text, json, code: u8::from(!troubles.is_empty()) })
 }
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
@@ -205,7 +205,7 @@ fn find(client: &Client, name: &str) -> Result<(Orphan, Cut), Failure> {
     }
 }
 
-fn show(client: &Client, name: &str) -> Result<Answer, Failure> {
+fn show(client: &Client, name: &str) -> Result<CtlOutput, Failure> {
     let (orphan, cut) = find(client, name)?;
     let bytes = orphan.transactions(client, &cut)?;
     let (mut text, mut rows) = (String::new(), Vec::new());
@@ -235,10 +235,10 @@ fn show(client: &Client, name: &str) -> Result<Answer, Failure> {
         rows.push(json!({"seq": tx.meta.seq.0, "epoch": tx.meta.epoch.0, "time": time, "objects": objects}));
     }
     let json = json!({"node": orphan.node, "name": orphan.short(), "transactions": rows});
-    Ok(Answer { text: text.trim_end().to_owned(), json, code: 0 })
+    Ok(CtlOutput { text: text.trim_end().to_owned(), json, code: 0 })
 }
 
-fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
+fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure> {
     // The nodes are tried one after the other, and a bad destination must not look like the fault of each.
     check_new_file(dest).map_err(refused)?;
     let (orphan, cut) = find(client, name)?;
@@ -246,7 +246,7 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
     let mut troubles = Vec::new();
     // Every node that still has this generation has the same bytes before the cut.
     for row in &client.status()?.nodes {
-        let source = Cutoff::new(client, &row.addresses.peer, &cut, &tail);
+        let source = OrphanedTailSource::new(client, &row.addresses.peer, &cut, &tail);
         let taken = source.map_err(ReplicaError::from).and_then(|source| {
             take(&(Arc::new(Mutex::new(source)) as _), Options::default(), dest)
         });
@@ -261,7 +261,7 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
                 );
                 let json = json!({"outcome": "done", "file": dest.display().to_string(), "seq": seq,
                     "bytes": report.len});
-                return Ok(Answer { text, json, code: 0 });
+                return Ok(CtlOutput { text, json, code: 0 });
             }
             Err(error) => troubles.push(format!("{}: {error}", row.name)),
         }
@@ -276,15 +276,15 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<Answer, Failure> {
 }
 
 /// A node's file up to the cut, followed by the data that was cut off.
-struct Cutoff {
+struct OrphanedTailSource {
     node: Remote,
     file: FileOffer,
     cut: u64,
     tail: Vec<u8>,
 }
 
-impl Cutoff {
-    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<Cutoff> {
+impl OrphanedTailSource {
+    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<OrphanedTailSource> {
         let mut node = Remote::node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         node.allow_stale(true);
@@ -298,11 +298,11 @@ impl Cutoff {
                 cut.generation
             ))
         })?;
-        Ok(Cutoff { node, file, cut: cut.after.1, tail: tail.to_vec() })
+        Ok(OrphanedTailSource { node, file, cut: cut.after.1, tail: tail.to_vec() })
     }
 }
 
-impl Source for Cutoff {
+impl Source for OrphanedTailSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         let identity = format!("{} and {} bytes", self.file.identity, self.tail.len());
         let len = self.cut + self.tail.len() as u64;

@@ -14,7 +14,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
 use super::promote::clients_waited_ms;
-use super::{Answer, POLL, done};
+use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, unknown};
 use crate::tools::style;
 
@@ -38,7 +38,7 @@ pub struct Args {
     cancel: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.cancel {
         return ask(client, PackVerb::Cancel);
     }
@@ -52,18 +52,18 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         }
         None => errln!("{}", ask(client, PackVerb::Start)?.text),
     }
-    let mut follow = Follow::new(before);
+    let mut follow = PackProgressWatcher::new(before);
     let result = follow.until_settled(client);
     follow.bar.finish_and_clear();
     result
 }
 
-fn ask(client: &Client, verb: PackVerb) -> Result<Answer, Failure> {
+fn ask(client: &Client, verb: PackVerb) -> Result<CtlOutput, Failure> {
     client.change(Verb::Pack(admin::Pack { verb: verb.into() })).map(done)
 }
 
 /// Follows one pack by repeated status requests.
-struct Follow {
+struct PackProgressWatcher {
     before: Status,
     /// Number of the newest decision seen so far. A status with a lower number is out of date.
     decisions: u64,
@@ -75,14 +75,14 @@ struct Follow {
     bar: ProgressBar,
 }
 
-impl Follow {
-    fn new(before: Status) -> Follow {
+impl PackProgressWatcher {
+    fn new(before: Status) -> PackProgressWatcher {
         let bar = ProgressBar::new_spinner().with_style(style("{msg}"));
         let (decisions, now) = (before.decisions, Instant::now());
-        Follow { before, decisions, news: now, shown: String::new(), said: now, bar }
+        PackProgressWatcher { before, decisions, news: now, shown: String::new(), said: now, bar }
     }
 
-    fn until_settled(&mut self, client: &Client) -> Result<Answer, Failure> {
+    fn until_settled(&mut self, client: &Client) -> Result<CtlOutput, Failure> {
         loop {
             if let Ok(now) = client.status()
                 && now.decisions >= self.decisions
@@ -98,7 +98,7 @@ impl Follow {
     }
 
     /// The command's answer once the pack has ended, and `None` until then. A cancelled pack is a refusal.
-    fn settled(&mut self, client: &Client, now: &Status) -> Result<Option<Answer>, Failure> {
+    fn settled(&mut self, client: &Client, now: &Status) -> Result<Option<CtlOutput>, Failure> {
         self.decisions = now.decisions;
         if self.is_switched(now) {
             return Ok(Some(self.success(client, now)));
@@ -128,7 +128,7 @@ impl Follow {
         generation(now) >= wanted && master.is_some_and(|row| row.generation >= wanted)
     }
 
-    fn success(&self, client: &Client, now: &Status) -> Answer {
+    fn success(&self, client: &Client, now: &Status) -> CtlOutput {
         let (old, new) = (file_bytes(&self.before), file_bytes(now));
         let generation = generation(now);
         let waited_ms = clients_waited_ms(client, now.epoch);
@@ -149,7 +149,7 @@ impl Follow {
             "outcome": "done", "message": text, "generation": generation, "epoch": now.epoch,
             "file_bytes_before": old, "file_bytes": new, "clients_waited_ms": waited_ms, "how": how
         });
-        Answer { text, json, code: 0 }
+        CtlOutput { text, json, code: 0 }
     }
 
     /// The reason, if the history has a cancellation since the pack was started.
@@ -297,7 +297,7 @@ mod tests {
         (node, client)
     }
 
-    fn wait(views: Vec<ClusterView>) -> Result<Answer, Failure> {
+    fn wait(views: Vec<ClusterView>) -> Result<CtlOutput, Failure> {
         let (_node, client) = cluster(views);
         run(&client, &Args { wait: true, cancel: false })
     }

@@ -8,7 +8,7 @@ use packmaster_core::admin::readiness::{Judgement, is_master, is_ready, is_slave
 use packmaster_core::delays::{CUT_OFF_MS, SWITCH_PATIENCE_MS};
 use packmaster_server::telemetry::http::{ASK_AGAIN, NoStatus};
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Args)]
@@ -18,12 +18,12 @@ For ready and master, a node that accepts the connection but gives no status wit
 Example: packmaster ctl probe ready --node db1:3972 --timeout 2s")]
 pub struct Args {
     #[arg(value_enum)]
-    question: Question,
+    question: ProbeKind,
 }
 
 /// The condition that a probe tests.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Question {
+enum ProbeKind {
     /// The node itself works, whatever the state of the cluster
     Health,
     /// It serves clients now
@@ -34,7 +34,7 @@ enum Question {
     Slave,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     // Otherwise another node would answer for a dead one.
     if !client.has_one_node() {
         return Err(refused(
@@ -47,10 +47,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         Ok(answer(&status, question(&status)))
     };
     let answer = match args.question {
-        Question::Health => judge(is_sound),
-        Question::Ready => for_balancers(client, is_ready),
-        Question::Master => for_balancers(client, is_master),
-        Question::Slave => judge(|status| is_slave(status, None)),
+        ProbeKind::Health => judge(is_sound),
+        ProbeKind::Ready => for_balancers(client, is_ready),
+        ProbeKind::Master => for_balancers(client, is_master),
+        ProbeKind::Slave => judge(|status| is_slave(status, None)),
     };
     match answer {
         // The HTTP pages of a starting node answer 503.
@@ -60,7 +60,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
 }
 
 /// Answers `question` with the same time limits as `http::for_balancers`.
-fn for_balancers(client: &Client, question: fn(&Status) -> Judgement) -> Result<Answer, Failure> {
+fn for_balancers(
+    client: &Client,
+    question: fn(&Status) -> Judgement,
+) -> Result<CtlOutput, Failure> {
     let (began, limit) = (Instant::now(), Duration::from_millis(CUT_OFF_MS));
     let may_wait = Duration::from_millis(SWITCH_PATIENCE_MS).min(client.timeout() / 2);
     loop {
@@ -78,15 +81,15 @@ fn for_balancers(client: &Client, question: fn(&Status) -> Judgement) -> Result<
     }
 }
 
-fn answer(status: &Status, judgement: Judgement) -> Answer {
+fn answer(status: &Status, judgement: Judgement) -> CtlOutput {
     let yes = judgement.is_ok();
     let text = judgement.map_or_else(|why| why.to_string(), str::to_owned);
     yes_or_no(Some(&status.answered_by), yes, text)
 }
 
-fn yes_or_no(node: Option<&str>, yes: bool, text: String) -> Answer {
+fn yes_or_no(node: Option<&str>, yes: bool, text: String) -> CtlOutput {
     let json = serde_json::json!({"node": node, "yes": yes, "message": text});
-    Answer { text, json, code: u8::from(!yes) }
+    CtlOutput { text, json, code: u8::from(!yes) }
 }
 
 #[cfg(test)]
@@ -102,7 +105,7 @@ mod tests {
     fn codes(view: ClusterView) -> [u8; 4] {
         let node = FakeNode::start(move |request| Some(status_reply(request.id, &view)));
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(30));
-        [Question::Health, Question::Ready, Question::Master, Question::Slave]
+        [ProbeKind::Health, ProbeKind::Ready, ProbeKind::Master, ProbeKind::Slave]
             .map(|question| run(&client, &Args { question }).unwrap().code)
     }
 
@@ -127,14 +130,14 @@ mod tests {
         let (_held, stuck) = std::sync::mpsc::channel::<()>();
         let node = FakeNode::start(move |_| stuck.recv().ok().and(None));
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(3600));
-        let answer = run(&client, &Args { question: Question::Ready }).unwrap();
+        let answer = run(&client, &Args { question: ProbeKind::Ready }).unwrap();
         assert_eq!((answer.code, answer.text), (1, NoStatus::NoAnswer.to_string()));
     }
 
     #[test]
     fn several_nodes_are_refused() {
         let client = Client::new(vec!["db1:3972".into(), "db2:3972".into()], Duration::ZERO);
-        let failure = run(&client, &Args { question: Question::Ready }).unwrap_err();
+        let failure = run(&client, &Args { question: ProbeKind::Ready }).unwrap_err();
         assert!(failure.code() == 1 && failure.to_string().contains("--node"), "{failure}");
     }
 }

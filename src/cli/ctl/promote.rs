@@ -8,7 +8,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::{Answer, POLL, done};
+use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, unknown};
 
 #[derive(Debug, clap::Args)]
@@ -35,10 +35,10 @@ pub struct Args {
     #[arg(long, default_value = "", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    when: super::schedule::Schedule,
+    when: super::schedule::PromoteScheduleArgs,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if let Some(verb) = args.when.request(&args.node, args.dry_run, &args.reason) {
         return client.change(verb).map(done);
     }
@@ -98,7 +98,7 @@ fn settled(
     args: &Args,
     before: &Status,
     now: &Status,
-) -> Result<Option<Answer>, Failure> {
+) -> Result<Option<CtlOutput>, Failure> {
     let Some(master) = now.master.as_deref().filter(|_| now.epoch > before.epoch) else {
         let called_off = ours(args, before, now).and_then(|promote| promote.called_off.as_ref());
         return match called_off {
@@ -125,7 +125,7 @@ fn settled(
     let json = serde_json::json!({
         "outcome": "done", "message": text, "master": master, "epoch": now.epoch, "clients_waited_ms": waited_ms
     });
-    Ok(Some(Answer { text, json, code: 0 }))
+    Ok(Some(CtlOutput { text, json, code: 0 }))
 }
 
 /// How long clients waited, according to the decision that opened `epoch`. `None` if unknown.
@@ -221,7 +221,7 @@ mod tests {
 
     /// The target needs four requests to catch up, which takes much longer than the timeout of one; or it makes no
     /// progress.
-    fn catching_up(comes: bool) -> Result<Answer, Failure> {
+    fn catching_up(comes: bool) -> Result<CtlOutput, Failure> {
         let mut asked = None;
         let node = FakeNode::start(move |request| {
             let mut view = if asked > Some(4) && comes { view(2, 8) } else { view(1, 7) };

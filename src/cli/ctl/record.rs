@@ -10,7 +10,7 @@ use packmaster_proto::admin::Record;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::disk::private;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::check_file;
 
@@ -29,7 +29,7 @@ pub struct Args {
     to: Option<PathBuf>,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let node = member(&status, args.node.as_ref().unwrap_or(&status.answered_by))?;
     let recording = fetch(&client_of(client, &status, node))?;
@@ -42,7 +42,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         node.name,
         quoted(&file)
     );
-    Ok(Answer {
+    Ok(CtlOutput {
         text,
         json: serde_json::json!({"outcome": "done", "file": file, "bytes": bytes}),
         code: 0,

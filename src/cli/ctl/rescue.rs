@@ -19,7 +19,7 @@ use packmaster_server::node::datadir::identity;
 use search::{SearchResult, SilentNode};
 use serde_json::json;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 #[derive(Debug, clap::Subcommand)]
@@ -53,7 +53,7 @@ Example: packmaster ctl rescue apply /var/lib/packmaster --accept-loss unknown")
     },
 }
 
-pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
     match verb {
         Verb::Show { places } => show(&SearchResult::read(client, places)?),
         Verb::Apply { dir, others, accept_loss } => {
@@ -63,7 +63,7 @@ pub(super) fn run(client: &Client, verb: &Verb) -> Result<Answer, Failure> {
     }
 }
 
-fn show(found: &SearchResult) -> Result<Answer, Failure> {
+fn show(found: &SearchResult) -> Result<CtlOutput, Failure> {
     let remains = &found.remains;
     let mut text = table(remains);
     if !found.missing.is_empty() {
@@ -122,7 +122,7 @@ fn show(found: &SearchResult) -> Result<Answer, Failure> {
         "survivors": survivors, "missing": found.missing, "best": best.map(|survivor| &survivor.name), "loss": loss,
         "next": next
     });
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 fn command(remains: &Survivors, chosen: &Survivor, loss: &MissingData) -> String {
@@ -176,7 +176,11 @@ fn row(survivor: &Survivor) -> serde_json::Value {
     })
 }
 
-fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result<Answer, Failure> {
+fn apply(
+    client: &Client,
+    remains: &Survivors,
+    accepted: Option<&str>,
+) -> Result<CtlOutput, Failure> {
     let chosen = &remains.survivors[0];
     let Some(Directory { shelf, state, is_decided, .. }) = chosen.directory() else {
         return Err(Failure::Refused(format!(
@@ -224,5 +228,5 @@ fn apply(client: &Client, remains: &Survivors, accepted: Option<&str>) -> Result
         chosen.name
     );
     let json = json!({"outcome": "done", "message": text});
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }

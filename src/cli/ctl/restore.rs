@@ -19,9 +19,9 @@ use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{Pack, PackVerb, Restore};
 use packmaster_server::errln;
 
-use self::interrupt::Interrupt;
+use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
-use super::{Answer, POLL, done};
+use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, refused};
 use crate::tools::archive::{FolderPrefix, IdentityOption, RestorePoint};
 use crate::tools::from_archive::take_state;
@@ -69,14 +69,14 @@ pub struct Args {
     release: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     if args.release {
         // The request has no source, so an older node refuses it.
         return client
             .change(Verb::Restore(Restore { release: true, ..Restore::default() }))
             .map(done);
     }
-    let interrupt = Interrupt::watch(!args.yes && io::stdin().is_terminal())?;
+    let interrupt = InterruptGuard::watch(!args.yes && io::stdin().is_terminal())?;
     // A dry run comes first, so that a refusal does not wait for the files to be read.
     client.look(Verb::Restore(Restore {
         source: Some(Default::default()),
@@ -101,10 +101,10 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
             format!("nothing to restore: the present state is the same as {}", planned.what());
         json["generation"] = status.generation.map(|current| current.number).into();
         json["message"] = text.clone().into();
-        return Ok(Answer { text, json, code: 0 });
+        return Ok(CtlOutput { text, json, code: 0 });
     }
     if args.dry_run {
-        return Ok(Answer { text: planned.text(), json, code: 0 });
+        return Ok(CtlOutput { text: planned.text(), json, code: 0 });
     }
     errln!("{}", planned.text());
     if !args.yes {
@@ -120,14 +120,14 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     errln!(
         "The previous state is kept for a day. `packmaster ctl restore --release` frees its disk space earlier."
     );
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 fn plan_from(
     client: &Client,
     from: &str,
     args: &Args,
-    interrupt: &Interrupt,
+    interrupt: &InterruptGuard,
 ) -> Result<PreparedRestore, Failure> {
     let place = from.strip_prefix("archive:").unwrap_or(from);
     if place == from && !place.contains("://") && !Path::new(place).is_dir() {
@@ -167,7 +167,11 @@ fn confirm() -> Result<(), Failure> {
 }
 
 /// Waits for the end of the first restore after decision `known`. Returns what the history says, and the generation.
-fn follow(client: &Client, known: u64, interrupt: &Interrupt) -> Result<(String, u64), Failure> {
+fn follow(
+    client: &Client,
+    known: u64,
+    interrupt: &InterruptGuard,
+) -> Result<(String, u64), Failure> {
     let (mut told, mut heard) = (Instant::now(), Instant::now());
     let mut is_cancelling = false;
     loop {

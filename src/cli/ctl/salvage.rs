@@ -23,7 +23,7 @@ use packmaster_server::node::datadir::{identity, salvage};
 use packmaster_server::salvage::{Damage, Report};
 use serde_json::json;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, StatusRequestError, refused};
 use crate::tools::command_replacing;
 
@@ -58,14 +58,14 @@ struct Preview {
     is_harmless: bool,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     match &args.dir {
         Some(dir) => stopped(client, dir, args),
         None => running(client, args),
     }
 }
 
-fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
+fn running(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut members = Members::find(client)?;
     members.examine()?;
     let chosen = members.choose()?.clone();
@@ -112,7 +112,7 @@ fn running(client: &Client, args: &Args) -> Result<Answer, Failure> {
     Ok(listing.done(text))
 }
 
-fn stopped(client: &Client, dir: &str, args: &Args) -> Result<Answer, Failure> {
+fn stopped(client: &Client, dir: &str, args: &Args) -> Result<CtlOutput, Failure> {
     let disk = PosixDisk::read_only(dir);
     let is_dir = Path::new(dir).is_dir();
     let known = if is_dir { identity::look(&disk).map_err(refused)? } else { None };
@@ -237,7 +237,7 @@ impl Preview {
     }
 
     /// The answer to give unless the loss is accepted. `None` if the salvage may continue.
-    fn unless_accepted(&self, args: &Args) -> Result<Option<Answer>, Failure> {
+    fn unless_accepted(&self, args: &Args) -> Result<Option<CtlOutput>, Failure> {
         let command =
             command_replacing(&["--accept-loss"], &format!("--accept-loss {}", self.figure));
         let command = command.replace(" --dry-run", "");
@@ -257,18 +257,18 @@ impl Preview {
         }
     }
 
-    fn needless(&self, why: &str) -> Answer {
+    fn needless(&self, why: &str) -> CtlOutput {
         self.answer("needless", format!("{}\n{why}", self.text), None)
     }
 
-    fn done(&self, text: String) -> Answer {
+    fn done(&self, text: String) -> CtlOutput {
         self.answer("done", text, None)
     }
 
-    fn answer(&self, outcome: &str, text: String, next: Option<String>) -> Answer {
+    fn answer(&self, outcome: &str, text: String, next: Option<String>) -> CtlOutput {
         let mut json = self.json.clone();
         (json["outcome"], json["message"], json["next"]) =
             (json!(outcome), json!(text), json!(next));
-        Answer { text, json, code: 0 }
+        CtlOutput { text, json, code: 0 }
     }
 }

@@ -7,7 +7,7 @@ use crate::tools::moments::future_us;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(multiple = false, conflicts_with_all = ["force", "accept_loss"])]
-pub struct Schedule {
+pub struct PromoteScheduleArgs {
     /// Promote later: at 2027-01-09T03:00:00+01:00, at "2027-01-09 02:00" (UTC), or after a time such as 2h
     #[arg(long, value_name = "T", value_parser = future_us)]
     at: Option<u64>,
@@ -19,7 +19,7 @@ pub struct Schedule {
     cancel: bool,
 }
 
-impl Schedule {
+impl PromoteScheduleArgs {
     /// The request that schedules or cancels a promote. `None` if the promote is to begin now.
     pub(super) fn request(&self, node: &str, dry_run: bool, reason: &str) -> Option<Verb> {
         let (at_wall_us, cancel) = (self.at.unwrap_or(0), self.cancel);

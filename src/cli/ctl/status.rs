@@ -10,7 +10,7 @@ use packmaster_server::errln;
 use packmaster_server::proxy::local_proxies;
 use packmaster_server::terminal::EscapingWriter;
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, nearest, understood};
 use crate::tools::try_print;
 
@@ -40,7 +40,7 @@ impl Args {
 }
 
 /// Reports what runs or should run on this host, after a command has found no node here. `why` is the command's error.
-pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failure> {
+pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<CtlOutput, Failure> {
     let (stopped, proxies) = (nearest::stopped_here(), local_proxies());
     if !stopped.is_empty() && proxies.is_empty() {
         return Err(Failure::Unreachable(stopped.join("\n")));
@@ -60,24 +60,24 @@ pub(super) fn of_host(why: String, shows_proxies: bool) -> Result<Answer, Failur
     } else {
         Failure::Unreachable(why).code()
     };
-    Ok(Answer { text, code, ..Answer::silent() })
+    Ok(CtlOutput { text, code, ..CtlOutput::silent() })
 }
 
-pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
     if args.watch {
         return watch(client, args.all, output);
     }
     let (status, json) = ask(client)?;
     if args.check {
         let code = render::check_code(status.verdict);
-        return Ok(Answer { text: status.summary, json, code });
+        return Ok(CtlOutput { text: status.summary, json, code });
     }
     if output == Output::Json {
-        return Ok(Answer { json, ..Answer::silent() });
+        return Ok(CtlOutput { json, ..CtlOutput::silent() });
     }
     // Not escaped: the text has colours, and no control characters from others. Standard output may be closed.
     let _ = std::io::stdout().write_all(text(&status, args.all).as_bytes());
-    Ok(Answer::silent())
+    Ok(CtlOutput::silent())
 }
 
 fn text(status: &Status, all: bool) -> String {
@@ -90,7 +90,7 @@ pub(super) fn ask(client: &Client) -> Result<(Status, serde_json::Value), Failur
 }
 
 /// Repeats the status forever. An unreachable cluster is shown and is no error, since that is when people watch.
-fn watch(client: &Client, all: bool, output: Output) -> Result<Answer, Failure> {
+fn watch(client: &Client, all: bool, output: Output) -> Result<CtlOutput, Failure> {
     if output == Output::Table && std::io::stdout().is_terminal() {
         return super::watch::run(client);
     }
@@ -103,7 +103,7 @@ fn watch(client: &Client, all: bool, output: Output) -> Result<Answer, Failure> 
             }
         };
         if printed.is_err() {
-            return Ok(Answer::silent());
+            return Ok(CtlOutput::silent());
         }
         std::thread::sleep(WATCH_EVERY);
     }

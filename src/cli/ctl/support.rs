@@ -6,7 +6,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::system::wall_us;
 
-use super::{Answer, record};
+use super::{CtlOutput, record};
 use crate::client::{Client, Failure, refused};
 use crate::tools::replay;
 
@@ -28,7 +28,7 @@ pub struct Args {
 
 type Part = (&'static str, Result<Vec<u8>, Failure>);
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let mut archive = tar::Builder::new(record::create(&args.to)?);
     let mut add = |name: &str, content: &[u8]| {
@@ -67,7 +67,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
         .trim_end()
         .to_owned();
     let json = serde_json::json!({"outcome": "done", "file": args.to.to_string_lossy(), "missing": missing});
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 fn collect(node: &Client, with_data: bool) -> Vec<Part> {

@@ -14,7 +14,7 @@ use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::Answer;
+use super::CtlOutput;
 use super::record::client_of;
 use crate::client::{Client, Failure, refused};
 
@@ -39,7 +39,7 @@ fn count_ms(text: &str) -> anyhow::Result<u32> {
         .ok_or_else(|| anyhow::anyhow!("give a time from 1ms to 30s"))
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let ask = |node: &NodeStatus| -> Result<NodeTop, Failure> {
         if !node.answering {
@@ -77,7 +77,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     let objects = added_up(&tops);
     let json = serde_json::json!({"version": 1, "cluster": status.cluster, "nodes": tops, "objects": objects,
         "missing": missing});
-    Ok(Answer { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
+    Ok(CtlOutput { text: text(&tops, &objects, args.rows.into()), json, code: 0 })
 }
 
 /// The objects' counts summed over all nodes, with the most conflicts first.

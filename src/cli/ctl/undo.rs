@@ -10,11 +10,11 @@ mod session;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_server::errln;
-use search::{Object, Undo};
+use search::{ObjectBeforeAndAfter, UndoAnalysis};
 use serde_json::json;
-use session::{LoadOutcome, Session};
+use session::{DurusClientSession, LoadOutcome};
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 use crate::tools::error_text;
 
@@ -38,13 +38,13 @@ pub struct Args {
     dry_run: bool,
 }
 
-pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlOutput, Failure> {
     // A session is opened first, so that a missing permission is reported before the file is read.
     drop(client.open_session()?);
     let mut undo = search::search(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
     let unanswered =
         |error| refused(format!("nothing was changed, since the node did not answer: {error}"));
-    let mut session = Session::begin(client.open_session()?).map_err(unanswered)?;
+    let mut session = DurusClientSession::begin(client.open_session()?).map_err(unanswered)?;
     if undo.obstacles.is_empty() {
         compare(&mut undo, &mut session).map_err(unanswered)?;
     }
@@ -77,7 +77,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
         })?;
     }
     let (time, done) = (rfc3339(undo.time_us), if dry_run { "would be" } else { "is" });
-    let line = |(oid, object): (&Oid, &Object)| {
+    let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
         format!(
             "oid {oid}, {}: {}",
             object.class(),
@@ -94,11 +94,11 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<Answ
     let json = json!({"outcome": "done", "dry_run": dry_run, "seq": seq, "time": time,
         "objects": Vec::from_iter(objects),
         "later_transactions": later});
-    Ok(Answer { text, json, code: 0 })
+    Ok(CtlOutput { text, json, code: 0 })
 }
 
 /// Loads the objects, and adds obstacles for changes that happened after the files were read.
-fn compare(undo: &mut Undo, session: &mut Session) -> std::io::Result<()> {
+fn compare(undo: &mut UndoAnalysis, session: &mut DurusClientSession) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
         let why = match session.load(*oid)? {
             LoadOutcome::Record(record) if record == object.after => continue,

@@ -9,7 +9,7 @@ use packmaster_core::control::COMMAND_LEVEL;
 use packmaster_core::versions::{DIRECTORY_FORMAT, PROGRAM_VERSION, PROTOCOLS, Protocols};
 use serde::Serialize;
 
-use super::{Answer, POLL};
+use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure};
 
 const PACKS: &str = "A pack is in progress, and an election would cancel it. To wait for its end: packmaster ctl pack \
@@ -28,7 +28,7 @@ Example: ./packmaster-new ctl upgrade check")]
 
 /// The JSON output of `ctl upgrade check`.
 #[derive(Debug, Serialize)]
-struct Check {
+struct UpgradeCheckReport {
     /// The version of this program.
     program: String,
     /// Whether the first node of `order` may be restarted with this program now.
@@ -37,23 +37,23 @@ struct Check {
     obstacles: Vec<String>,
     /// The nodes that run another version, in the best order.
     order: Vec<String>,
-    nodes: Vec<Node>,
+    nodes: Vec<NodeVersionRow>,
 }
 
 /// One node and its version in the JSON output.
 #[derive(Debug, Serialize)]
-struct Node {
+struct NodeVersionRow {
     name: String,
     role: String,
     /// The node's version. `None` if the node has not been heard from.
     version: Option<String>,
 }
 
-pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, Verb::Check: &Verb) -> Result<CtlOutput, Failure> {
     let status = settled_status(client)?;
     let check = check(&status, PROGRAM_VERSION);
     let json = serde_json::to_value(&check).expect("texts are always representable");
-    Ok(Answer { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
+    Ok(CtlOutput { text: render(&check, &status), json, code: u8::from(!check.may_proceed) })
 }
 
 /// Waits for a settled status. The check often asks a just restarted node that has not heard the others or caught up.
@@ -70,7 +70,7 @@ fn settled_status(client: &Client) -> Result<Status, Failure> {
     }
 }
 
-fn check(status: &Status, program: &str) -> Check {
+fn check(status: &Status, program: &str) -> UpgradeCheckReport {
     let mut others: Vec<&NodeStatus> =
         status.nodes.iter().filter(|node| node.version != program).collect();
     // Nodes without a vote first, since a fault of the new version does least harm there. The master last, so that it
@@ -90,12 +90,12 @@ fn check(status: &Status, program: &str) -> Check {
     if !others.is_empty() && status.pack.is_some() {
         obstacles.push(PACKS.to_owned());
     }
-    let node = |node: &NodeStatus| Node {
+    let node = |node: &NodeStatus| NodeVersionRow {
         name: node.name.clone(),
         role: node.role.clone(),
         version: Some(printable(&node.version)).filter(|version| !version.is_empty()),
     };
-    Check {
+    UpgradeCheckReport {
         program: program.to_owned(),
         may_proceed: obstacles.is_empty(),
         obstacles,
@@ -160,7 +160,7 @@ fn trouble(status: &Status) -> Option<String> {
     Some(format!("{name} does not answer, so its version is unknown. See `packmaster ctl status`."))
 }
 
-fn render(check: &Check, status: &Status) -> String {
+fn render(check: &UpgradeCheckReport, status: &Status) -> String {
     let program = &check.program;
     let mut text = match &check.order[..] {
         [] if check.may_proceed => format!("All nodes run {program}.\n"),
@@ -172,7 +172,7 @@ fn render(check: &Check, status: &Status) -> String {
         text += &format!("- {obstacle}\n");
     }
     let width = check.nodes.iter().map(|node| node.name.len()).max().unwrap_or(0);
-    for Node { name, role, version } in &check.nodes {
+    for NodeVersionRow { name, role, version } in &check.nodes {
         text += &format!("\n{name:width$}  {role:8} {}", version.as_deref().unwrap_or("unknown"));
     }
     if let Some(first) = check.order.first().filter(|_| check.may_proceed) {

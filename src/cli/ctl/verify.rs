@@ -12,7 +12,7 @@ use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::errln;
 
-use super::{Answer, POLL};
+use super::{CtlOutput, POLL};
 use crate::client::{Client, Failure};
 
 /// Interval between lines outside a terminal.
@@ -38,7 +38,7 @@ pub struct Args {
 }
 
 /// The progress and outcome of one node's verification.
-struct NodeResult {
+struct NodeVerifyProgress {
     name: String,
     client: Client,
     /// The time of the last verification of the node's file before the request. `None` if there was none, or the node
@@ -53,10 +53,10 @@ struct NodeResult {
 /// What to report of a node: an error if its file is damaged, or if it could not be asked.
 type Outcome = Result<String, String>;
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let status = client.status()?;
     let rows = wanted(&status, args.target.as_deref())?;
-    let mut asked: Vec<NodeResult> = rows.into_iter().map(|row| ask(client, row)).collect();
+    let mut asked: Vec<NodeVerifyProgress> = rows.into_iter().map(|row| ask(client, row)).collect();
     if args.wait {
         follow(&mut asked, client.timeout());
     }
@@ -82,7 +82,7 @@ pub(super) fn wanted<'a>(
     }
 }
 
-fn ask(client: &Client, row: &NodeStatus) -> NodeResult {
+fn ask(client: &Client, row: &NodeStatus) -> NodeVerifyProgress {
     let own = client.only(&row.addresses.peer);
     let before = own.status().ok().and_then(|status| proved_at(&status, &row.name));
     let outcome = match own.change(Verb::Verify(admin::Verify {})) {
@@ -92,7 +92,7 @@ fn ask(client: &Client, row: &NodeStatus) -> NodeResult {
         }
         Err(failure) => Some(Err(failure.to_string())),
     };
-    NodeResult {
+    NodeVerifyProgress {
         name: row.name.clone(),
         client: own,
         before,
@@ -108,7 +108,7 @@ fn proved_at(status: &Status, name: &str) -> Option<String> {
 
 /// Waits until each node has an outcome. A node that restarts in the meantime verifies its file as it starts, which
 /// counts as well.
-fn follow(asked: &mut [NodeResult], patience: Duration) {
+fn follow(asked: &mut [NodeVerifyProgress], patience: Duration) {
     let every = if std::io::stderr().is_terminal() { LINE_EVERY_TERMINAL } else { LINE_EVERY };
     let mut said = Instant::now();
     while asked.iter().any(|node| node.outcome.is_none()) {
@@ -136,7 +136,7 @@ fn follow(asked: &mut [NodeResult], patience: Duration) {
 }
 
 /// The result of the node's verification. `None` while it is running.
-fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
+fn outcome(node: &NodeVerifyProgress, status: &Status) -> Option<Outcome> {
     let row = status.node(&node.name)?;
     let scrub = row.scrub.as_ref()?;
     if let Some(found) = &scrub.found {
@@ -165,7 +165,11 @@ fn outcome(node: &NodeResult, status: &Status) -> Option<Outcome> {
 }
 
 /// An error if a damaged block has not been repaired within `patience`. The verification waits for that repair.
-fn lasting_damage(node: &mut NodeResult, status: &Status, patience: Duration) -> Option<Outcome> {
+fn lasting_damage(
+    node: &mut NodeVerifyProgress,
+    status: &Status,
+    patience: Duration,
+) -> Option<Outcome> {
     let row = status.node(&node.name)?;
     let Some(damage) = row.rot.unrepaired.iter().find(|damage| damage.generation == row.generation)
     else {
@@ -185,12 +189,12 @@ fn progress(status: &Status, name: &str) -> Option<String> {
     Some(format!("{name} {:.0} %", scrub.percent))
 }
 
-fn answer(asked: &[NodeResult], waited: bool) -> Answer {
-    let line = |node: &NodeResult| match &node.outcome {
+fn answer(asked: &[NodeVerifyProgress], waited: bool) -> CtlOutput {
+    let line = |node: &NodeVerifyProgress| match &node.outcome {
         Some(Ok(text) | Err(text)) => format!("{}: {text}", node.name),
         None => format!("{}: started; `packmaster ctl status` shows the progress", node.name),
     };
-    let good = |node: &NodeResult| node.outcome.as_ref().is_none_or(Result::is_ok);
+    let good = |node: &NodeVerifyProgress| node.outcome.as_ref().is_none_or(Result::is_ok);
     let nodes: Vec<serde_json::Value> = asked
         .iter()
         .map(|node| {
@@ -201,7 +205,7 @@ fn answer(asked: &[NodeResult], waited: bool) -> Answer {
         .collect();
     let code = u8::from(!asked.iter().all(good));
     let told = if code == 0 { "done" } else { "failed" };
-    Answer {
+    CtlOutput {
         text: asked.iter().map(line).collect::<Vec<_>>().join("\n"),
         json: serde_json::json!({"outcome": told, "nodes": nodes}),
         code,
@@ -266,7 +270,7 @@ mod tests {
         view
     }
 
-    fn verify(node: &FakeNode, name: Option<&str>) -> Result<Answer, Failure> {
+    fn verify(node: &FakeNode, name: Option<&str>) -> Result<CtlOutput, Failure> {
         let client = Client::new(vec![node.address.clone()], Duration::from_secs(2));
         run(&client, &Args { target: name.map(str::to_owned), wait: true })
     }

@@ -15,7 +15,7 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Answer;
+use super::CtlOutput;
 use crate::client::{Client, Failure, refused};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -55,7 +55,7 @@ struct ScreenState {
     scroll: u16,
 }
 
-pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client) -> Result<CtlOutput, Failure> {
     let (tell, news) = mpsc::sync_channel(8);
     let shown = on_terminate(tell.clone()).and_then(|()| {
         let client = client.clone();
@@ -64,7 +64,7 @@ pub(super) fn run(client: &Client) -> Result<Answer, Failure> {
         ratatui::restore();
         shown
     });
-    shown.map(|()| Answer::silent()).map_err(|error| {
+    shown.map(|()| CtlOutput::silent()).map_err(|error| {
         refused(format!(
             "cannot use this terminal ({error}): try `packmaster ctl status --watch | cat`"
         ))

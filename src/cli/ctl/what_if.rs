@@ -19,9 +19,9 @@ use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use serde::Serialize;
-use world::{Delays, World};
+use world::{Delays, SimulatedCluster};
 
-use super::Answer;
+use super::CtlOutput;
 use super::record::member;
 use crate::client::{Client, Failure, refused};
 
@@ -35,7 +35,7 @@ Examples: packmaster ctl what-if kill n2
           packmaster ctl what-if cut n1 n3 --round-trip 20ms")]
 pub struct Args {
     #[command(subcommand)]
-    event: Event,
+    event: WhatIfScenario,
     /// Assumed time for a write to become durable
     #[arg(long, global = true, default_value = "1ms", value_parser = packmaster_core::parse::duration)]
     sync: Duration,
@@ -45,7 +45,7 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Event {
+enum WhatIfScenario {
     /// The processes of these nodes are killed
     #[command(after_help = "Example: packmaster ctl what-if kill n1")]
     Kill {
@@ -76,17 +76,17 @@ struct Forecast {
     assumed: Vec<String>,
 }
 
-pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
+pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let live = client.status()?;
     let names = match &args.event {
-        Event::Kill { names } | Event::Cut { names } => &names[..],
-        Event::Pack => &[],
+        WhatIfScenario::Kill { names } | WhatIfScenario::Cut { names } => &names[..],
+        WhatIfScenario::Pack => &[],
     };
     names.iter().try_for_each(|name| member(&live, name).map(|_| ()))?;
     let settings = client.read(Verb::ConfigShow(admin::ConfigShow {}))?;
     let timing = client.read(Verb::NodeConfig(admin::NodeConfig {}))?;
     let us = |time: Duration| time.as_micros().clamp(1, AHEAD_US.into()) as u64;
-    let mut world = World::new(
+    let mut world = SimulatedCluster::new(
         &live,
         &timing,
         Delays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) },
@@ -103,12 +103,12 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<Answer, Failure> {
     forecast.assumed.push("a tiny database, and no time for computing".into());
     forecast.assumed.extend(absent);
     let json = serde_json::to_value(&forecast).expect("a forecast is always representable");
-    Ok(Answer { text: render(&forecast, &live), json, code: 0 })
+    Ok(CtlOutput { text: render(&forecast, &live), json, code: 0 })
 }
 
 /// Brings the simulated cluster to the state of the live one. Returns what it assumes for that.
 fn imitate(
-    world: &mut World,
+    world: &mut SimulatedCluster,
     live: &Status,
     settings: &ConfigListing,
 ) -> anyhow::Result<Vec<String>> {
@@ -177,16 +177,22 @@ fn imitate(
     Ok(assumed)
 }
 
-fn simulate(world: &mut World, live: &Status, event: &Event) -> anyhow::Result<Forecast> {
+fn simulate(
+    world: &mut SimulatedCluster,
+    live: &Status,
+    event: &WhatIfScenario,
+) -> anyhow::Result<Forecast> {
     let (at, before) = world.newest_status()?;
     let began_us = world.begin_to_watch();
     let mut at_risk = Vec::new();
     match event {
-        Event::Kill { names } => names.iter().for_each(|name| world.kill(world.index(name))),
-        Event::Cut { names } => names[1..]
+        WhatIfScenario::Kill { names } => {
+            names.iter().for_each(|name| world.kill(world.index(name)))
+        }
+        WhatIfScenario::Cut { names } => names[1..]
             .iter()
             .for_each(|other| world.cut(world.index(&names[0]), world.index(other))),
-        Event::Pack => {
+        WhatIfScenario::Pack => {
             ensure!(
                 live.pack.is_none(),
                 "a pack is in progress already: packmaster ctl pack --wait"

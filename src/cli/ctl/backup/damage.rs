@@ -15,7 +15,7 @@ const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// The outcome of waiting for the cluster to repair its damage.
-pub(super) enum RepairWait {
+pub(super) enum RepairWaitOutcome {
     /// The status shows no damage, or there is no status.
     NoDamage,
     Gone,
@@ -23,17 +23,21 @@ pub(super) enum RepairWait {
     Stays(&'static str),
 }
 
-pub(super) fn wait(client: &Client) -> RepairWait {
+pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
     let (begun, mut busy) = (Instant::now(), Instant::now());
     let mut last = None;
     loop {
         match client.status() {
             Ok(status) => {
                 let Some(content) = content(&status) else {
-                    return if last.is_some() { RepairWait::Gone } else { RepairWait::NoDamage };
+                    return if last.is_some() {
+                        RepairWaitOutcome::Gone
+                    } else {
+                        RepairWaitOutcome::NoDamage
+                    };
                 };
                 if matches!(content, Content::Needed | Content::Unknown) {
-                    return RepairWait::Stays(way_on(content));
+                    return RepairWaitOutcome::Stays(way_on(content));
                 }
                 if last.replace(content).is_none() {
                     errln!(
@@ -44,11 +48,11 @@ pub(super) fn wait(client: &Client) -> RepairWait {
                     busy = Instant::now();
                 }
             }
-            Err(_) if last.is_none() => return RepairWait::NoDamage,
+            Err(_) if last.is_none() => return RepairWaitOutcome::NoDamage,
             Err(_) => {}
         }
         if busy.elapsed() >= IDLE_PATIENCE || begun.elapsed() >= PATIENCE {
-            return RepairWait::Stays(way_on(last.unwrap_or_default()));
+            return RepairWaitOutcome::Stays(way_on(last.unwrap_or_default()));
         }
         thread::sleep(LOOK_EVERY);
     }

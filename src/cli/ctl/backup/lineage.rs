@@ -13,7 +13,7 @@ use packmaster_core::types::{Chain, Generation, Seq};
 use packmaster_proto::control::Restore;
 use packmaster_server::node::admin::restore::plan::Restores;
 
-use super::transfer::Plan;
+use super::transfer::TransferPlan;
 use crate::tools::last::Last;
 use crate::tools::open_read_only;
 
@@ -26,9 +26,9 @@ pub(super) struct Backup {
 }
 
 /// The cluster's files and its record of generations and restores, against which backups are checked.
-pub(super) struct Lineage<'a> {
+pub(super) struct LineageChecker<'a> {
     source: SharedSource,
-    plan: &'a Plan,
+    plan: &'a TransferPlan,
     restores: Restores,
 }
 
@@ -53,15 +53,19 @@ impl Backup {
     }
 }
 
-impl<'a> Lineage<'a> {
+impl<'a> LineageChecker<'a> {
     /// `restores` must be ordered oldest first.
-    pub fn new(source: SharedSource, plan: &'a Plan, restores: &[Restore]) -> Lineage<'a> {
+    pub fn new(
+        source: SharedSource,
+        plan: &'a TransferPlan,
+        restores: &[Restore],
+    ) -> LineageChecker<'a> {
         let of = |restore: &Restore| {
             let first = Some(restore.opened_seq).filter(|seq| *seq > 0).unwrap_or(u64::MAX);
             // The seq is 0 for a state from a file, which need not have any of the cluster's commits.
             (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
         };
-        Lineage { source, plan, restores: Restores(restores.iter().rev().map(of).collect()) }
+        LineageChecker { source, plan, restores: Restores(restores.iter().rev().map(of).collect()) }
     }
 
     /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.

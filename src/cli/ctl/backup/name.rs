@@ -12,7 +12,7 @@ use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
 use time::{Date, OffsetDateTime, PrimitiveDateTime};
 
-use super::transfer::Plan;
+use super::transfer::TransferPlan;
 
 const STAMP: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second]Z");
@@ -21,7 +21,7 @@ const TAG_LEN: usize = 12;
 
 /// Whether a backup has the current state, an earlier one, or one that no majority has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub(super) enum BackupFreshness {
     Current,
     Earlier,
     Stale,
@@ -29,49 +29,49 @@ pub(super) enum Kind {
 
 /// The classification of a backup name that packmaster has generated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum BackupName {
+pub(super) enum BackupNameKind {
     /// The name has this cluster's origin.
-    Own(Kind),
+    Own(BackupFreshness),
     /// The name is from version 0.2.0, and has no origin.
     WithoutOrigin,
 }
 
-impl Kind {
-    pub fn of(plan: &Plan) -> Kind {
+impl BackupFreshness {
+    pub fn of(plan: &TransferPlan) -> BackupFreshness {
         if !plan.provenance.confirmed {
-            Kind::Stale
+            BackupFreshness::Stale
         } else if plan.moment.is_some() {
-            Kind::Earlier
+            BackupFreshness::Earlier
         } else {
-            Kind::Current
+            BackupFreshness::Current
         }
     }
 
     fn suffix(self) -> &'static str {
         match self {
-            Kind::Current => "",
-            Kind::Earlier => "-earlier",
-            Kind::Stale => "-stale",
+            BackupFreshness::Current => "",
+            BackupFreshness::Earlier => "-earlier",
+            BackupFreshness::Stale => "-stale",
         }
     }
 }
 
-pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: Kind) -> String {
+pub(super) fn name(time: OffsetDateTime, origin: Option<Origin>, kind: BackupFreshness) -> String {
     let stamp = time.format(STAMP).unwrap_or_default();
     format!("backup-{stamp}-{}{}.durus", tag(origin), kind.suffix())
 }
 
 /// Classifies a backup's name. `None` for names that users have chosen, and for those of other clusters.
-pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupName> {
+pub(super) fn recognise(name: &str, origin: Option<Origin>) -> Option<BackupNameKind> {
     let stem = name.strip_prefix("backup-")?.strip_suffix(".durus")?;
     let (stamp, rest) = stem.split_at_checked(stem.find('Z')? + 1)?;
     PrimitiveDateTime::parse(stamp, STAMP).ok()?;
     if rest.is_empty() {
-        return Some(BackupName::WithoutOrigin);
+        return Some(BackupNameKind::WithoutOrigin);
     }
     let suffix = rest.strip_prefix('-')?.strip_prefix(&tag(Some(origin?)))?;
-    let kinds = [Kind::Current, Kind::Earlier, Kind::Stale];
-    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupName::Own)
+    let kinds = [BackupFreshness::Current, BackupFreshness::Earlier, BackupFreshness::Stale];
+    kinds.into_iter().find(|kind| kind.suffix() == suffix).map(BackupNameKind::Own)
 }
 
 /// The date in a name that packmaster has generated.
@@ -95,15 +95,18 @@ mod tests {
     fn only_names_that_were_given_for_this_cluster_are_recognised() {
         let (own, other) = (Some(Origin([0x1f; 16])), Some(Origin([2; 16])));
         let time = datetime!(2026-12-19 03:15 UTC);
-        assert_eq!(name(time, own, Kind::Current), "backup-20261219T031500Z-1f1f1f1f1f1f.durus");
-        for kind in [Kind::Current, Kind::Earlier, Kind::Stale] {
-            assert_eq!(recognise(&name(time, own, kind), own), Some(BackupName::Own(kind)));
+        assert_eq!(
+            name(time, own, BackupFreshness::Current),
+            "backup-20261219T031500Z-1f1f1f1f1f1f.durus"
+        );
+        for kind in [BackupFreshness::Current, BackupFreshness::Earlier, BackupFreshness::Stale] {
+            assert_eq!(recognise(&name(time, own, kind), own), Some(BackupNameKind::Own(kind)));
             assert_eq!(recognise(&name(time, other, kind), own), None);
             assert_eq!(recognise(&name(time, None, kind), None), None);
         }
         assert_eq!(
             recognise("backup-20261219T031500Z.durus", own),
-            Some(BackupName::WithoutOrigin)
+            Some(BackupNameKind::WithoutOrigin)
         );
         for of_a_person in [
             "backup-friday.durus",

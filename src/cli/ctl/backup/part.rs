@@ -17,7 +17,7 @@ use packmaster_server::system::with_suffix;
 use rustix::fs::{Advice, CWD, RenameFlags, fadvise, renameat_with};
 use time::OffsetDateTime;
 
-use super::name::{Kind, name};
+use super::name::{BackupFreshness, name};
 use crate::client::{Failure, refused};
 
 pub(super) const SUFFIX: &str = ".part";
@@ -27,7 +27,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 const RUN_BYTES: u64 = 8 << 20;
 
 /// An unfinished backup file, locked by this process. It is removed if it is dropped unfinished.
-pub(super) struct Part {
+pub(super) struct PartialBackupFile {
     file: File,
     path: PathBuf,
     dest: PathBuf,
@@ -36,12 +36,12 @@ pub(super) struct Part {
     sent: u64,
 }
 
-impl Part {
+impl PartialBackupFile {
     /// Creates and locks the part for a backup with the name `dest`.
-    pub fn claim(dest: &Path) -> Result<Part, Failure> {
+    pub fn claim(dest: &Path) -> Result<PartialBackupFile, Failure> {
         let path = with_suffix(dest, SUFFIX);
         remove_abandoned(&path);
-        Part::create(dest)?.ok_or_else(|| {
+        PartialBackupFile::create(dest)?.ok_or_else(|| {
             refused(format!(
                 "{} is being written by another process: choose another name, or remove the file if no backup is \
                  running",
@@ -51,10 +51,14 @@ impl Part {
     }
 
     /// Creates and locks a part with a new name in `dir`. If this second's name is taken, waits for the next second.
-    pub fn claim_in(dir: &Path, origin: Option<Origin>, kind: Kind) -> Result<Part, Failure> {
+    pub fn claim_in(
+        dir: &Path,
+        origin: Option<Origin>,
+        kind: BackupFreshness,
+    ) -> Result<PartialBackupFile, Failure> {
         let mut time = OffsetDateTime::now_utc();
         loop {
-            let part = Part::create(&dir.join(name(time, origin, kind)))?;
+            let part = PartialBackupFile::create(&dir.join(name(time, origin, kind)))?;
             if let Some(part) = part.filter(|part| part.dest.symlink_metadata().is_err()) {
                 return Ok(part);
             }
@@ -65,7 +69,7 @@ impl Part {
     }
 
     /// Creates and locks the part for `dest`. `None` if its name is in use.
-    fn create(dest: &Path) -> Result<Option<Part>, Failure> {
+    fn create(dest: &Path) -> Result<Option<PartialBackupFile>, Failure> {
         let path = with_suffix(dest, SUFFIX);
         let file = match private::create_file(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
@@ -74,12 +78,18 @@ impl Part {
         // Until it is locked, another process may take it for abandoned.
         let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         let is_ours = !is_taken && has_name(&file, &path);
-        Ok(is_ours.then(|| Part { file, path, dest: dest.to_owned(), written: 0, sent: 0 }))
+        Ok(is_ours.then(|| PartialBackupFile {
+            file,
+            path,
+            dest: dest.to_owned(),
+            written: 0,
+            sent: 0,
+        }))
     }
 
     /// Makes the file durable under its final name, and returns that name. No other file is replaced.
     pub fn finish(self) -> Result<PathBuf, Failure> {
-        let Part { file, path, dest, .. } = &self;
+        let PartialBackupFile { file, path, dest, .. } = &self;
         file.sync_all().map_err(|error| refused(failed("sync", path, &error)))?;
         if !has_name(file, path) {
             let why = "was removed or replaced while it was written: run the command again";
@@ -92,7 +102,7 @@ impl Part {
     }
 }
 
-impl Write for Part {
+impl Write for PartialBackupFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let len = self.file.write(bytes).map_err(|error| failed("write", &self.path, &error))?;
         self.written += len as u64;
@@ -110,7 +120,7 @@ impl Write for Part {
     }
 }
 
-impl Drop for Part {
+impl Drop for PartialBackupFile {
     fn drop(&mut self) {
         if has_name(&self.file, &self.path) {
             // If this fails, the next backup removes it.
@@ -167,10 +177,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
         fs::write(with_suffix(&dest, SUFFIX), "left by a killed backup").unwrap();
-        let mut part = Part::claim(&dest).unwrap();
+        let mut part = PartialBackupFile::claim(&dest).unwrap();
         part.write_all(b"new").unwrap();
         assert!(!remove_abandoned(&with_suffix(&dest, SUFFIX)));
-        assert!(Part::claim(&dest).err().unwrap().to_string().contains("another process"));
+        assert!(
+            PartialBackupFile::claim(&dest).err().unwrap().to_string().contains("another process")
+        );
         part.finish().unwrap();
         assert_eq!(fs::read(&dest).unwrap(), b"new");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -180,7 +192,7 @@ mod tests {
     fn a_file_that_appears_meanwhile_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let dest = dir.path().join("site.durus");
-        let part = Part::claim(&dest).unwrap();
+        let part = PartialBackupFile::claim(&dest).unwrap();
         fs::write(&dest, "precious").unwrap();
         assert!(part.finish().is_err());
         assert_eq!(fs::read(&dest).unwrap(), b"precious");

@@ -11,11 +11,11 @@ use packmaster_core::replica::{Origin, note_name};
 use packmaster_proto::admin::BackupNoted;
 use packmaster_server::system::wall_us;
 
-use super::lineage::{Backup, Lineage};
-use super::name::{BackupName, Kind, day_of, recognise};
+use super::lineage::{Backup, LineageChecker};
+use super::name::{BackupFreshness, BackupNameKind, day_of, recognise};
 use super::part;
 use super::retention::Retention;
-use super::transfer::Plan;
+use super::transfer::TransferPlan;
 use crate::client::{Failure, refused};
 
 /// The names of the files that a rotation has removed, and of those that it has left alone, by reason.
@@ -38,7 +38,7 @@ const CLOCKS_APART_US_MAX: u64 = 3_600_000_000;
 /// Why no backup may be removed now. `noted` is empty if the node is older than 0.4.0.
 pub(super) fn why_not_now(
     noted: &BackupNoted,
-    plan: &Plan,
+    plan: &TransferPlan,
     keep: Retention,
 ) -> Option<&'static str> {
     let time = noted.time?;
@@ -100,14 +100,14 @@ pub(super) fn rotate(
     before: &[String],
     new: &Path,
     keep: Retention,
-    lineage: &Lineage<'_>,
+    lineage: &LineageChecker<'_>,
 ) -> Result<RotationResult, String> {
     let new = Backup::open(new).ok_or("it cannot be read again, so no older backup was removed")?;
     let (mut rotated, mut own, mut doubtful) = (RotationResult::default(), Vec::new(), Vec::new());
     for name in before.iter().filter(|name| **name != new.name) {
         let has_origin = match recognise(name, lineage.origin()) {
-            Some(BackupName::Own(Kind::Current)) => true,
-            Some(BackupName::WithoutOrigin) => false,
+            Some(BackupNameKind::Own(BackupFreshness::Current)) => true,
+            Some(BackupNameKind::WithoutOrigin) => false,
             _ => continue,
         };
         let path = dir.join(name);

@@ -17,8 +17,8 @@ use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::system::{disk_error, lock};
 
-use super::State;
-use super::damage::{self, RepairWait};
+use super::WantedStateArgs;
+use super::damage::{self, RepairWaitOutcome};
 use crate::client::{Client, Failure, refused};
 use crate::tools::last::Last;
 use crate::tools::replicate::nodes::{NoNode, Nodes};
@@ -41,7 +41,7 @@ pub(super) struct Transfer<'a> {
 }
 
 /// What a node has offered, and which file of it is copied.
-pub(super) struct Plan {
+pub(super) struct TransferPlan {
     pub provenance: Provenance,
     pub moment: Option<Moment>,
     /// The offered files, newest first.
@@ -53,7 +53,7 @@ pub(super) struct Plan {
 
 /// A complete and verified copy.
 pub(super) struct VerifiedCopy {
-    pub plan: Plan,
+    pub plan: TransferPlan,
     /// Length of the copy in bytes.
     pub len: u64,
     /// The seq and the time of its last transaction.
@@ -69,7 +69,10 @@ enum AttemptError {
 }
 
 impl<'a> Transfer<'a> {
-    pub fn new(client: &'a Client, State { at, allow_stale }: State) -> Transfer<'a> {
+    pub fn new(
+        client: &'a Client,
+        WantedStateArgs { at, allow_stale }: WantedStateArgs,
+    ) -> Transfer<'a> {
         let nodes = Nodes::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
         Transfer { client, nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
     }
@@ -82,7 +85,7 @@ impl<'a> Transfer<'a> {
     /// Copies into the writer that `open` returns. Each attempt opens a new writer, after the previous one was dropped.
     pub fn run<W: Write>(
         &self,
-        mut open: impl FnMut(&Plan) -> Result<W, Failure>,
+        mut open: impl FnMut(&TransferPlan) -> Result<W, Failure>,
     ) -> Result<(W, VerifiedCopy), Failure> {
         self.with_any_node(|plan| {
             let mut out = open(&plan).map_err(AttemptError::Final)?;
@@ -93,7 +96,7 @@ impl<'a> Transfer<'a> {
 
     /// Copies into a stream, from which nothing can be taken back.
     pub fn stream(&self, out: &mut dyn Write) -> Result<VerifiedCopy, Failure> {
-        let mut out = Stream { out, is_begun: false };
+        let mut out = StdoutSink { out, is_begun: false };
         self.with_any_node(|plan| match self.copy(plan, &mut out) {
             Err(AttemptError::OfNode(why)) if out.is_begun => {
                 let next = damage::advice(self.client).map(|next| format!("\n{next}"));
@@ -108,7 +111,7 @@ impl<'a> Transfer<'a> {
 
     fn with_any_node<T>(
         &self,
-        mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
+        mut attempt: impl FnMut(TransferPlan) -> Result<T, AttemptError>,
     ) -> Result<T, Failure> {
         let mut causes = Vec::new();
         if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
@@ -120,9 +123,9 @@ impl<'a> Transfer<'a> {
             next = "`packmaster ctl generations` shows which files the nodes keep.";
         } else {
             match damage::wait(self.client) {
-                RepairWait::NoDamage => {}
-                RepairWait::Stays(way_on) => next = way_on,
-                RepairWait::Gone => {
+                RepairWaitOutcome::NoDamage => {}
+                RepairWaitOutcome::Stays(way_on) => next = way_on,
+                RepairWaitOutcome::Gone => {
                     if let Some(done) = self.with_each_node(&mut attempt, &mut causes)? {
                         return Ok(done);
                     }
@@ -136,7 +139,7 @@ impl<'a> Transfer<'a> {
     /// attempt has failed, and an error if a failure is final or no node offers its files.
     fn with_each_node<T>(
         &self,
-        mut attempt: impl FnMut(Plan) -> Result<T, AttemptError>,
+        mut attempt: impl FnMut(TransferPlan) -> Result<T, AttemptError>,
         causes: &mut Vec<String>,
     ) -> Result<Option<T>, Failure> {
         let mut attempts = 0;
@@ -181,7 +184,11 @@ impl<'a> Transfer<'a> {
         ))
     }
 
-    fn plan(&self, files: Vec<FileOffer>, provenance: Provenance) -> Result<Plan, AttemptError> {
+    fn plan(
+        &self,
+        files: Vec<FileOffer>,
+        provenance: Provenance,
+    ) -> Result<TransferPlan, AttemptError> {
         let newest = Last::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
         let newest = newest.map_err(of_node)?;
         let newest = newest.ok_or_else(|| of_node("its file does not end with a transaction"))?;
@@ -199,10 +206,10 @@ impl<'a> Transfer<'a> {
             check_times(&self.source(), chosen, moment)
                 .map_err(|why| AttemptError::Final(refused(why)))?;
         }
-        Ok(Plan { chosen: chosen.clone(), provenance, moment: self.moment, files, newest })
+        Ok(TransferPlan { chosen: chosen.clone(), provenance, moment: self.moment, files, newest })
     }
 
-    fn copy(&self, plan: Plan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
+    fn copy(&self, plan: TransferPlan, out: &mut dyn Write) -> Result<VerifiedCopy, AttemptError> {
         let reading = BufferedSource::of(&self.nodes, &plan.chosen).map_err(of_node)?;
         let file = Arc::new(ReadOnly(reading));
         let mut scan = Scan::up_to(file.clone(), plan.chosen.len)
@@ -231,7 +238,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-impl Plan {
+impl TransferPlan {
     /// Whether a scan has reached exactly the wanted state. `has_stopped`: it has seen a later transaction.
     fn check(&self, reached: &ScanState, has_stopped: bool) -> anyhow::Result<Seq> {
         if let Some(moment) = self.moment {
@@ -251,12 +258,12 @@ fn of_node(why: impl ToString) -> AttemptError {
 }
 
 /// Standard output as the destination of a backup. Records whether writing has begun.
-struct Stream<'a> {
+struct StdoutSink<'a> {
     out: &'a mut dyn Write,
     is_begun: bool,
 }
 
-impl Write for Stream<'_> {
+impl Write for StdoutSink<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.is_begun = true;
         self.out.write(bytes).map_err(|error| {

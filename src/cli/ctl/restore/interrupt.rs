@@ -40,14 +40,14 @@ impl Leftovers {
 }
 
 /// Watches for signals during a restore, and removes the leftovers when it is dropped.
-pub(super) struct Interrupt {
+pub(super) struct InterruptGuard {
     is_signalled: Arc<AtomicBool>,
     leftovers: Arc<Mutex<Leftovers>>,
 }
 
-impl Interrupt {
+impl InterruptGuard {
     /// Installs the handlers. A second signal exits at once. SIGHUP counts only if `has_terminal`, so `nohup` works.
-    pub fn watch(has_terminal: bool) -> Result<Interrupt, Failure> {
+    pub fn watch(has_terminal: bool) -> Result<InterruptGuard, Failure> {
         let (is_signalled, leftovers) =
             (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Leftovers>>::default());
         for signal in [SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)) {
@@ -56,7 +56,7 @@ impl Interrupt {
             signal_hook::flag::register(signal, is_signalled.clone()).map_err(refused)?;
         }
         let interrupt =
-            Interrupt { is_signalled: is_signalled.clone(), leftovers: leftovers.clone() };
+            InterruptGuard { is_signalled: is_signalled.clone(), leftovers: leftovers.clone() };
         let watch = move || {
             while !is_signalled.load(Ordering::Relaxed) {
                 std::thread::sleep(POLL / 5);
@@ -91,7 +91,7 @@ impl Interrupt {
     }
 }
 
-impl Drop for Interrupt {
+impl Drop for InterruptGuard {
     fn drop(&mut self) {
         lock(&self.leftovers).remove();
     }

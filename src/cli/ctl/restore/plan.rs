@@ -21,7 +21,7 @@ use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
 use serde_json::{Value, json};
 
-use super::interrupt::Interrupt;
+use super::interrupt::InterruptGuard;
 use super::warnings;
 use crate::client::{Client, Failure, refused};
 use crate::ctl::POLL;
@@ -139,7 +139,7 @@ impl PreparedRestore {
         moment: Option<Moment>,
         name: &str,
         archive: Option<&Summary>,
-        interrupt: &Interrupt,
+        interrupt: &InterruptGuard,
     ) -> Result<PreparedRestore, Failure> {
         let read = || -> anyhow::Result<_> {
             let file = open_read_only(path)?;
@@ -318,7 +318,7 @@ fn send(
     id: u64,
     path: &Path,
     len: u64,
-    interrupt: &Interrupt,
+    interrupt: &InterruptGuard,
 ) -> Result<(), Failure> {
     let failed = |error| refused(format!("cannot read {}: {error}", path.display()));
     let (mut file, mut offset, mut progress) = (File::open(path).map_err(failed)?, 0, progress());

@@ -14,7 +14,7 @@ use packmaster_core::pack::layout::Objects;
 use packmaster_core::shelf::refs;
 use packmaster_core::types::Oid;
 
-use super::search::Undo;
+use super::search::UndoAnalysis;
 
 /// Whether this is a `BNode`. A subclass with another name is recognised by the names of its attributes.
 fn is_node(record: &[u8]) -> bool {
@@ -38,24 +38,24 @@ fn is_node(record: &[u8]) -> bool {
 }
 
 /// The classes of the nodes that the transaction has stored.
-pub(super) fn node_classes(undo: &Undo) -> BTreeSet<String> {
+pub(super) fn node_classes(undo: &UndoAnalysis) -> BTreeSet<String> {
     let nodes = undo.objects.values().filter(|object| is_node(&object.after));
     nodes.map(|object| object.class()).collect()
 }
 
 /// The BTree nodes of the present state and the objects that refer to them, garbage included.
 #[derive(Default)]
-struct Shape {
+struct BTreeParentGraph {
     nodes: BTreeSet<Oid>,
     parents: BTreeMap<Oid, Vec<Oid>>,
 }
 
-impl Shape {
-    fn of(present: &mut Objects, classes: &BTreeSet<String>) -> Result<Shape> {
+impl BTreeParentGraph {
+    fn of(present: &mut Objects, classes: &BTreeSet<String>) -> Result<BTreeParentGraph> {
         // Sorted in the order of the file, which is read over the network.
         let mut oids = Vec::from_iter(present.oids());
         oids.sort_by_cached_key(|oid| present.place(*oid));
-        let mut shape = Shape::default();
+        let mut shape = BTreeParentGraph::default();
         for oid in &oids {
             if present
                 .record(*oid)?
@@ -90,12 +90,12 @@ impl Shape {
 /// Adds the obstacles in trees, and the nodes that must not change until the commit. `earlier` is the state before the
 /// transaction.
 pub(super) fn check(
-    undo: &mut Undo,
+    undo: &mut UndoAnalysis,
     classes: &BTreeSet<String>,
     earlier: &mut Objects,
     present: &mut Objects,
 ) -> Result<()> {
-    let shape = Shape::of(present, classes)?;
+    let shape = BTreeParentGraph::of(present, classes)?;
     let mut pending =
         Vec::from_iter(undo.objects.keys().copied().filter(|oid| shape.nodes.contains(oid)));
     let mut relied_on = BTreeSet::new();

@@ -17,7 +17,7 @@ use crate::tools::shelf::past::{class_of, objects};
 use crate::tools::source_file;
 
 /// An object that the transaction has stored. Records begin with the oid.
-pub(super) struct Object {
+pub(super) struct ObjectBeforeAndAfter {
     /// The record before the transaction. `None` if the transaction has created the object.
     pub before: Option<Vec<u8>>,
     pub after: Vec<u8>,
@@ -25,10 +25,10 @@ pub(super) struct Object {
 
 /// What reverting a transaction would change, and what prevents it.
 #[derive(Default)]
-pub(super) struct Undo {
+pub(super) struct UndoAnalysis {
     pub time_us: u64,
     /// The objects that the transaction has stored, except new ones that a pack has removed since.
-    pub objects: BTreeMap<Oid, Object>,
+    pub objects: BTreeMap<Oid, ObjectBeforeAndAfter>,
     /// Maps each oid to which the earlier versions refer to one object that refers to it.
     pub referred: BTreeMap<Oid, Oid>,
     /// Why the transaction cannot be reverted, by object.
@@ -43,7 +43,7 @@ pub(super) struct Undo {
     pub generation: u64,
 }
 
-impl Object {
+impl ObjectBeforeAndAfter {
     pub fn class(&self) -> String {
         class_of(&self.after).unwrap_or_default()
     }
@@ -53,11 +53,11 @@ pub(super) fn packed_away(oid: Oid, from: Oid) -> String {
     format!("oid {oid}, to which oid {from} would refer, was removed by a pack")
 }
 
-pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
+pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
     let (mut files, generation) = files_from(client, seq)?;
     let newest = files[0].clone();
     let first = files.pop().expect("a file has the transaction");
-    let mut undo = Undo { generation, ..Undo::default() };
+    let mut undo = UndoAnalysis { generation, ..UndoAnalysis::default() };
     let mut last = Seq(0);
     Scan::up_to(first.clone(), first.len()?).skipping_base().finish(&mut |found| {
         undo.note_changes(&found, seq);
@@ -66,7 +66,13 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<Undo> {
             if meta.seq == seq {
                 undo.time_us = meta.time_us;
                 undo.objects.extend(records.iter().map(|at| {
-                    (at.oid, Object { before: None, after: record_at(bytes, at.offset as usize) })
+                    (
+                        at.oid,
+                        ObjectBeforeAndAfter {
+                            before: None,
+                            after: record_at(bytes, at.offset as usize),
+                        },
+                    )
                 }));
             }
         }
@@ -142,7 +148,7 @@ fn record_at(transaction: &[u8], offset: usize) -> Vec<u8> {
     rest[8..u64::from_be_bytes(*len) as usize].to_vec()
 }
 
-impl Undo {
+impl UndoAnalysis {
     fn note_changes(&mut self, found: &ScanItem<'_>, seq: Seq) {
         let ScanItem::Chained { records, meta, .. } = found else { return };
         if meta.seq > seq && !records.is_empty() {

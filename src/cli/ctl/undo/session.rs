@@ -8,7 +8,7 @@ use packmaster_server::security::Stream;
 use crate::client::{Failure, refused};
 
 /// A connection to a node that uses the Durus protocol, for one transaction.
-pub(super) struct Session(BufReader<Stream>);
+pub(super) struct DurusClientSession(BufReader<Stream>);
 
 /// The answer to loading one object.
 #[derive(PartialEq)]
@@ -19,9 +19,9 @@ pub(super) enum LoadOutcome {
     Changed,
 }
 
-impl Session {
-    pub fn begin(stream: Stream) -> io::Result<Session> {
-        let mut session = Session(BufReader::new(stream));
+impl DurusClientSession {
+    pub fn begin(stream: Stream) -> io::Result<DurusClientSession> {
+        let mut session = DurusClientSession(BufReader::new(stream));
         session.send(b"S")?;
         session.oids()?;
         Ok(session)

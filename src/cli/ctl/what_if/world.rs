@@ -40,7 +40,7 @@ pub struct Delays {
 }
 
 /// A simulated node with its disk and its client.
-struct Node {
+struct SimulatedNode {
     name: String,
     /// The node's core. `None` if its process has exited.
     core: Option<Core>,
@@ -51,8 +51,8 @@ struct Node {
 
 /// The simulated cluster: its nodes, network and clock.
 #[derive(Default)]
-pub struct World {
-    nodes: Vec<Node>,
+pub struct SimulatedCluster {
+    nodes: Vec<SimulatedNode>,
     delays: Delays,
     now_us: u64,
     /// Inputs for the nodes, by time and number.
@@ -72,9 +72,9 @@ fn uuid(index: usize) -> [u8; 16] {
     [index as u8 + 1; 16]
 }
 
-impl World {
+impl SimulatedCluster {
     /// New nodes with the names, roles and priorities of the live ones, in the same order.
-    pub fn new(live: &Status, timing: &Timing, delays: Delays) -> World {
+    pub fn new(live: &Status, timing: &Timing, delays: Delays) -> SimulatedCluster {
         let member = |(index, row): (usize, &NodeStatus)| Member {
             id: id(index).0,
             name: row.name.clone(),
@@ -95,7 +95,7 @@ impl World {
             let started =
                 start(Setup { timing: timing.clone(), ..plain }, Now { mono_us: 1, wall_us: 1 });
             let core = started.ok().map(|(core, _)| core);
-            Node {
+            SimulatedNode {
                 name: me.name.clone(),
                 core,
                 disk,
@@ -104,7 +104,7 @@ impl World {
             }
         };
         let nodes = members.iter().map(node).collect();
-        World { nodes, delays, now_us: 1, ..World::default() }
+        SimulatedCluster { nodes, delays, now_us: 1, ..SimulatedCluster::default() }
     }
 
     pub fn index(&self, name: &str) -> usize {
