@@ -12,7 +12,7 @@ use packmaster::shelf::{
     adopt, build, parse, refs, split_transactions,
 };
 use packmaster::storage::mem::MemDisk;
-use packmaster::tools::shelf::{Next, examine};
+use packmaster::tools::shelf::{SuggestedRemedy, examine};
 use packmaster::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use packmaster_sim::format::{self, ValidFile};
 use packmaster_sim::parse::sha;
@@ -121,8 +121,8 @@ fn check_verify(bytes: &[u8], judged: &Result<ValidFile, String>) {
         // A file can need both.
         (Ok(said), Ok(Some(next))) => {
             let verb = match said.next.expect("there is advice for a file that does not open") {
-                Next::Import => "",
-                Next::Mend(verb) => verb,
+                SuggestedRemedy::Import => "",
+                SuggestedRemedy::Mend(verb) => verb,
             };
             assert!(verb.starts_with(next), "{said:?}: {next}");
             assert!(judged.is_err());

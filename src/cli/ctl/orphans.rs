@@ -22,7 +22,7 @@ use super::CtlOutput;
 use super::backup::take;
 use crate::client::{Client, Failure, refused};
 use crate::tools::destination::check_new_file;
-use crate::tools::replicate::remote::{READ_BYTES, Remote};
+use crate::tools::replicate::remote::{READ_BYTES, RemoteSource};
 use crate::tools::shelf::past::class_of;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -277,7 +277,7 @@ fn export(client: &Client, name: &str, dest: &Path) -> Result<CtlOutput, Failure
 
 /// A node's file up to the cut, followed by the data that was cut off.
 struct OrphanedTailSource {
-    node: Remote,
+    node: RemoteSource,
     file: FileOffer,
     cut: u64,
     tail: Vec<u8>,
@@ -285,7 +285,7 @@ struct OrphanedTailSource {
 
 impl OrphanedTailSource {
     fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<OrphanedTailSource> {
-        let mut node = Remote::node(address, client.credentials())?;
+        let mut node = RemoteSource::node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         node.allow_stale(true);
         let files = node.files()?;

@@ -14,7 +14,7 @@ use packmaster_server::archive::{
 use packmaster_server::errln;
 use serde_json::json;
 
-use crate::tools::replicate::Output;
+use crate::tools::replicate::ReplicateOutputFormat;
 use crate::tools::{error_text, print, progress};
 
 #[derive(Debug, clap::Subcommand)]
@@ -41,7 +41,7 @@ pub struct Args {
     identity: IdentityOption,
     /// Format of standard output
     #[arg(long, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    output: ReplicateOutputFormat,
 }
 
 pub fn run(verb: Verb) -> ExitCode {
@@ -60,11 +60,11 @@ pub fn run(verb: Verb) -> ExitCode {
                 .map_err(|error| format!("{place}: {error}"))
         });
     match (&found, args.output) {
-        (Ok(found), Output::Text) => print(&as_text(found, place, reads_all)),
-        (Ok(found), Output::Json) => print(&as_json(found, reads_all).to_string()),
+        (Ok(found), ReplicateOutputFormat::Text) => print(&as_text(found, place, reads_all)),
+        (Ok(found), ReplicateOutputFormat::Json) => print(&as_json(found, reads_all).to_string()),
         (Err(why), output) => {
             errln!("packmaster archive {name}: {why}");
-            if output == Output::Json {
+            if output == ReplicateOutputFormat::Json {
                 print(&json!({"outcome": "failed", "message": why}).to_string());
             }
         }

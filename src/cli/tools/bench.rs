@@ -20,7 +20,7 @@ use serde_json::json;
 pub(crate) mod client;
 mod drive;
 
-use client::{Client, Committed, Socket, record, root};
+use client::{Client, CommitAnswer, Socket, record, root};
 use drive::{Outcome, Request};
 use packmaster_server::config::Output;
 
@@ -171,8 +171,8 @@ fn make_objects(args: &Args, client: &mut Client) -> Result<Vec<u64>> {
 
 fn store(client: &mut Client, records: &[(u64, Vec<u8>)]) -> Result<()> {
     match client.commit(records)? {
-        Committed::Yes => Ok(()),
-        Committed::Conflict => bail!("the objects could not be stored: a conflict"),
+        CommitAnswer::Yes => Ok(()),
+        CommitAnswer::Conflict => bail!("the objects could not be stored: a conflict"),
     }
 }
 
@@ -228,7 +228,7 @@ fn share<'a>(
     args: &'a Args,
     clients: Vec<Socket>,
     oids: &'a [u64],
-) -> Vec<(Vec<Socket>, Vec<Worker<'a>>)> {
+) -> Vec<(Vec<Socket>, Vec<RequestGenerator<'a>>)> {
     let (count, threads) = (clients.len(), threads(clients.len()));
     let mut shares: Vec<_> = (0..threads).map(|_| (Vec::new(), Vec::new())).collect();
     for (nth, socket) in clients.into_iter().enumerate() {
@@ -236,7 +236,7 @@ fn share<'a>(
         let own = oids.iter().copied().skip(nth).step_by(count).collect();
         let (sockets, workers) = &mut shares[nth % threads];
         sockets.push(socket);
-        workers.push(Worker { args, oids, own, seed: nth as u64 + 1, nth: 0 });
+        workers.push(RequestGenerator { args, oids, own, seed: nth as u64 + 1, nth: 0 });
     }
     shares
 }
@@ -244,7 +244,7 @@ fn share<'a>(
 fn work(
     args: &Args,
     sockets: Vec<Socket>,
-    workers: &mut [Worker<'_>],
+    workers: &mut [RequestGenerator<'_>],
     stop: &AtomicBool,
     requests: &AtomicU64,
 ) -> Result<Results> {
@@ -263,7 +263,7 @@ fn work(
 }
 
 /// Decides what one client requests.
-struct Worker<'a> {
+struct RequestGenerator<'a> {
     args: &'a Args,
     oids: &'a [u64],
     own: Vec<u64>,
@@ -271,7 +271,7 @@ struct Worker<'a> {
     nth: u64,
 }
 
-impl Worker<'_> {
+impl RequestGenerator<'_> {
     fn next(&mut self, workload: Workload) -> Request {
         self.nth += 1;
         match workload {

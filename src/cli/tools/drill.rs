@@ -19,15 +19,15 @@ use std::process::{Command, ExitCode};
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
-use archive::Archive;
+use archive::ArchiveLocations;
 use clients::{Clients, Python};
 use packmaster_server::errln;
 use packmaster_server::system::fail;
-use report::{Report, StepReport, Verdict};
-use site::Site;
-use steps::{Cost, Drill, LONG, SHORT, STEPS, Step};
+use report::{DrillVerdict, Report, StepReport};
+use site::DrillDeployment;
+use steps::{AllowedClientImpact, Drill, LONG, SHORT, STEPS, Step};
 
-use super::playground::{Home, Output, Stop};
+use super::playground::{Home, PlaygroundOutputFormat, Stop};
 use super::{error_text, print, stamp};
 
 #[derive(Debug, clap::Args)]
@@ -65,21 +65,21 @@ pub struct Args {
     port_base: u16,
     /// Format of the output
     #[arg(long, value_enum, default_value_t = Output::Human)]
-    output: Output,
+    output: PlaygroundOutputFormat,
 }
 
 pub fn run(args: Args) -> ExitCode {
     match drill_and_report(&args) {
-        Ok(Verdict::Passed) => ExitCode::SUCCESS,
-        Ok(Verdict::Failed | Verdict::Interrupted) => ExitCode::FAILURE,
+        Ok(DrillVerdict::Passed) => ExitCode::SUCCESS,
+        Ok(DrillVerdict::Failed | DrillVerdict::Interrupted) => ExitCode::FAILURE,
         Err(error) => fail("packmaster drill", error_text(&error)),
     }
 }
 
-fn drill_and_report(args: &Args) -> Result<Verdict> {
+fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     let python = Python::find(&args.python)?;
     let old_program = args.from.as_deref().map(old_program).transpose()?;
-    let in_s3 = args.archive.as_deref().map(Archive::in_s3).transpose()?;
+    let in_s3 = args.archive.as_deref().map(ArchiveLocations::in_s3).transpose()?;
     site::check_ports(args.port_base)?;
     let stop = Stop::on_signals()?;
     let mut home = Home::empty("drill", args.data.as_deref())?;
@@ -92,21 +92,21 @@ fn drill_and_report(args: &Args) -> Result<Verdict> {
     let durus_version = python.durus_version.clone();
     let drill = Drill {
         clients: Clients::new(python, home.path())?,
-        site: Site::new(home.path(), args.port_base, &stop)?,
-        archive: in_s3.unwrap_or_else(|| Archive::in_directory(home.path())),
+        site: DrillDeployment::new(home.path(), args.port_base, &stop)?,
+        archive: in_s3.unwrap_or_else(|| ArchiveLocations::in_directory(home.path())),
         size: if args.short { SHORT } else { LONG },
         this_program: std::env::current_exe().context("cannot find the path of this program")?,
         old_program,
     };
     errln!("Running the drill on its own cluster in {}. Ctrl-C ends it.\n", home.path().display());
     let mut report = take_steps(drill, &stop, args.short, durus_version);
-    if report.verdict == Verdict::Failed || args.data.is_some() {
+    if report.verdict == DrillVerdict::Failed || args.data.is_some() {
         report.directory = Some(home.keep().display().to_string());
     }
     errln!("");
     print(&match args.output {
-        Output::Human => report.text(),
-        Output::Json => serde_json::to_string(&report)?,
+        PlaygroundOutputFormat::Human => report.text(),
+        PlaygroundOutputFormat::Json => serde_json::to_string(&report)?,
     });
     write!(file, "{}\n{}", report.text(), report.commands()).with_context(unwritable)?;
     let verdict = format!("{:?}", report.verdict).to_uppercase();
@@ -128,17 +128,17 @@ fn old_program(given: &Path) -> Result<PathBuf> {
 fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
-    let (mut steps, mut verdict) = (Vec::new(), Verdict::Passed);
+    let (mut steps, mut verdict) = (Vec::new(), DrillVerdict::Passed);
     for (index, step) in STEPS.iter().enumerate() {
         let _ = write!(std::io::stderr(), "{:2}/{} {:20} ", index + 1, STEPS.len(), step.name);
         let report = take_step(&mut drill, step);
         errln!("{}", report.outcome());
         if let Some(error) = &report.error {
             let is_signal = stop.asked() && error == shell::INTERRUPTED;
-            verdict = if is_signal { Verdict::Interrupted } else { Verdict::Failed };
+            verdict = if is_signal { DrillVerdict::Interrupted } else { DrillVerdict::Failed };
         }
         steps.push(report);
-        if verdict != Verdict::Passed {
+        if verdict != DrillVerdict::Passed {
             break;
         }
     }
@@ -171,7 +171,8 @@ fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
         result.and_then(|()| drill.work_for(drill.size.dwell)).and_then(|()| drill.check_data());
     let tally = drill.clients.tally_since(from);
     let result = result.and_then(|()| {
-        let may_break = matches!(step.cost, Cost::Connections | Cost::Commits);
+        let may_break =
+            matches!(step.cost, AllowedClientImpact::Connections | AllowedClientImpact::Commits);
         ensure!(
             may_break || tally.errors.is_empty(),
             "clients have lost connections: {:?}",
@@ -184,7 +185,10 @@ fn take_step(drill: &mut Drill, step: &Step) -> StepReport {
         what_happened,
         error: result.err().map(|error| error_text(&error)),
         seconds,
-        may_lose_commits: matches!(step.cost, Cost::Commits | Cost::OnlyCommits),
+        may_lose_commits: matches!(
+            step.cost,
+            AllowedClientImpact::Commits | AllowedClientImpact::OnlyCommits
+        ),
         tally,
         commands: drill.site.shell.take_typed(),
     }

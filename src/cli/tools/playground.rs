@@ -23,7 +23,7 @@ use anyhow::Context;
 use chaos::Event;
 pub(super) use home::Home;
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use nodes::{Node, Plan};
+use nodes::{Node, PlaygroundPlan};
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::errln;
 use packmaster_server::security::Published;
@@ -84,12 +84,12 @@ pub struct Args {
     rounds: Option<u32>,
     /// json: one line on standard output as soon as the cluster takes commits; with --chaos, one more for each round
     #[arg(long, value_enum, default_value_t = Output::Human)]
-    output: Output,
+    output: PlaygroundOutputFormat,
 }
 
 /// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Output {
+pub(super) enum PlaygroundOutputFormat {
     Human,
     Json,
 }
@@ -124,7 +124,8 @@ fn play(args: &Args) -> anyhow::Result<()> {
     } else {
         Home::of("playground", args.data.as_deref())?
     };
-    let mut plan = Plan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
+    let mut plan =
+        PlaygroundPlan::new(args.nodes, args.port_base, home.path(), args.import.as_deref())?;
     plan.check_ports()?;
     let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
     let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
@@ -139,7 +140,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
         args,
         plan: &plan,
         stop: &stop,
-        screen: Screen::new(args.output == Output::Human),
+        screen: StatusLine::new(args.output == PlaygroundOutputFormat::Human),
         opened: false,
         waiting_since: Instant::now(),
         relays,
@@ -179,9 +180,9 @@ fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
 /// Watches the nodes after their start.
 struct Supervisor<'a> {
     args: &'a Args,
-    plan: &'a Plan,
+    plan: &'a PlaygroundPlan,
     stop: &'a Stop,
-    screen: Screen,
+    screen: StatusLine,
     opened: bool,
     waiting_since: Instant,
     /// The relays for `--chaos`. The nodes need them until they have stopped.
@@ -288,9 +289,11 @@ impl Supervisor<'_> {
             // The chaos clients create the root, so they must start before all other clients.
             self.start_chaos()?;
             let text = match self.args.output {
-                Output::Json => words::json(nodes),
-                Output::Human if self.args.chaos => words::chaos_welcome(nodes, &status),
-                Output::Human => {
+                PlaygroundOutputFormat::Json => words::json(nodes),
+                PlaygroundOutputFormat::Human if self.args.chaos => {
+                    words::chaos_welcome(nodes, &status)
+                }
+                PlaygroundOutputFormat::Human => {
                     words::welcome(nodes, &status, self.args.data.is_some(), self.args.tls)
                 }
             };
@@ -314,21 +317,21 @@ impl Supervisor<'_> {
 }
 
 /// Standard error: on a terminal one line that is refreshed in place, otherwise a line for each change.
-struct Screen {
+struct StatusLine {
     bar: ProgressBar,
     /// The `gist` of the last line that was written outside a terminal.
     shown: String,
 }
 
-impl Screen {
-    fn new(human: bool) -> Screen {
+impl StatusLine {
+    fn new(human: bool) -> StatusLine {
         let target = if human && std::io::stderr().is_terminal() {
             ProgressDrawTarget::stderr()
         } else {
             ProgressDrawTarget::hidden()
         };
         let bar = ProgressBar::with_draw_target(None, target).with_style(style("{wide_msg}"));
-        Screen { bar, shown: String::new() }
+        StatusLine { bar, shown: String::new() }
     }
 
     fn status(&mut self, status: &Status) {
@@ -376,7 +379,10 @@ mod tests {
     #[test]
     fn the_defaults_are_those_of_the_interface() {
         let args = parse("").unwrap();
-        assert_eq!((args.nodes, args.port_base, args.output), (3, 2972, Output::Human));
+        assert_eq!(
+            (args.nodes, args.port_base, args.output),
+            (3, 2972, PlaygroundOutputFormat::Human)
+        );
         assert_eq!(args.restart_after, RestartAfter(Some(Duration::from_secs(5))));
         assert!(args.data.is_none() && args.import.is_none());
         let args = parse("--restart-after never --output json --nodes 5").unwrap();

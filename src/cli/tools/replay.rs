@@ -53,7 +53,7 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
     ));
     let ((lines, logged), mut times, mut previous) = (channel(), None, String::new());
     let level = if all { Level::Debug } else { Level::Info };
-    let log = Logger::root(Lines(lines).filter_level(level).ignore_res(), o!());
+    let log = Logger::root(LogLineDrain(lines).filter_level(level).ignore_res(), o!());
     let time = |wall_us| rfc3339(wall_us).unwrap_or_default();
     let Replayed { first, last, steps, outcome } = recording.replay(&log, &mut |step| {
         let StepDescription { number, now, gap, input, actions, is_routine } = step;
@@ -93,23 +93,23 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
 }
 
 /// Collects the core's log, one line for each record.
-struct Lines(Sender<String>);
+struct LogLineDrain(Sender<String>);
 
 /// Appends the key-value pairs of a log record to its line of text.
-struct Line(String);
+struct LogLineSerializer(String);
 
-impl Drain for Lines {
+impl Drain for LogLineDrain {
     type Ok = ();
     type Err = slog::Error;
 
     fn log(&self, record: &Record<'_>, _: &OwnedKVList) -> slog::Result {
-        let mut line = Line(format!("{} {}", record.level().as_str(), record.msg()));
+        let mut line = LogLineSerializer(format!("{} {}", record.level().as_str(), record.msg()));
         record.kv().serialize(record, &mut line)?;
         self.0.send(line.0).map_err(|_| slog::Error::Other)
     }
 }
 
-impl slog::Serializer for Line {
+impl slog::Serializer for LogLineSerializer {
     fn emit_arguments(&mut self, key: slog::Key, value: &fmt::Arguments<'_>) -> slog::Result {
         Ok(write!(self.0, ", {key}: {value}")?)
     }

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use archiving::Archiver;
-use local::LocalFiles;
-use nodes::Nodes;
+use local::LocalFileSource;
+use nodes::ClusterSource;
 use packmaster_core::replica::{Options, Replica, ReplicaError, SharedSource, SourceError};
 use packmaster_core::storage::task::CURRENT;
 use packmaster_server::config::{PEER_PORT, split_list, with_port};
@@ -20,7 +20,7 @@ use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::security::{SecurityError, TlsOption};
-use remote::Remote;
+use remote::RemoteSource;
 use serde_json::json;
 
 use crate::tools::archive::{self, FolderPrefix, IdentityOption, Keys, Reader, RestorePoint};
@@ -128,12 +128,12 @@ pub struct Args {
     tls: TlsOption,
     /// Format of standard output; json prints one object per line
     #[arg(long, value_enum, default_value_t = Output::Text)]
-    output: Output,
+    output: ReplicateOutputFormat,
 }
 
 /// The format of standard output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Output {
+pub(crate) enum ReplicateOutputFormat {
     /// For people
     Text,
     /// For scripts; --json means the same
@@ -186,7 +186,7 @@ pub fn run(mut args: Args) -> ExitCode {
         _ if is_diverged => errln!("packmaster replicate: {failure}\n{unchanged}"),
         _ => errln!("packmaster replicate: {failure}"),
     }
-    if output == Output::Json {
+    if output == ReplicateOutputFormat::Json {
         let outcome = if is_diverged { "diverged" } else { "failed" };
         print(&json!({"outcome": outcome, "message": failure.to_string()}).to_string());
     }
@@ -322,14 +322,14 @@ fn reach(args: &Args) -> Result<SharedSource, SourceError> {
         }
         let credentials = args.tls.credentials().map_err(refused)?;
         let patience = if args.follow { GIVEN_NODES_WITHIN } else { Duration::ZERO };
-        let nodes =
-            Nodes::new(addresses, credentials, args.allow_stale).waiting_for_given(patience);
+        let nodes = ClusterSource::new(addresses, credentials, args.allow_stale)
+            .waiting_for_given(patience);
         return Ok(Arc::new(Mutex::new(nodes)));
     }
     Ok(match &args.host {
-        None => Arc::new(Mutex::new(LocalFiles::new(Path::new(&args.source)))),
+        None => Arc::new(Mutex::new(LocalFileSource::new(Path::new(&args.source)))),
         Some(host) => {
-            let remote = Remote::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
+            let remote = RemoteSource::ssh(&args.ssh, host, &args.remote_command, &args.source)?;
             Arc::new(Mutex::new(remote))
         }
     })

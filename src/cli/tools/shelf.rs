@@ -36,7 +36,7 @@ pub(crate) mod verify;
 mod versions;
 
 pub use packmaster_server::config::Output;
-pub use verify::{Examined, Next, examine};
+pub use verify::{Examined, SuggestedRemedy, examine};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -163,3 +163,7 @@ fn scan_at(
     bar.finish_and_clear();
     Ok((scan, end))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SuggestedRemedy as Next;

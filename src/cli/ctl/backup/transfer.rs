@@ -21,7 +21,7 @@ use super::WantedStateArgs;
 use super::damage::{self, RepairWaitOutcome};
 use crate::client::{Client, Failure, refused};
 use crate::tools::last::Last;
-use crate::tools::replicate::nodes::{NoNode, Nodes};
+use crate::tools::replicate::nodes::{ClusterSource, NoSourceNodeError};
 use crate::tools::shelf::past::check_reached;
 use crate::tools::source_file::check_times;
 use crate::tools::{command_with, progress};
@@ -35,7 +35,7 @@ const PENDING_MAX: usize = 64 << 20;
 /// Copies and verifies one state of the database, from whichever node can provide it.
 pub(super) struct Transfer<'a> {
     client: &'a Client,
-    nodes: Arc<Mutex<Nodes>>,
+    nodes: Arc<Mutex<ClusterSource>>,
     moment: Option<Moment>,
     allow_stale: bool,
 }
@@ -73,7 +73,8 @@ impl<'a> Transfer<'a> {
         client: &'a Client,
         WantedStateArgs { at, allow_stale }: WantedStateArgs,
     ) -> Transfer<'a> {
-        let nodes = Nodes::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
+        let nodes =
+            ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
         Transfer { client, nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
     }
 
@@ -165,7 +166,7 @@ impl<'a> Transfer<'a> {
         Ok(None)
     }
 
-    fn explain(&self, earlier: &[String], no_node: &NoNode) -> Failure {
+    fn explain(&self, earlier: &[String], no_node: &NoSourceNodeError) -> Failure {
         let causes = [earlier, &[no_node.to_string()]].concat().join("; ");
         if no_node.was_reached && !self.allow_stale {
             return refused(format!(
@@ -278,7 +279,7 @@ impl Write for StdoutSink<'_> {
 
 /// A node's file that buffers what is read until it is written out, so that exactly the verified bytes are written.
 struct BufferedSource {
-    nodes: Arc<Mutex<Nodes>>,
+    nodes: Arc<Mutex<ClusterSource>>,
     file: FileOffer,
     /// The number by which the present node knows the file.
     id: AtomicU32,
@@ -296,7 +297,10 @@ struct UnwrittenBytes {
 }
 
 impl BufferedSource {
-    fn of(nodes: &Arc<Mutex<Nodes>>, file: &FileOffer) -> Result<BufferedSource, SourceError> {
+    fn of(
+        nodes: &Arc<Mutex<ClusterSource>>,
+        file: &FileOffer,
+    ) -> Result<BufferedSource, SourceError> {
         let last = Last::offered(&mut *lock(nodes), file, file.len)?;
         Ok(BufferedSource {
             nodes: nodes.clone(),
@@ -333,7 +337,7 @@ impl BufferedSource {
     }
 
     /// Switches to the next node, and returns whether that node has the same file.
-    fn move_to_next(&self, nodes: &mut Nodes) -> bool {
+    fn move_to_next(&self, nodes: &mut ClusterSource) -> bool {
         let files = nodes.list().unwrap_or_default();
         let Some(same) = files.iter().find(|file| file.identity == self.file.identity) else {
             return false;

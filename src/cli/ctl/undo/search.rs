@@ -12,7 +12,7 @@ use packmaster_server::system::lock;
 
 use super::btree;
 use crate::client::Client;
-use crate::tools::replicate::nodes::Nodes;
+use crate::tools::replicate::nodes::ClusterSource;
 use crate::tools::shelf::past::{class_of, objects};
 use crate::tools::source_file;
 
@@ -110,7 +110,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
 
 /// The newest files, back to the one that has this transaction after its cut; and the newest generation.
 fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
-    let nodes = Arc::new(Mutex::new(Nodes::new(
+    let nodes = Arc::new(Mutex::new(ClusterSource::new(
         client.nodes().to_vec(),
         client.credentials().clone(),
         false,

@@ -39,7 +39,7 @@ pub enum Answer {
 
 /// The answer to a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Committed {
+pub enum CommitAnswer {
     Yes,
     Conflict,
 }
@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Stores (oid, record) pairs, at least one, and ignores the invalidations that are reported in between.
-    pub fn commit(&mut self, records: &[(u64, Vec<u8>)]) -> io::Result<Committed> {
+    pub fn commit(&mut self, records: &[(u64, Vec<u8>)]) -> io::Result<CommitAnswer> {
         self.commit_unless_changed(records, &[])
     }
 
@@ -167,16 +167,16 @@ impl Client {
         &mut self,
         records: &[(u64, Vec<u8>)],
         read: &[u64],
-    ) -> io::Result<Committed> {
+    ) -> io::Result<CommitAnswer> {
         self.ask(&[b"C"])?;
         if self.invalid()?.iter().any(|oid| read.contains(oid)) {
             self.ask(&[&[0; 4]])?;
-            return Ok(Committed::Conflict);
+            return Ok(CommitAnswer::Conflict);
         }
         self.ask(&[&commit_data(records)?])?;
         match self.receive::<1>()? {
-            [b'O'] => Ok(Committed::Yes),
-            [b'I'] => Ok(Committed::Conflict),
+            [b'O'] => Ok(CommitAnswer::Yes),
+            [b'I'] => Ok(CommitAnswer::Conflict),
             [other] => Err(broken(format!("the answer to a commit was {other:#04x}"))),
         }
     }

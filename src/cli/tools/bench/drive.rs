@@ -34,7 +34,7 @@ pub struct Outcome {
 
 /// The state of one client's protocol. `fed` continues with the bytes that have arrived.
 #[derive(Default)]
-struct Conversation {
+struct ClientProtocolState {
     awaits: ExpectedAnswer,
     done: Outcome,
     /// For a commit: the data that is sent after the invalidations have arrived.
@@ -55,7 +55,7 @@ enum ExpectedAnswer {
     Stored,
 }
 
-impl Conversation {
+impl ClientProtocolState {
     /// Starts a request. Returns the first bytes to send.
     fn begin(&mut self, request: Request) -> io::Result<Vec<u8>> {
         self.done = Outcome::default();
@@ -173,7 +173,7 @@ impl Conversation {
 /// One client's connection, and its request in progress.
 struct BenchClient {
     socket: Socket,
-    conversation: Conversation,
+    conversation: ClientProtocolState,
     /// The time at which the client's current request was sent.
     began: Option<Instant>,
     /// Bytes that could not be sent at once.
@@ -217,7 +217,7 @@ pub fn drive(
     for (nth, socket) in sockets.into_iter().enumerate() {
         let interest = Interest::READABLE | Interest::WRITABLE;
         poll.registry().register(&mut SourceFd(&socket.as_raw_fd()), Token(nth), interest)?;
-        let conversation = Conversation::default();
+        let conversation = ClientProtocolState::default();
         clients.push(BenchClient { socket, conversation, began: None, unsent: VecDeque::new() });
     }
     let mut busy = 0;
@@ -285,7 +285,7 @@ mod tests {
     fn converse(request: impl Fn() -> Request, answer: &[u8]) -> (Vec<u8>, Outcome) {
         let mut all = Vec::new();
         for cut in 0..answer.len() {
-            let mut conversation = Conversation::default();
+            let mut conversation = ClientProtocolState::default();
             let mut sent = conversation.begin(request()).unwrap();
             let (more, early) = conversation.fed(&answer[..cut]).unwrap();
             assert_eq!(early, None, "after {cut} bytes");
@@ -316,12 +316,12 @@ mod tests {
 
     #[test]
     fn invalid_answers_are_errors() {
-        let mut conversation = Conversation::default();
+        let mut conversation = ClientProtocolState::default();
         assert!(conversation.fed(b"x").is_err());
-        let mut conversation = Conversation::default();
+        let mut conversation = ClientProtocolState::default();
         conversation.begin(Request::Load(vec![1])).unwrap();
         assert!(conversation.fed(b"O\xff\xff\xff\xff").is_err());
-        let mut conversation = Conversation::default();
+        let mut conversation = ClientProtocolState::default();
         conversation.begin(Request::Commit(vec![(1, vec![])])).unwrap();
         assert!(conversation.fed(b"\0\0\0\0?").is_err());
     }

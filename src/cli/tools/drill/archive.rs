@@ -11,7 +11,7 @@ use packmaster_server::archive::{Keys, open};
 
 use super::check::Time;
 use super::clients::now;
-use super::site::Site;
+use super::site::DrillDeployment;
 use crate::tools::stamp;
 
 /// The setting `archive.every`.
@@ -23,20 +23,20 @@ const ROUNDING_S: f64 = 0.001;
 const POLL: Duration = Duration::from_millis(100);
 
 /// Assigns an archive location to each cluster of a drill.
-pub struct Archive {
+pub struct ArchiveLocations {
     /// A directory or S3 prefix that only this drill uses.
     root: String,
     /// The number of clusters so far. An archive belongs to one cluster, so each cluster gets a numbered location.
     clusters: u32,
 }
 
-impl Archive {
-    pub fn in_directory(home: &Path) -> Archive {
-        Archive { root: home.join("archive").display().to_string(), clusters: 0 }
+impl ArchiveLocations {
+    pub fn in_directory(home: &Path) -> ArchiveLocations {
+        ArchiveLocations { root: home.join("archive").display().to_string(), clusters: 0 }
     }
 
     /// Checks the name and the `AWS_` variables, and sends no request.
-    pub fn in_s3(given: &str) -> Result<Archive> {
+    pub fn in_s3(given: &str) -> Result<ArchiveLocations> {
         let url = check_setting(ARCHIVE_URL, given).ok().flatten().unwrap_or_default();
         ensure!(
             url.starts_with("s3://"),
@@ -44,7 +44,7 @@ impl Archive {
         );
         let root = format!("{url}/drill-{}-{:08x}", stamp(), fastrand::u32(..));
         open(&root, true, Keys::default())?;
-        Ok(Archive { root, clusters: 0 })
+        Ok(ArchiveLocations { root, clusters: 0 })
     }
 
     /// The place in S3, if the drill may have written to it.
@@ -58,7 +58,7 @@ impl Archive {
     }
 
     /// Configures an archive for the current cluster, and waits until the archive contains the database.
-    pub fn begin(&mut self, site: &mut Site) -> Result<()> {
+    pub fn begin(&mut self, site: &mut DrillDeployment) -> Result<()> {
         self.clusters += 1;
         if self.left_behind().is_none() {
             site.shell.type_line(&format!("mkdir -p {}", self.place()))?;
@@ -71,7 +71,7 @@ impl Archive {
 
 /// Waits until the archive is up to date and has all commits from before `wanted`. Returns the time up to which the
 /// archive is complete, according to the status.
-pub fn wait_until_current(site: &mut Site, wanted: Time) -> Result<Time> {
+pub fn wait_until_current(site: &mut DrillDeployment, wanted: Time) -> Result<Time> {
     let mut wait = site.shell.wait("the archive to be up to date", POLL);
     loop {
         let asked = now();

@@ -49,17 +49,17 @@ pub enum Line {
 
 /// Everything that one client has recorded.
 #[derive(Debug, Default)]
-pub struct Record {
+pub struct ClientHistory {
     pub is_paused: bool,
     connections: usize,
-    reads: Vec<Read>,
-    commits: Vec<Commit>,
+    reads: Vec<RecordedRead>,
+    commits: Vec<RecordedCommit>,
     errors: Vec<(Time, String)>,
 }
 
 /// A read that a client has recorded, with the states of the books that it saw.
 #[derive(Debug)]
-struct Read {
+struct RecordedRead {
     connection: usize,
     asked: Time,
     answered: Time,
@@ -68,16 +68,16 @@ struct Read {
 
 /// A commit that a client has recorded.
 #[derive(Debug)]
-struct Commit {
+struct RecordedCommit {
     tag: Tag,
     sent: Time,
     after: Vec<BookState>,
-    outcome: Outcome,
+    outcome: RecordedCommitOutcome,
 }
 
 /// The outcome of a commit, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Outcome {
+enum RecordedCommitOutcome {
     Acknowledged(Time),
     Conflict,
     Unknown,
@@ -139,7 +139,7 @@ pub enum Violation {
 
 /// What the clients have experienced in a period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Tally {
+pub struct ClientStatistics {
     pub acknowledged: u64,
     /// Acknowledged commits that the database has.
     pub found: u64,
@@ -155,7 +155,7 @@ pub struct Tally {
     pub errors: BTreeMap<String, u64>,
 }
 
-impl Record {
+impl ClientHistory {
     pub fn add(&mut self, line: Line) {
         match line {
             Line::Connected {} => {
@@ -164,19 +164,29 @@ impl Record {
             }
             Line::Paused {} => self.is_paused = true,
             Line::Read { asked, answered, seen } => {
-                self.reads.push(Read { connection: self.connections, asked, answered, seen });
+                self.reads.push(RecordedRead {
+                    connection: self.connections,
+                    asked,
+                    answered,
+                    seen,
+                });
             }
             Line::Send { at, tag } => {
                 let after = self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
-                self.commits.push(Commit { tag, sent: at, after, outcome: Outcome::Unknown });
+                self.commits.push(RecordedCommit {
+                    tag,
+                    sent: at,
+                    after,
+                    outcome: RecordedCommitOutcome::Unknown,
+                });
             }
-            Line::Acknowledged { at } => self.answer(Outcome::Acknowledged(at)),
-            Line::Conflict {} => self.answer(Outcome::Conflict),
+            Line::Acknowledged { at } => self.answer(RecordedCommitOutcome::Acknowledged(at)),
+            Line::Conflict {} => self.answer(RecordedCommitOutcome::Conflict),
             Line::Disconnected { at, error } => self.errors.push((at, error)),
         }
     }
 
-    fn answer(&mut self, outcome: Outcome) {
+    fn answer(&mut self, outcome: RecordedCommitOutcome) {
         if let Some(commit) = self.commits.last_mut() {
             commit.outcome = outcome;
         }
@@ -189,11 +199,11 @@ impl Record {
     }
 }
 
-impl Commit {
+impl RecordedCommit {
     fn acknowledged(&self) -> Option<Time> {
         match self.outcome {
-            Outcome::Acknowledged(at) => Some(at),
-            Outcome::Conflict | Outcome::Unknown => None,
+            RecordedCommitOutcome::Acknowledged(at) => Some(at),
+            RecordedCommitOutcome::Conflict | RecordedCommitOutcome::Unknown => None,
         }
     }
 
@@ -212,22 +222,24 @@ fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
 }
 
 /// Counts the clients' events in a period, whether or not the records pass the `check`.
-pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
-    let mut tally = Tally::default();
+pub fn tally(records: &[ClientHistory], books: &Books, period: Period) -> ClientStatistics {
+    let mut tally = ClientStatistics::default();
     for record in records {
         let mut previous = None;
         for (index, commit) in record.commits.iter().enumerate() {
             let found = || u64::from(commit.is_at_its_place(books));
             match commit.outcome {
-                Outcome::Acknowledged(at) if period.has(at) => {
+                RecordedCommitOutcome::Acknowledged(at) if period.has(at) => {
                     tally.acknowledged += 1;
                     tally.found += found();
                     let pause = (at - previous.unwrap_or(at)) as f64 / 1e9;
                     tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
                 }
-                Outcome::Conflict if period.has(commit.sent) => tally.conflicts += 1,
+                RecordedCommitOutcome::Conflict if period.has(commit.sent) => tally.conflicts += 1,
                 // The last one may still get its answer.
-                Outcome::Unknown if period.has(commit.sent) && index + 1 < record.commits.len() => {
+                RecordedCommitOutcome::Unknown
+                    if period.has(commit.sent) && index + 1 < record.commits.len() =>
+                {
                     tally.unanswered += 1;
                     tally.unanswered_found += found();
                 }
@@ -250,7 +262,7 @@ pub fn tally(records: &[Record], books: &Books, period: Period) -> Tally {
 /// acknowledged.
 pub fn given_up_by(
     restore: Restore,
-    records: &[Record],
+    records: &[ClientHistory],
     books: &Books,
 ) -> Result<Period, Violation> {
     let stored: HashSet<&Tag> = books.iter().flatten().collect();
@@ -269,7 +281,7 @@ pub fn given_up_by(
 /// Checks every answer that the clients got before `asked`. The `books` were read after that time, and the `records`
 /// after the books. Commits from the periods in `given_up`, which a rescue or a restore discarded, may be missing.
 pub fn check(
-    records: &[Record],
+    records: &[ClientHistory],
     books: &Books,
     asked: Time,
     given_up: &[Period],
@@ -284,19 +296,22 @@ pub fn check(
         let times = times_stored.get(&commit.tag).copied().unwrap_or(0);
         match commit.outcome {
             _ if times > commit.after.len() => return Err(Violation::Twice(commit.tag)),
-            Outcome::Acknowledged(at)
+            RecordedCommitOutcome::Acknowledged(at)
                 if times == 0 && at < asked && !is_given_up(commit.sent, at) =>
             {
                 return Err(Violation::Lost(commit.tag));
             }
             // A rescue keeps the end of a file, whether or not it was committed.
-            Outcome::Conflict if times > 0 && !is_given_up(commit.sent, commit.sent) => {
+            RecordedCommitOutcome::Conflict
+                if times > 0 && !is_given_up(commit.sent, commit.sent) =>
+            {
                 return Err(Violation::RefusedButStored(commit.tag));
             }
             _ => {}
         }
     }
-    let order = Order::of(books, &commits().map(|commit| (commit.tag, commit)).collect())?;
+    let order =
+        ReadConstraints::of(books, &commits().map(|commit| (commit.tag, commit)).collect())?;
     for record in records {
         let reads = record.reads.iter();
         let reads =
@@ -313,14 +328,14 @@ pub fn check(
 }
 
 /// The constraints that every read must satisfy, for each book and each length that the book has had.
-struct Order<'a> {
+struct ReadConstraints<'a> {
     books: &'a Books,
-    states: Vec<Vec<State>>,
+    states: Vec<Vec<BookStateConstraints>>,
 }
 
 /// The constraints on a read that sees one book at one length.
 #[derive(Clone)]
-struct State {
+struct BookStateConstraints {
     /// When the last entry of this state was sent.
     sent: Time,
     /// The first time at which a later entry was acknowledged, and that entry.
@@ -329,12 +344,18 @@ struct State {
     implies: Vec<usize>,
 }
 
-impl<'a> Order<'a> {
-    fn of(books: &'a Books, commits: &HashMap<Tag, &Commit>) -> Result<Order<'a>, Violation> {
+impl<'a> ReadConstraints<'a> {
+    fn of(
+        books: &'a Books,
+        commits: &HashMap<Tag, &RecordedCommit>,
+    ) -> Result<ReadConstraints<'a>, Violation> {
         let mut all = Vec::new();
         for entries in books {
-            let mut state =
-                State { sent: 0, outdated: (Time::MAX, 0), implies: vec![0; books.len()] };
+            let mut state = BookStateConstraints {
+                sent: 0,
+                outdated: (Time::MAX, 0),
+                implies: vec![0; books.len()],
+            };
             let mut states = vec![state.clone()];
             for tag in entries {
                 let commit = commits.get(tag).ok_or(Violation::NeverSent(*tag))?;
@@ -353,11 +374,11 @@ impl<'a> Order<'a> {
             }
             all.push(states);
         }
-        Ok(Order { books, states: all })
+        Ok(ReadConstraints { books, states: all })
     }
 
     /// Checks one read. `lengths` holds the book lengths that the same connection has seen before.
-    fn check_read(&self, read: &Read, lengths: &mut [usize]) -> Result<(), Violation> {
+    fn check_read(&self, read: &RecordedRead, lengths: &mut [usize]) -> Result<(), Violation> {
         for &(book, length, last) in &read.seen {
             if last_of(self.books, book, length) != Some(last) {
                 return Err(Violation::ReadNotStored(last));
@@ -365,7 +386,7 @@ impl<'a> Order<'a> {
         }
         let entry = |book: usize, length: usize| self.books[book][length - 1];
         for &(book, length, last) in &read.seen {
-            let State { sent, outdated, implies } = &self.states[book][length];
+            let BookStateConstraints { sent, outdated, implies } = &self.states[book][length];
             if *sent > read.answered {
                 return Err(Violation::ReadBeforeSent(last));
             }

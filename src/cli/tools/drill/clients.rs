@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::shell::quoted;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::check::{self, Books, Period, Record, Restore, Tally, Time};
+use super::check::{self, Books, ClientHistory, ClientStatistics, Period, Restore, Time};
 use super::shell::Shell;
 
 const SCRIPT: &str = include_str!("client.py");
@@ -76,8 +76,8 @@ impl Python {
 pub struct Clients {
     python: Python,
     directory: PathBuf,
-    workers: Vec<Worker>,
-    records: Vec<Record>,
+    workers: Vec<PythonClientProcess>,
+    records: Vec<ClientHistory>,
     /// The newest content of the database.
     books: Books,
     /// The time at which `books` was requested. Everything before that time has been checked.
@@ -87,7 +87,7 @@ pub struct Clients {
 }
 
 /// The process of one client, which is killed when this is dropped.
-struct Worker {
+struct PythonClientProcess {
     child: Child,
     record: BufReader<File>,
     /// The beginning of a line that is still being written.
@@ -95,7 +95,7 @@ struct Worker {
     log: PathBuf,
 }
 
-impl Drop for Worker {
+impl Drop for PythonClientProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -152,8 +152,8 @@ impl Clients {
             command.args([&number.to_string(), PACE]).arg(path).process_group(0);
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log)?);
             let child = command.spawn().context("cannot start a client")?;
-            self.workers.push(Worker { child, record, line: String::new(), log });
-            self.records.push(Record::default());
+            self.workers.push(PythonClientProcess { child, record, line: String::new(), log });
+            self.records.push(ClientHistory::default());
         }
         self.spread(shell, addresses)
     }
@@ -269,7 +269,7 @@ impl Clients {
     }
 
     /// What has happened between `from` and the last check.
-    pub fn tally_since(&self, from: Time) -> Tally {
+    pub fn tally_since(&self, from: Time) -> ClientStatistics {
         check::tally(&self.records, &self.books, Period { from, until: self.checked_until })
     }
 }

@@ -5,14 +5,14 @@ use packmaster_core::admin::render::plain_table;
 use packmaster_core::admin::wrap::paragraph;
 use serde::Serialize;
 
-use super::check::Tally;
+use super::check::ClientStatistics;
 
 const WIDTH: usize = 100;
 
 /// The result of a whole drill.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    pub verdict: Verdict,
+    pub verdict: DrillVerdict,
     pub summary: String,
     /// The version of this program.
     pub version: &'static str,
@@ -21,7 +21,7 @@ pub struct Report {
     /// The start time, in RFC 3339 format.
     pub began: String,
     pub seconds: f64,
-    pub total: Tally,
+    pub total: ClientStatistics,
     /// The steps that were started. Only the last one can have an `error`.
     pub steps: Vec<StepReport>,
     pub not_run: Vec<&'static str>,
@@ -34,7 +34,7 @@ pub struct Report {
 /// How a drill has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum DrillVerdict {
     Passed,
     Failed,
     Interrupted,
@@ -50,7 +50,7 @@ pub struct StepReport {
     /// The step discards the newest commits on purpose.
     pub may_lose_commits: bool,
     #[serde(flatten)]
-    pub tally: Tally,
+    pub tally: ClientStatistics,
     pub commands: Vec<String>,
 }
 
@@ -61,7 +61,7 @@ impl StepReport {
 
     /// The result of the step, as shown at the end of its progress line.
     pub fn outcome(&self) -> String {
-        let Tally { acknowledged, found, .. } = self.tally;
+        let ClientStatistics { acknowledged, found, .. } = self.tally;
         let commits = match (&self.error, self.missing()) {
             (Some(_), _) => return "not completed".to_owned(),
             (None, 0) => format!("all {acknowledged} acknowledged commits found"),
@@ -72,17 +72,17 @@ impl StepReport {
 }
 
 /// The verdict in a few sentences.
-pub fn summary(verdict: Verdict, steps: &[StepReport], total: &Tally) -> String {
+pub fn summary(verdict: DrillVerdict, steps: &[StepReport], total: &ClientStatistics) -> String {
     let (number, last) = (steps.len(), steps.last().expect("the first step is always begun"));
     let (name, error) = (last.name, last.error.as_deref().unwrap_or_default());
     match verdict {
-        Verdict::Failed => {
+        DrillVerdict::Failed => {
             format!("FAILED in step {number}, {name}: {}", error.lines().next().unwrap_or(error))
         }
-        Verdict::Interrupted => format!(
+        DrillVerdict::Interrupted => format!(
             "INTERRUPTED in step {number}, {name}. Nothing had failed until then, but the drill is not complete."
         ),
-        Verdict::Passed => {
+        DrillVerdict::Passed => {
             let (disasters, others): (Vec<_>, Vec<_>) =
                 steps.iter().partition(|step| step.may_lose_commits);
             let kept: u64 = others.iter().map(|step| step.tally.found).sum();
@@ -188,7 +188,7 @@ impl Report {
     }
 
     fn conditions(&self) -> String {
-        let Tally { conflicts, unanswered, unanswered_found, .. } = self.total;
+        let ClientStatistics { conflicts, unanswered, unanswered_found, .. } = self.total;
         format!(
             "This was the {} drill of packmaster {}, with unchanged clients of Durus {}. It began at {} and took {:.0} \
              s. Besides the acknowledged commits, {conflicts} were refused because another client was faster, and \

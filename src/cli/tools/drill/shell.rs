@@ -36,9 +36,9 @@ pub struct CommandOutput {
 }
 
 /// Kills a process and its process group when dropped.
-struct Group(Child);
+struct ProcessGroupGuard(Child);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if matches!(self.0.try_wait(), Ok(None)) {
             let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
@@ -48,13 +48,13 @@ impl Drop for Group {
 }
 
 /// A server that a command line has started. It is killed when this is dropped.
-pub struct Background {
-    group: Group,
+pub struct BackgroundProcess {
+    group: ProcessGroupGuard,
     line: String,
     log: PathBuf,
 }
 
-impl Background {
+impl BackgroundProcess {
     /// Fails if the server has exited.
     pub fn check(&mut self) -> Result<()> {
         let Some(status) = self.group.0.try_wait()? else { return Ok(()) };
@@ -101,7 +101,7 @@ impl Shell {
     }
 
     /// Starts a server, and lists its line in the report. Its output goes to the file `log` in the drill's directory.
-    pub fn start(&mut self, line: &str, log: &str) -> Result<Background> {
+    pub fn start(&mut self, line: &str, log: &str) -> Result<BackgroundProcess> {
         self.note(format!("{line} &"));
         let log = self.home.join(log);
         let output = File::options().create(true).append(true).open(&log)?;
@@ -113,7 +113,7 @@ impl Shell {
         command.current_dir(&self.home).envs(self.exported.iter().cloned());
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| format!("cannot start `{line}`"))?;
-        Ok(Background { group: Group(child), line: line.to_owned(), log })
+        Ok(BackgroundProcess { group: ProcessGroupGuard(child), line: line.to_owned(), log })
     }
 
     /// Runs a read-only command line, which may fail. The report does not list it.
@@ -128,7 +128,7 @@ impl Shell {
         command.stdin(Stdio::null()).stdout(stdout.try_clone()?).stderr(stderr.try_clone()?);
         let child = command.spawn();
         let name = command.get_program().display();
-        let mut group = Group(child.with_context(|| format!("cannot start {name}"))?);
+        let mut group = ProcessGroupGuard(child.with_context(|| format!("cannot start {name}"))?);
         let mut wait = self.wait(what, Duration::from_millis(5));
         loop {
             if let Some(status) = group.0.try_wait()? {
@@ -139,20 +139,25 @@ impl Shell {
         }
     }
 
-    pub fn wait(&self, what: &str, interval: Duration) -> Wait {
-        Wait { what: what.to_owned(), interval, since: Instant::now(), stop: self.stop.clone() }
+    pub fn wait(&self, what: &str, interval: Duration) -> PollTimer {
+        PollTimer {
+            what: what.to_owned(),
+            interval,
+            since: Instant::now(),
+            stop: self.stop.clone(),
+        }
     }
 }
 
 /// Paces a polling loop, and ends the loop after a timeout or a signal.
-pub struct Wait {
+pub struct PollTimer {
     what: String,
     interval: Duration,
     since: Instant,
     stop: Stop,
 }
 
-impl Wait {
+impl PollTimer {
     /// Sleeps for one interval. Fails after a signal or a timeout, whose message includes the state `present`.
     pub fn pause(&mut self, present: &str) -> Result<()> {
         ensure!(!self.stop.asked(), INTERRUPTED);

@@ -11,7 +11,7 @@ use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
 use packmaster_server::telemetry::parse_status;
 
-use super::shell::{Background, Shell};
+use super::shell::{BackgroundProcess, Shell};
 use crate::tools::playground::Stop;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
@@ -26,11 +26,11 @@ const POLL: Duration = Duration::from_millis(100);
 const STOP_MAX: Duration = Duration::from_secs(10);
 
 /// The hosts and the proxy of a drill. All their processes are stopped when this is dropped.
-pub struct Site {
+pub struct DrillDeployment {
     pub shell: Shell,
     /// The hosts that are in use, in the order of their nodes' ids.
     pub hosts: Vec<Host>,
-    proxy: Option<Background>,
+    proxy: Option<BackgroundProcess>,
     home: PathBuf,
     port_base: u16,
     hosts_made: u16,
@@ -44,7 +44,7 @@ pub struct Host {
     pub plan: NodePlan,
     process: Option<Node>,
     /// Used instead of `process` if `packmaster serve` has started the node.
-    served: Option<Background>,
+    served: Option<BackgroundProcess>,
 }
 
 impl Host {
@@ -59,7 +59,7 @@ impl Host {
 
 /// How a node is configured to get its cluster: by a list of members, by joining, or by a list and a file to import.
 #[derive(Clone, Copy)]
-pub enum Start<'a> {
+pub enum BootstrapMode<'a> {
     Listed,
     Join,
     Import(&'a str),
@@ -74,11 +74,19 @@ pub fn check_ports(base: u16) -> Result<()> {
     Ok(())
 }
 
-impl Site {
-    pub fn new(home: &Path, port_base: u16, stop: &Stop) -> Result<Site> {
+impl DrillDeployment {
+    pub fn new(home: &Path, port_base: u16, stop: &Stop) -> Result<DrillDeployment> {
         let shell = Shell::new(home, stop.clone())?;
         let (home, stop) = (home.to_owned(), stop.clone());
-        Ok(Site { shell, hosts: Vec::new(), proxy: None, home, port_base, hosts_made: 0, stop })
+        Ok(DrillDeployment {
+            shell,
+            hosts: Vec::new(),
+            proxy: None,
+            home,
+            port_base,
+            hosts_made: 0,
+            stop,
+        })
     }
 
     /// Adds a host for the node with this id, replacing the node's previous host. Returns the index of the host.
@@ -110,7 +118,7 @@ impl Site {
         Ok(id - 1)
     }
 
-    pub fn configure(&mut self, host: usize, start: Start<'_>) -> Result<()> {
+    pub fn configure(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
         let Host { dir, plan, .. } = &self.hosts[host];
         let tls = |file: &str| Some(self.home.join(dir).join("tls").join(file));
         let mut config = RawConfig {
@@ -127,12 +135,12 @@ impl Site {
             ..RawConfig::default()
         };
         let what = match start {
-            Start::Listed => "the list of members".to_owned(),
-            Start::Import(file) => {
+            BootstrapMode::Listed => "the list of members".to_owned(),
+            BootstrapMode::Import(file) => {
                 config.import = Some(self.home.join(file));
                 format!("import = {file}")
             }
-            Start::Join => {
+            BootstrapMode::Join => {
                 let others = config.member.drain(..).filter(|member| member.id != plan.id);
                 config.join = Some(others.map(|member| member.peer).collect());
                 config.listen = RawListen {
@@ -286,7 +294,7 @@ impl Site {
             }
         }
         let served = self.hosts.iter_mut().filter_map(|host| host.served.as_mut());
-        served.chain(&mut self.proxy).try_for_each(Background::check)
+        served.chain(&mut self.proxy).try_for_each(BackgroundProcess::check)
     }
 
     /// Waits until every node says that the cluster is healthy, and that exactly these hosts are its voters.
@@ -311,7 +319,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for DrillDeployment {
     fn drop(&mut self) {
         self.proxy = None;
         let mut nodes: Vec<Node> = self.hosts.drain(..).filter_map(|host| host.process).collect();

@@ -13,20 +13,20 @@ use packmaster_core::admin::render::bytes;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::admin::wrap::split_advice;
 
-use super::archive::{self, Archive};
+use super::archive::{self, ArchiveLocations};
 use super::clients::{CLIENTS, Clients};
-use super::site::{CLUSTER, Site, Start};
+use super::site::{BootstrapMode, CLUSTER, DrillDeployment};
 
 /// One step of a drill, and the most that it may cost the clients.
 pub struct Step {
     pub name: &'static str,
     pub run: fn(&mut Drill) -> Result<String>,
-    pub cost: Cost,
+    pub cost: AllowedClientImpact,
 }
 
 /// The most that a step may cost the clients.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Cost {
+pub enum AllowedClientImpact {
     Pause,
     Connections,
     /// The newest commits. The step says which ones, with `Clients::give_up_since`.
@@ -36,27 +36,35 @@ pub enum Cost {
 }
 
 pub const STEPS: [Step; 16] = [
-    Step { name: "deploy", run: deploy, cost: Cost::Pause },
-    Step { name: "load", run: load, cost: Cost::Pause },
-    Step { name: "rolling restart", run: rolling_restart, cost: Cost::Connections },
-    Step { name: "replace a node", run: replace_node, cost: Cost::Connections },
-    Step { name: "rotate certificates", run: rotate_certificates, cost: Cost::Pause },
-    Step { name: "pack", run: pack, cost: Cost::Pause },
-    Step { name: "promote", run: promote, cost: Cost::Pause },
-    Step { name: "lose a disk", run: lose_disk, cost: Cost::Connections },
-    Step { name: "grow to five", run: grow, cost: Cost::Pause },
-    Step { name: "shrink to three", run: shrink, cost: Cost::Connections },
-    Step { name: "upgrade", run: upgrade, cost: Cost::Connections },
-    Step { name: "rescue", run: rescue, cost: Cost::Commits },
-    Step { name: "restore a backup", run: restore, cost: Cost::Commits },
-    Step { name: "undo", run: ways_back::undo, cost: Cost::Pause },
-    Step { name: "go back", run: ways_back::go_back, cost: Cost::OnlyCommits },
-    Step { name: "lose all hosts", run: ways_back::lose_all_hosts, cost: Cost::Commits },
+    Step { name: "deploy", run: deploy, cost: AllowedClientImpact::Pause },
+    Step { name: "load", run: load, cost: AllowedClientImpact::Pause },
+    Step { name: "rolling restart", run: rolling_restart, cost: AllowedClientImpact::Connections },
+    Step { name: "replace a node", run: replace_node, cost: AllowedClientImpact::Connections },
+    Step {
+        name: "rotate certificates",
+        run: rotate_certificates,
+        cost: AllowedClientImpact::Pause,
+    },
+    Step { name: "pack", run: pack, cost: AllowedClientImpact::Pause },
+    Step { name: "promote", run: promote, cost: AllowedClientImpact::Pause },
+    Step { name: "lose a disk", run: lose_disk, cost: AllowedClientImpact::Connections },
+    Step { name: "grow to five", run: grow, cost: AllowedClientImpact::Pause },
+    Step { name: "shrink to three", run: shrink, cost: AllowedClientImpact::Connections },
+    Step { name: "upgrade", run: upgrade, cost: AllowedClientImpact::Connections },
+    Step { name: "rescue", run: rescue, cost: AllowedClientImpact::Commits },
+    Step { name: "restore a backup", run: restore, cost: AllowedClientImpact::Commits },
+    Step { name: "undo", run: ways_back::undo, cost: AllowedClientImpact::Pause },
+    Step { name: "go back", run: ways_back::go_back, cost: AllowedClientImpact::OnlyCommits },
+    Step {
+        name: "lose all hosts",
+        run: ways_back::lose_all_hosts,
+        cost: AllowedClientImpact::Commits,
+    },
 ];
 
 /// What differs between the short drill and the long one.
 #[derive(Clone, Copy)]
-pub struct Size {
+pub struct DrillScale {
     pub megabytes: u32,
     /// How long the clients work in the step `load`.
     pub load: Duration,
@@ -64,17 +72,17 @@ pub struct Size {
     pub dwell: Duration,
 }
 
-pub const SHORT: Size =
-    Size { megabytes: 4, load: Duration::from_secs(2), dwell: Duration::from_millis(200) };
-pub const LONG: Size =
-    Size { megabytes: 200, load: Duration::from_secs(60), dwell: Duration::from_secs(10) };
+pub const SHORT: DrillScale =
+    DrillScale { megabytes: 4, load: Duration::from_secs(2), dwell: Duration::from_millis(200) };
+pub const LONG: DrillScale =
+    DrillScale { megabytes: 200, load: Duration::from_secs(60), dwell: Duration::from_secs(10) };
 
 /// The state of a drill. The clients are declared first, so that they are dropped before the nodes.
 pub struct Drill {
     pub clients: Clients,
-    pub site: Site,
-    pub archive: Archive,
-    pub size: Size,
+    pub site: DrillDeployment,
+    pub archive: ArchiveLocations,
+    pub size: DrillScale,
     pub this_program: PathBuf,
     /// The binary to start with, if it differs from this program.
     pub old_program: Option<PathBuf>,
@@ -103,7 +111,7 @@ impl Drill {
     }
 
     /// Gives a new host its certificate and configuration, and starts its node.
-    fn set_up(&mut self, host: usize, start: Start<'_>) -> Result<()> {
+    fn set_up(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
         let (name, dir) = (self.site.name(host), self.site.dir(host));
         self.type_line(format!(
             "packmaster cert node {name} && cp -rp certs/node-{name} {dir}/tls"
@@ -166,7 +174,7 @@ fn deploy(drill: &mut Drill) -> Result<String> {
         drill.site.add_host(id)?;
     }
     for host in drill.site.all() {
-        drill.set_up(host, Start::Listed)?;
+        drill.set_up(host, BootstrapMode::Listed)?;
     }
     drill.site.export_nodes();
     let version = versions(&drill.site.wait_until_healthy()?);
@@ -200,12 +208,12 @@ fn replace_node(drill: &mut Drill) -> Result<String> {
     drill.type_line(format!("rm -r {0}/data {0}/tls", drill.site.dir(lost)))?;
     drill.work_for(drill.size.dwell)?;
     let host = drill.site.add_host(lost + 1)?;
-    drill.set_up(host, Start::Listed)?;
+    drill.set_up(host, BootstrapMode::Listed)?;
     let peer = drill.site.hosts[host].plan.peer.clone();
     drill.type_line(format!("packmaster ctl member replace {name} --peer {peer} --wait"))?;
     // The others need the new address when they start on an empty disk.
     for other in drill.site.all().filter(|other| *other != host) {
-        drill.site.configure(other, Start::Listed)?;
+        drill.site.configure(other, BootstrapMode::Listed)?;
     }
     drill.site.export_nodes();
     Ok(format!(
@@ -299,7 +307,7 @@ fn lose_disk(drill: &mut Drill) -> Result<String> {
 fn grow(drill: &mut Drill) -> Result<String> {
     for id in [4, 5] {
         let host = drill.site.add_host(id)?;
-        drill.set_up(host, Start::Join)?;
+        drill.set_up(host, BootstrapMode::Join)?;
         drill.let_in("add", host, 0)?;
     }
     drill.site.export_nodes();
@@ -396,7 +404,7 @@ fn restore(drill: &mut Drill) -> Result<String> {
     drill.clients.give_up_since(safe_until);
     for host in drill.site.all() {
         drill.type_line(format!("mv {0}/data {0}/data.old", drill.site.dir(host)))?;
-        drill.site.configure(host, Start::Import(BACKUP))?;
+        drill.site.configure(host, BootstrapMode::Import(BACKUP))?;
     }
     drill.site.all().try_for_each(|host| drill.site.start(host))?;
     drill.site.wait_until_healthy()?;

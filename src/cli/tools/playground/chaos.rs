@@ -19,8 +19,8 @@ use serde_json::json;
 
 use super::nodes::NodePlan;
 use super::relay::Relays;
-use super::writers::{Tally, Writers};
-use super::{ASK_MAX, Output, Stop, TICK};
+use super::writers::{CommitAuditCounts, Writers};
+use super::{ASK_MAX, PlaygroundOutputFormat, Stop, TICK};
 use crate::client::Client;
 
 /// How long a node stays stopped, or a link cut, in milliseconds.
@@ -54,7 +54,7 @@ enum Fault {
 
 /// The random choices of a round. They do not depend on the cluster, so a seed always gives the same choices.
 #[derive(Debug, PartialEq)]
-struct Draw {
+struct RandomFaultChoice {
     fault: Fault,
     /// The affected node, counted from the master, which is 0.
     victim: usize,
@@ -64,7 +64,7 @@ struct Draw {
 }
 
 /// Deals the faults like cards, so that each comes once before any comes again.
-fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = Draw> {
+fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = RandomFaultChoice> {
     let (mut rng, mut deck) = (Rng::with_seed(seed), Vec::new());
     std::iter::from_fn(move || {
         if deck.is_empty() {
@@ -77,7 +77,7 @@ fn draws(seed: u64, nodes: usize) -> impl Iterator<Item = Draw> {
         let victim = if rng.bool() { 0 } else { rng.usize(..nodes) };
         let (partner, lasts) =
             (rng.usize(1..nodes.max(2)), Duration::from_millis(rng.u64(FAULT_MS)));
-        Some(Draw { fault: deck.pop()?, victim, partner, lasts })
+        Some(RandomFaultChoice { fault: deck.pop()?, victim, partner, lasts })
     })
 }
 
@@ -87,11 +87,11 @@ pub struct Options {
     /// The number of rounds. `None` runs until a signal arrives.
     pub rounds: Option<usize>,
     pub restart_after: Duration,
-    pub output: Output,
+    pub output: PlaygroundOutputFormat,
 }
 
 /// Injects one fault in each round, while the writers commit.
-struct Chaos {
+struct ChaosRunner {
     options: Options,
     nodes: Vec<NodePlan>,
     relays: Arc<Relays>,
@@ -110,7 +110,7 @@ pub fn start(
     let writers = Writers::start(nodes.iter().map(|node| node.durus.clone()).collect());
     let writers = writers.context("cannot start the clients of --chaos")?;
     let (events, received) = mpsc::channel();
-    let chaos = Chaos { options, nodes: nodes.to_vec(), relays, writers, stop, events };
+    let chaos = ChaosRunner { options, nodes: nodes.to_vec(), relays, writers, stop, events };
     std::thread::Builder::new().name("chaos".to_owned()).spawn(move || {
         let seed = chaos.options.seed;
         let result = chaos.run().with_context(|| format!("chaos with --seed {seed} has failed"));
@@ -119,7 +119,7 @@ pub fn start(
     Ok(received)
 }
 
-impl Chaos {
+impl ChaosRunner {
     fn run(&self) -> Result<()> {
         let Options { seed, rounds, .. } = self.options;
         let heading = format!(
@@ -135,7 +135,7 @@ impl Chaos {
             "FOUND"
         );
         self.print(heading, json!({"seed": seed}));
-        let (mut done, mut tally) = (0, Tally::default());
+        let (mut done, mut tally) = (0, CommitAuditCounts::default());
         for draw in draws(seed, self.nodes.len()).take(rounds.unwrap_or(usize::MAX)) {
             self.sleep(REST);
             if self.stop.asked() {
@@ -149,7 +149,7 @@ impl Chaos {
             let Status { master, epoch, .. } = self.until_healthy()?;
             let master = master.unwrap_or_default();
             (done, tally) = (done + 1, self.count()?);
-            let Tally { acknowledged, found, stored_twice } = tally;
+            let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
             let pause = self.writers.take_longest_pause().as_secs_f64();
             self.print(
                 format!("{done:5}  {what:44}  {master:6}  {pause:5.2} s  {acknowledged:12}  {found:8}"),
@@ -161,7 +161,7 @@ impl Chaos {
                 break;
             }
         }
-        let Tally { acknowledged, found, stored_twice } = tally;
+        let CommitAuditCounts { acknowledged, found, stored_twice } = tally;
         self.print(
             format!("\n{found} of {acknowledged} acknowledged commits were found, and {stored_twice} were stored \
                 twice. Rounds: {done}."),
@@ -171,7 +171,7 @@ impl Chaos {
     }
 
     /// Injects the fault, waits until it is over, and returns its description.
-    fn inflict(&self, draw: &Draw, status: &Status) -> Result<String> {
+    fn inflict(&self, draw: &RandomFaultChoice, status: &Status) -> Result<String> {
         let master = self.nodes.iter().position(|node| status.master.as_ref() == Some(&node.name));
         let victim = (master.unwrap_or(0) + draw.victim) % self.nodes.len();
         let partner = (victim + draw.partner) % self.nodes.len();
@@ -248,12 +248,12 @@ impl Chaos {
     }
 
     /// The worst tally of all nodes, once the cluster has taken another commit.
-    fn count(&self) -> Result<Tally> {
+    fn count(&self) -> Result<CommitAuditCounts> {
         let began = Instant::now();
         self.retry("taken a commit", || {
             self.writers.have_committed_since(began).then_some(()).context("no client was answered")
         })?;
-        let mut tally = Tally::default();
+        let mut tally = CommitAuditCounts::default();
         for node in &self.nodes {
             let what = format!("served a client at {}", node.name);
             tally = self.retry(&what, || Ok(self.writers.count_at(&node.durus)?))?;
@@ -307,8 +307,8 @@ impl Chaos {
 
     fn print(&self, text: String, json: serde_json::Value) {
         self.send(Event::Line(match self.options.output {
-            Output::Human => text,
-            Output::Json => json.to_string(),
+            PlaygroundOutputFormat::Human => text,
+            PlaygroundOutputFormat::Json => json.to_string(),
         }));
     }
 
@@ -318,7 +318,9 @@ impl Chaos {
     }
 }
 
-fn check_tally(Tally { acknowledged, found, stored_twice }: Tally) -> Result<()> {
+fn check_tally(
+    CommitAuditCounts { acknowledged, found, stored_twice }: CommitAuditCounts,
+) -> Result<()> {
     let missing = acknowledged - found;
     ensure!(missing == 0, "{missing} of {acknowledged} acknowledged commits are missing");
     ensure!(stored_twice == 0, "{stored_twice} commits are stored twice");

@@ -30,7 +30,7 @@ const LAST_WORDS_BYTES: u64 = 8192;
 
 /// Everything about the nodes, decided before any is started.
 #[derive(Debug)]
-pub struct Plan {
+pub struct PlaygroundPlan {
     pub nodes: Vec<NodePlan>,
     import: Option<PathBuf>,
     /// The directory of the CA. `None` means that TLS is off.
@@ -59,14 +59,14 @@ pub struct NodePlan {
 /// The greatest number of nodes.
 pub const NODES_MAX: u16 = 7;
 
-impl Plan {
+impl PlaygroundPlan {
     /// `home` is absolute. Refuses an import if the nodes already have data.
     pub fn new(
         count: u16,
         port_base: u16,
         home: &Path,
         import: Option<&Path>,
-    ) -> anyhow::Result<Plan> {
+    ) -> anyhow::Result<PlaygroundPlan> {
         let nodes: Vec<NodePlan> =
             (0..count).map(|index| NodePlan::new(index, port_base, home)).collect();
         let had = (1..=NODES_MAX).rfind(|node| home.join(format!("n{node}")).exists());
@@ -91,7 +91,7 @@ impl Plan {
             }
             None => None,
         };
-        Ok(Plan { nodes, import, authority: None, is_relayed: false })
+        Ok(PlaygroundPlan { nodes, import, authority: None, is_relayed: false })
     }
 
     /// Issues certificates for all nodes, a proxy and an administrator. Returns the administrator's directory.
@@ -336,8 +336,8 @@ mod tests {
 
     use super::*;
 
-    fn plan(home: &Path, port_base: u16) -> Plan {
-        Plan::new(3, port_base, home, None).unwrap()
+    fn plan(home: &Path, port_base: u16) -> PlaygroundPlan {
+        PlaygroundPlan::new(3, port_base, home, None).unwrap()
     }
 
     #[test]
@@ -375,17 +375,20 @@ mod tests {
     fn an_import_needs_a_file_and_an_empty_home() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("old.durus");
-        assert!(Plan::new(1, 2972, home.path(), Some(&file)).is_err(), "no such file");
+        assert!(PlaygroundPlan::new(1, 2972, home.path(), Some(&file)).is_err(), "no such file");
         fs::write(&file, "SHELF-1\n").unwrap();
-        let plan = Plan::new(1, 2972, home.path(), Some(&file)).unwrap();
+        let plan = PlaygroundPlan::new(1, 2972, home.path(), Some(&file)).unwrap();
         plan.write_configurations().unwrap();
         let written = fs::read_to_string(home.path().join("n1.toml")).unwrap();
         assert!(written.contains("old.durus"), "{written}");
-        let why = Plan::new(1, 2972, home.path(), Some(&file)).unwrap_err().to_string();
+        let why = PlaygroundPlan::new(1, 2972, home.path(), Some(&file)).unwrap_err().to_string();
         assert!(why.contains("already has data"), "{why}");
-        assert!(Plan::new(3, 2972, home.path(), None).is_ok(), "the two others ask to join");
+        assert!(
+            PlaygroundPlan::new(3, 2972, home.path(), None).is_ok(),
+            "the two others ask to join"
+        );
         fs::create_dir(home.path().join("n3")).unwrap();
-        let why = Plan::new(1, 2972, home.path(), None).unwrap_err().to_string();
+        let why = PlaygroundPlan::new(1, 2972, home.path(), None).unwrap_err().to_string();
         assert!(why.contains("continue with --nodes 3"), "{why}");
     }
 

@@ -134,11 +134,11 @@ mod tests {
     use packmaster_core::admin::status::status;
     use packmaster_core::admin::view::ClusterView;
 
-    use super::super::nodes::Plan;
+    use super::super::nodes::PlaygroundPlan;
     use super::*;
 
     fn told(port_base: u16, master: &str) -> String {
-        let plan = Plan::new(3, port_base, Path::new("/play"), None).unwrap();
+        let plan = PlaygroundPlan::new(3, port_base, Path::new("/play"), None).unwrap();
         let nodes: Vec<(&NodePlan, u32)> = plan.nodes.iter().zip(501..).collect();
         let mut status = status(&ClusterView::default());
         status.master = Some(master.to_owned());
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_json_line_has_the_promised_fields() {
-        let plan = Plan::new(1, 2972, Path::new("/play"), None).unwrap();
+        let plan = PlaygroundPlan::new(1, 2972, Path::new("/play"), None).unwrap();
         let told = line(&plan.nodes[0], 7);
         assert_eq!(
             told,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use packmaster_server::system::lock;
 use serde::Serialize;
 
-use crate::tools::bench::client::{Answer, Client, Committed, broken, whole};
+use crate::tools::bench::client::{Answer, Client, CommitAnswer, broken, whole};
 
 /// Pause between two commits of a writer, and before it connects again.
 const PACE: Duration = Duration::from_millis(20);
@@ -22,10 +22,10 @@ const COMMITS_PER_CONNECTION: usize = 100;
 const NUMBERS_PER_PAGE: usize = 200;
 
 /// The clients that commit during a chaos run. They stop when this is dropped.
-pub struct Writers(Arc<Shared>);
+pub struct Writers(Arc<SharedWriterState>);
 
 /// The state that the writers' threads share.
-struct Shared {
+struct SharedWriterState {
     addresses: Vec<String>,
     /// The oid of each writer's newest page.
     heads: Vec<u64>,
@@ -43,7 +43,7 @@ struct Acknowledgements {
 
 /// The result of comparing the acknowledged commits with the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Tally {
+pub struct CommitAuditCounts {
     pub acknowledged: usize,
     /// Acknowledged commits that the database has.
     pub found: usize,
@@ -57,8 +57,12 @@ impl Writers {
         let numbers = vec![Vec::new(); heads.len()];
         let told =
             Acknowledgements { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
-        let shared =
-            Shared { addresses, heads, ended: AtomicBool::new(false), told: Mutex::new(told) };
+        let shared = SharedWriterState {
+            addresses,
+            heads,
+            ended: AtomicBool::new(false),
+            told: Mutex::new(told),
+        };
         let writers = Writers(Arc::new(shared));
         for writer in 0..writers.0.heads.len() {
             let shared = writers.0.clone();
@@ -70,15 +74,15 @@ impl Writers {
     }
 
     /// Checks which of the commits acknowledged so far the node at `address` has.
-    pub fn count_at(&self, address: &str) -> io::Result<Tally> {
+    pub fn count_at(&self, address: &str) -> io::Result<CommitAuditCounts> {
         let acknowledged = lock(&self.0.told).numbers.clone();
         let mut client = Client::connect(address)?;
-        let mut tally = Tally::default();
+        let mut tally = CommitAuditCounts::default();
         for (head, acknowledged) in self.0.heads.iter().zip(acknowledged) {
             let mut stored = HashSet::new();
             let mut next = Some(*head);
             while let Some(oid) = next {
-                let Page { numbers, older } = load(&mut client, oid)?;
+                let NumberListPage { numbers, older } = load(&mut client, oid)?;
                 tally.stored_twice +=
                     numbers.iter().filter(|number| !stored.insert(**number)).count();
                 next = older;
@@ -105,7 +109,7 @@ impl Drop for Writers {
     }
 }
 
-impl Shared {
+impl SharedWriterState {
     fn write(&self, writer: usize) {
         let (mut node, mut number) = (writer, 0);
         while !self.ended.load(Ordering::Relaxed) {
@@ -121,7 +125,7 @@ impl Shared {
         let mut client = Client::connect(address)?;
         for _ in (0..COMMITS_PER_CONNECTION).take_while(|_| !self.ended.load(Ordering::Relaxed)) {
             *number += 1;
-            if append(&mut client, self.heads[writer], *number)? == Committed::Yes {
+            if append(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
                 let mut told = lock(&self.told);
                 told.numbers[writer].push(*number);
                 told.longest_pause = told.longest_pause.max(told.last.elapsed());
@@ -140,21 +144,21 @@ fn create_lists(client: &mut Client, count: usize) -> io::Result<Vec<u64>> {
     let lists: Vec<u8> = heads.iter().flat_map(|oid| reference(*oid)).collect();
     let root = [ROOT_BEFORE, &lists, ROOT_AFTER].concat();
     let mut records = vec![(0, whole(0, &root, &heads))];
-    records.extend(heads.iter().map(|oid| Page::default().record(*oid)));
-    if is_first && client.commit(&records)? == Committed::Yes {
+    records.extend(heads.iter().map(|oid| NumberListPage::default().record(*oid)));
+    if is_first && client.commit(&records)? == CommitAnswer::Yes {
         Ok(heads)
     } else {
         Err(broken("another client has created the root".into()))
     }
 }
 
-fn append(client: &mut Client, head: u64, number: u64) -> io::Result<Committed> {
+fn append(client: &mut Client, head: u64, number: u64) -> io::Result<CommitAnswer> {
     client.sync()?;
     let (mut page, mut records) = (load(client, head)?, Vec::new());
     if page.numbers.len() >= NUMBERS_PER_PAGE {
         let oid = client.new_oids(1)?[0];
         records.push(page.record(oid));
-        page = Page { numbers: Vec::new(), older: Some(oid) };
+        page = NumberListPage { numbers: Vec::new(), older: Some(oid) };
     }
     page.numbers.push(number);
     records.push(page.record(head));
@@ -162,13 +166,13 @@ fn append(client: &mut Client, head: u64, number: u64) -> io::Result<Committed> 
 }
 
 /// Loads a page. An object that is missing, or is no longer a page, counts as an empty page.
-fn load(client: &mut Client, oid: u64) -> io::Result<Page> {
+fn load(client: &mut Client, oid: u64) -> io::Result<NumberListPage> {
     loop {
         let mut page = None;
         client.load_all(&[oid], |_, answer, record| {
             page = match answer {
-                Answer::Record => Some(Page::parse(record).unwrap_or_default()),
-                Answer::Missing => Some(Page::default()),
+                Answer::Record => Some(NumberListPage::parse(record).unwrap_or_default()),
+                Answer::Missing => Some(NumberListPage::default()),
                 Answer::Invalid => None,
             };
             Ok(())
@@ -194,12 +198,12 @@ fn reference(oid: u64) -> Vec<u8> {
 
 /// A part of a list. In Python it has the attributes `numbers`, which is a text, and `older`.
 #[derive(Debug, Default, PartialEq)]
-struct Page {
+struct NumberListPage {
     numbers: Vec<u64>,
     older: Option<u64>,
 }
 
-impl Page {
+impl NumberListPage {
     fn record(&self, oid: u64) -> (u64, Vec<u8>) {
         let text = self.numbers.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
         let len = (text.len() as u32).to_le_bytes();
@@ -209,13 +213,13 @@ impl Page {
         (oid, whole(oid, &data, self.older.as_slice()))
     }
 
-    fn parse(record: &[u8]) -> Option<Page> {
+    fn parse(record: &[u8]) -> Option<NumberListPage> {
         let (len, rest) = record.get(8..)?.split_first_chunk()?;
         let (data, references) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
         let (len, rest) = data.strip_prefix(PAGE_BEFORE)?.split_first_chunk()?;
         let text = str::from_utf8(rest.get(..u32::from_le_bytes(*len) as usize)?).ok()?;
         let numbers =
             text.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
-        Some(Page { numbers, older: references.try_into().ok().map(u64::from_be_bytes) })
+        Some(NumberListPage { numbers, older: references.try_into().ok().map(u64::from_be_bytes) })
     }
 }

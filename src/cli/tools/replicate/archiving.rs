@@ -13,7 +13,7 @@ use packmaster_server::system::lock;
 
 use super::Failure;
 use super::lag::Lag;
-use super::waiting::{ArchiveQueue, Call, NextUpload};
+use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
 use crate::tools::archive::{self, CurrentState, Keys, Update, WriteError, WriteOutcome, Writer};
 use crate::tools::command_with;
 
@@ -25,7 +25,7 @@ const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// Delay before an undecided update is repeated. Within this time, a follower has asked its source again.
 const DECIDE_AFTER: Duration = Duration::from_millis(1500);
 
-/// Writes a replica's files to the archive. `Handover` is the replica's side.
+/// Writes a replica's files to the archive. `ArchiverHandle` is the replica's side.
 pub struct Archiver {
     /// The archive's directory or URL, as the user has given it.
     place: String,
@@ -35,7 +35,7 @@ pub struct Archiver {
     rebase: bool,
     /// The copy that the archive has accepted last.
     accepted: Option<u64>,
-    handover: Handover,
+    handover: ArchiverHandle,
     /// Bytes added to the archive since the last report.
     added: u64,
     /// How far back restores must reach; None: nothing is removed.
@@ -45,13 +45,13 @@ pub struct Archiver {
 
 /// The replica's handle for passing files to the `Archiver`.
 #[derive(Clone)]
-pub struct Handover {
+pub struct ArchiverHandle {
     pub waiting: ArchiveQueue,
     /// The latest result of `Writer::archived`.
     archived: Arc<Mutex<Option<(u64, String)>>>,
 }
 
-impl Handover {
+impl ArchiverHandle {
     /// Offers the replica's file to the writer. `said` and `current` come from the last successful round.
     pub fn offer(
         &self,
@@ -93,7 +93,7 @@ impl Archiver {
         let mut writer = Writer::new(archive::open(place, true, keys)?);
         writer.verifies_all = verify_all;
         let handover =
-            Handover { waiting: ArchiveQueue::beside(replica)?, archived: Arc::default() };
+            ArchiverHandle { waiting: ArchiveQueue::beside(replica)?, archived: Arc::default() };
         Ok(Archiver {
             place: place.to_owned(),
             writer,
@@ -106,7 +106,7 @@ impl Archiver {
         })
     }
 
-    pub fn handover(&self) -> Handover {
+    pub fn handover(&self) -> ArchiverHandle {
         self.handover.clone()
     }
 
@@ -192,7 +192,7 @@ impl Archiver {
         Failure::Advised { why, advice }
     }
 
-    /// Updates the archive at this interval until `Call::Last`. The result is that of the last update.
+    /// Updates the archive at this interval until `ArchiverWakeReason::Last`. The result is that of the last update.
     pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {
@@ -200,9 +200,9 @@ impl Archiver {
             let mut trouble: Option<String> = None;
             loop {
                 let call = self.handover.waiting.wait(due);
-                let is_last = call == Some(Call::Last);
+                let is_last = call == Some(ArchiverWakeReason::Last);
                 let began = Instant::now();
-                let updated = self.update(if call >= Some(Call::SourceLost) {
+                let updated = self.update(if call >= Some(ArchiverWakeReason::SourceLost) {
                     Duration::ZERO
                 } else {
                     IDLE_EVERY

@@ -15,13 +15,13 @@ use packmaster_server::disk::private::parent;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 /// Notices changes of a file, of the file that it links to, and new files in their place.
-pub struct Changes {
+pub struct FileChangeWatcher {
     path: PathBuf,
     heard: Option<(RecommendedWatcher, Receiver<OsString>)>,
 }
 
-impl Changes {
-    pub fn of(path: &Path) -> Changes {
+impl FileChangeWatcher {
+    pub fn of(path: &Path) -> FileChangeWatcher {
         let (tell, told) = channel();
         let watcher = notify::recommended_watcher(move |event: notify::Result<Event>| {
             let event = event.ok().filter(|event| !event.kind.is_access());
@@ -37,7 +37,7 @@ impl Changes {
             }
             Some((watcher, told))
         });
-        Changes { path: path.to_owned(), heard }
+        FileChangeWatcher { path: path.to_owned(), heard }
     }
 
     /// Returns after a change, or after `within`.

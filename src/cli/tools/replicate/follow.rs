@@ -17,10 +17,10 @@ use packmaster_server::runtime::backoff::Backoff;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::{flag, low_level};
 
-use super::archiving::{Archiver, Handover};
+use super::archiving::{Archiver, ArchiverHandle};
 use super::lag::Lag;
 use super::tell::tell;
-use super::waiting::Call;
+use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, node, reach};
 use crate::tools::archive::CurrentState;
 
@@ -40,10 +40,10 @@ const REREAD_REST: (u32, Duration) = (10, Duration::from_secs(20));
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
 /// The state of the loop that keeps a replica up to date.
-struct Follower {
+struct ReplicaUpdateLoop {
     args: Args,
     replica: Replica,
-    archive: Option<Handover>,
+    archive: Option<ArchiverHandle>,
     lag: Lag,
     stops: Arc<AtomicBool>,
     source: Option<SharedSource>,
@@ -73,7 +73,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
     let (stops, signal) = catch_signals().map_err(|why| refused(&why))?;
     let archive = archiver.as_ref().map(Archiver::handover);
     let writer = archiver.map(|archiver| archiver.spawn(args.archive_every, lag.clone()));
-    let mut follower = Follower {
+    let mut follower = ReplicaUpdateLoop {
         args,
         replica,
         archive: archive.clone(),
@@ -102,7 +102,7 @@ pub(super) fn run(args: Args, replica: Replica, archiver: Option<Archiver>) -> R
         errln!(
             "packmaster replicate: updating the archive one last time; send another signal to exit at once"
         );
-        archive.waiting.call(Call::Last);
+        archive.waiting.call(ArchiverWakeReason::Last);
     }
     let archived =
         writer.map_or(Ok(()), |writer| writer.join().expect("the writer does not panic"));
@@ -127,7 +127,7 @@ fn catch_signals() -> std::io::Result<(Arc<AtomicBool>, Arc<AtomicUsize>)> {
     Ok((stops, which))
 }
 
-impl Follower {
+impl ReplicaUpdateLoop {
     fn is_stopped(&self) -> bool {
         self.stops.load(Ordering::SeqCst)
     }
@@ -211,7 +211,7 @@ impl Follower {
         self.archive
             .iter()
             .filter(|_| is_first)
-            .for_each(|archive| archive.waiting.call(Call::Soon));
+            .for_each(|archive| archive.waiting.call(ArchiverWakeReason::Soon));
     }
 
     fn on_lost(&mut self, why: &str) {
@@ -226,7 +226,7 @@ impl Follower {
         self.archive
             .iter()
             .filter(|_| self.pause.is_none())
-            .for_each(|archive| archive.waiting.call(Call::SourceLost));
+            .for_each(|archive| archive.waiting.call(ArchiverWakeReason::SourceLost));
         self.drop_source();
         let retry = self.pause.unwrap_or(RETRY);
         self.pause = Some(retry.doubled());

@@ -16,11 +16,11 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The metrics, shared by the replica and the HTTP server.
 #[derive(Clone, Default)]
-pub struct Lag(Arc<Mutex<State>>);
+pub struct Lag(Arc<Mutex<ReplicaLagMetrics>>);
 
 /// The current values of the metrics.
 #[derive(Default)]
-struct State {
+struct ReplicaLagMetrics {
     /// When the replica was last in sync with its source.
     in_step: Option<Instant>,
     is_reached: bool,
@@ -28,11 +28,11 @@ struct State {
     newest: Option<(u64, u64)>,
     transactions: u64,
     packs: u64,
-    archive: Option<Archive>,
+    archive: Option<ArchiveLagMetrics>,
 }
 
 /// The current values of the archive's metrics.
-struct Archive {
+struct ArchiveLagMetrics {
     every: Duration,
     /// When the archive last had everything that the replica had, or else when this process started.
     in_step: Instant,
@@ -61,7 +61,7 @@ impl Lag {
     pub fn with_archive(&self, every: Duration) {
         let in_step = Instant::now();
         lock(&self.0).archive =
-            Some(Archive { every, in_step, is_up: false, failures: 0, bytes: 0 });
+            Some(ArchiveLagMetrics { every, in_step, is_up: false, failures: 0, bytes: 0 });
     }
 
     /// Records that the archive has everything that the replica had at `at`.

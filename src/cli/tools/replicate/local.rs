@@ -14,7 +14,7 @@ use packmaster_core::types::Chain;
 use packmaster_server::system::with_suffix;
 use sha1::{Digest, Sha1};
 
-use super::changes::Changes;
+use super::changes::FileChangeWatcher;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -24,15 +24,15 @@ const NAMELESS_MAX: Duration = Duration::from_secs(1);
 const READ_BYTES: u64 = 1 << 20;
 
 /// A local Durus file as a source. Files are only read and not locked, since a server may use them.
-pub struct LocalFiles {
+pub struct LocalFileSource {
     path: PathBuf,
     open: Vec<(PathBuf, File)>,
-    changes: Option<Changes>,
+    changes: Option<FileChangeWatcher>,
 }
 
-impl LocalFiles {
-    pub fn new(path: &Path) -> LocalFiles {
-        LocalFiles { path: path.to_owned(), open: Vec::new(), changes: None }
+impl LocalFileSource {
+    pub fn new(path: &Path) -> LocalFileSource {
+        LocalFileSource { path: path.to_owned(), open: Vec::new(), changes: None }
     }
 
     /// Files from before packs: `shelf pack` and stock Durus keep one, a node keeps older generations.
@@ -87,7 +87,7 @@ fn failed(path: &Path, error: &std::io::Error) -> SourceError {
     }
 }
 
-impl Source for LocalFiles {
+impl Source for LocalFileSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         let newest = self.newest()?;
         let before = std::mem::replace(&mut self.open, vec![(self.path.clone(), newest)]);
@@ -145,7 +145,7 @@ impl Source for LocalFiles {
     }
 
     fn wait(&mut self, within: Duration) -> Result<()> {
-        self.changes.get_or_insert_with(|| Changes::of(&self.path)).wait(within);
+        self.changes.get_or_insert_with(|| FileChangeWatcher::of(&self.path)).wait(within);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use packmaster_proto::control::Hello;
 use packmaster_server::config::host_and_port;
 use packmaster_server::security::Credentials;
 
-use super::remote::Remote;
+use super::remote::RemoteSource;
 use crate::tools::last::Last;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
@@ -28,7 +28,7 @@ mod tests;
 
 /// A cluster as a source. Each list of files may come from another node; reads go to the node of the last list.
 #[derive(Default)]
-pub struct Nodes {
+pub struct ClusterSource {
     /// Peer addresses that the user has named.
     given: Vec<String>,
     /// Peer addresses of the members with data, as a node of `origin` has named them.
@@ -42,13 +42,13 @@ pub struct Nodes {
     patience: Duration,
     /// When one of the `given` nodes last listed its files.
     given_listed: Option<Instant>,
-    current: Option<Node>,
+    current: Option<ConnectedSourceNode>,
     provenance: Option<Provenance>,
 }
 
 /// Why no node has offered its files.
 #[derive(Debug, Default)]
-pub struct NoNode {
+pub struct NoSourceNodeError {
     /// For each node, its address and the cause.
     causes: Vec<String>,
     /// A node has accepted the connection.
@@ -58,9 +58,9 @@ pub struct NoNode {
 }
 
 /// The node that currently acts as the source, and the connection to it.
-struct Node {
+struct ConnectedSourceNode {
     address: String,
-    remote: Remote,
+    remote: RemoteSource,
     /// For a node of version 0.2.0: connections to the other members.
     others: old_version::MemberConnections,
 }
@@ -71,21 +71,25 @@ struct FileList {
     provenance: Provenance,
 }
 
-impl Nodes {
+impl ClusterSource {
     /// With `allow_stale`, the files of the node that holds most are taken if no node can confirm its files with a
     /// majority.
-    pub fn new(addresses: Vec<String>, credentials: Credentials, allow_stale: bool) -> Nodes {
-        Nodes { given: addresses, credentials, allow_stale, ..Nodes::default() }
+    pub fn new(
+        addresses: Vec<String>,
+        credentials: Credentials,
+        allow_stale: bool,
+    ) -> ClusterSource {
+        ClusterSource { given: addresses, credentials, allow_stale, ..ClusterSource::default() }
     }
 
     /// Tries learned addresses only when the given nodes have offered nothing for this long. They were chosen for a
     /// reason, such as proximity, and a follower never switches back, so a mere restart should not make it switch.
-    pub fn waiting_for_given(self, patience: Duration) -> Nodes {
-        Nodes { patience, ..self }
+    pub fn waiting_for_given(self, patience: Duration) -> ClusterSource {
+        ClusterSource { patience, ..self }
     }
 
     /// As `Source::files`, with the details of a failure.
-    pub fn list(&mut self) -> Result<Vec<FileOffer>, NoNode> {
+    pub fn list(&mut self) -> Result<Vec<FileOffer>, NoSourceNodeError> {
         if let Some(node) = &mut self.current {
             match node.list(&self.credentials, false) {
                 Ok(listing) => return Ok(self.accept(listing)),
@@ -129,12 +133,13 @@ impl Nodes {
     }
 
     /// Asks one node after the other, until one lists usable files.
-    fn search(&mut self) -> Result<(Node, FileList), NoNode> {
-        let (mut no_node, mut tried, mut met) = (NoNode::default(), Vec::new(), BTreeSet::new());
+    fn search(&mut self) -> Result<(ConnectedSourceNode, FileList), NoSourceNodeError> {
+        let (mut no_node, mut tried, mut met) =
+            (NoSourceNodeError::default(), Vec::new(), BTreeSet::new());
         let (mut unconfirmed, mut other_database, mut has_met_own) = (Vec::new(), None, false);
         while let Some(address) = self.next_address(&tried) {
             tried.push(address.clone());
-            let mut node = match Node::connect(&address, &self.credentials) {
+            let mut node = match ConnectedSourceNode::connect(&address, &self.credentials) {
                 Ok(node) => node,
                 Err(error) => {
                     no_node.was_turned_away |=
@@ -196,17 +201,21 @@ impl Nodes {
     }
 
     /// The node with the most data, and all its files. A node whose file could not be read ranks last.
-    fn fullest(&self, addresses: &[String]) -> Result<(Node, FileList), NoNode> {
-        let mut no_node = NoNode { was_reached: true, ..NoNode::default() };
+    fn fullest(
+        &self,
+        addresses: &[String],
+    ) -> Result<(ConnectedSourceNode, FileList), NoSourceNodeError> {
+        let mut no_node = NoSourceNodeError { was_reached: true, ..NoSourceNodeError::default() };
         let mut found = Vec::new();
         for address in addresses {
-            let listed = Node::connect(address, &self.credentials).and_then(|mut node| {
-                let listing = node.list(&self.credentials, true)?;
-                let newest = &listing.files[0];
-                let last = Last::offered(&mut node.remote, newest, newest.len)?;
-                let is_readable = !self.failed.contains(address);
-                Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
-            });
+            let listed =
+                ConnectedSourceNode::connect(address, &self.credentials).and_then(|mut node| {
+                    let listing = node.list(&self.credentials, true)?;
+                    let newest = &listing.files[0];
+                    let last = Last::offered(&mut node.remote, newest, newest.len)?;
+                    let is_readable = !self.failed.contains(address);
+                    Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
+                });
             match listed {
                 // A node that has lost its Raft log knows no origin, and may have the only data that is left.
                 Ok((.., listing))
@@ -226,17 +235,17 @@ impl Nodes {
     }
 
     /// Runs a request on the node of the last list. After a failure the connection may be out of step, so it is closed.
-    fn on_current<T>(&mut self, request: impl FnOnce(&mut Remote) -> Result<T>) -> Result<T> {
+    fn on_current<T>(&mut self, request: impl FnOnce(&mut RemoteSource) -> Result<T>) -> Result<T> {
         let node = self.current.as_mut();
         let node = node.ok_or_else(|| SourceError::Lost("no node is connected".to_owned()))?;
         request(&mut node.remote).inspect_err(|_| self.pass_over())
     }
 }
 
-impl Node {
-    fn connect(address: &str, credentials: &Credentials) -> Result<Node> {
-        let remote = Remote::node(address, credentials)?;
-        Ok(Node { address: address.to_owned(), remote, others: Default::default() })
+impl ConnectedSourceNode {
+    fn connect(address: &str, credentials: &Credentials) -> Result<ConnectedSourceNode> {
+        let remote = RemoteSource::node(address, credentials)?;
+        Ok(ConnectedSourceNode { address: address.to_owned(), remote, others: Default::default() })
     }
 
     /// Lists the node's files, at least one. A majority has confirmed the list, unless `allow_stale` is set.
@@ -276,14 +285,14 @@ fn is_loopback(address: &str) -> bool {
     })
 }
 
-impl fmt::Display for NoNode {
+impl fmt::Display for NoSourceNodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.causes.join("; "))
     }
 }
 
-impl From<NoNode> for SourceError {
-    fn from(no_node: NoNode) -> SourceError {
+impl From<NoSourceNodeError> for SourceError {
+    fn from(no_node: NoSourceNodeError) -> SourceError {
         if no_node.was_turned_away && !no_node.was_reached {
             SourceError::Refused(no_node.to_string())
         } else {
@@ -292,7 +301,7 @@ impl From<NoNode> for SourceError {
     }
 }
 
-impl Source for Nodes {
+impl Source for ClusterSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         Ok(self.list()?)
     }

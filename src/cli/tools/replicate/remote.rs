@@ -102,7 +102,7 @@ fn ended(child: &mut Child, within: Duration) -> Option<i32> {
 }
 
 /// A connection to a remote source: a node, or `packmaster source` over ssh.
-pub struct Remote {
+pub struct RemoteSource {
     line: Transport,
     /// Name of the source in messages.
     name: String,
@@ -119,21 +119,21 @@ pub struct Remote {
     provenance: Option<Provenance>,
 }
 
-impl Remote {
+impl RemoteSource {
     /// Connects to a node, by its peer address.
-    pub fn node(address: &str, credentials: &Credentials) -> Result<Remote> {
+    pub fn node(address: &str, credentials: &Credentials) -> Result<RemoteSource> {
         let lost = |why: String| SourceError::Lost(format!("{address}: {why}"));
         let greeted = client::greet(address, Instant::now() + GREETING_MAX, credentials);
         let (stream, hello) = greeted.map_err(|why| match why {
             GreetingError::Unreachable(why) | GreetingError::Failed(why) => lost(why),
             GreetingError::TurnedAway(why) => SourceError::Refused(format!("{address}: {why}")),
         })?;
-        Ok(Remote { hello, ..Remote::on(Transport::Node(stream), address) })
+        Ok(RemoteSource { hello, ..RemoteSource::on(Transport::Node(stream), address) })
     }
 
     /// Opens a file on another host. `ssh` is the system's command with its options, and `packmaster` the command to
     /// run on that host.
-    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<Remote> {
+    pub fn ssh(ssh: &str, host: &str, packmaster: &str, file: &str) -> Result<RemoteSource> {
         let mut words = command_words(ssh)?.into_iter();
         let program = words.next().unwrap_or_else(|| "ssh".to_owned());
         let mut command = Command::new(&program);
@@ -150,11 +150,11 @@ impl Remote {
         if let Err(why) = client::hello(&mut line) {
             return Err(no_greeting(&mut line, host, packmaster, &why.to_string()));
         }
-        Ok(Remote::on(line, host))
+        Ok(RemoteSource::on(line, host))
     }
 
-    fn on(line: Transport, name: &str) -> Remote {
-        Remote {
+    fn on(line: Transport, name: &str) -> RemoteSource {
+        RemoteSource {
             line,
             name: name.to_owned(),
             hello: Hello::default(),
@@ -293,7 +293,7 @@ fn no_greeting(line: &mut Transport, host: &str, packmaster: &str, why: &str) ->
     }
 }
 
-impl Source for Remote {
+impl Source for RemoteSource {
     fn files(&mut self) -> Result<Vec<FileOffer>> {
         let list = ListFiles { allow_stale: self.allow_stale, ..ListFiles::default() };
         let reply = self.ask(Verb::ListFiles(list))?;

@@ -13,7 +13,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, HashFile, OfferedFile, O
 use packmaster_proto::control::Hello;
 use packmaster_server::system::fail;
 
-use super::local::LocalFiles;
+use super::local::LocalFileSource;
 use super::remote::READ_BYTES;
 use crate::client;
 
@@ -27,7 +27,7 @@ pub struct Args {
 
 pub fn run(args: Args) -> ExitCode {
     let (input, output) = (io::stdin().lock(), BufWriter::new(io::stdout().lock()));
-    match serve(&mut LocalFiles::new(&args.file), input, output) {
+    match serve(&mut LocalFileSource::new(&args.file), input, output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => fail("packmaster source", why),
     }

@@ -10,7 +10,7 @@ use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 use serde_json::json;
 
-use super::{Args, Output};
+use super::{Args, ReplicateOutputFormat};
 use crate::tools::{command_with, print};
 
 /// Prints the result of a round. `said` is the provenance that a node has sent with its files.
@@ -21,7 +21,7 @@ pub(super) fn tell(args: &Args, report: &Report, said: Option<&Provenance>, took
     if let Some(said) = stale {
         errln!("packmaster replicate: {}", warning(said, newest.map_or(0, |(_, time_us)| time_us)));
     }
-    if args.output == Output::Json {
+    if args.output == ReplicateOutputFormat::Json {
         let (way, kept) = match &report.way {
             UpdateMethod::InStep => ("in step", None),
             UpdateMethod::Ahead => ("ahead", None),

@@ -23,29 +23,29 @@ const RETIRED_MAX: usize = 16;
 
 /// The queue of files between the replica and the archive's writer.
 #[derive(Clone)]
-pub struct ArchiveQueue(Arc<Shared>);
+pub struct ArchiveQueue(Arc<SharedArchiveQueue>);
 
 /// The state of the queue, and the condition variable that signals its changes.
-struct Shared {
+struct SharedArchiveQueue {
     replica: PathBuf,
-    state: Mutex<State>,
+    state: Mutex<ArchiveQueueState>,
     changed: Condvar,
 }
 
 /// The files in the queue, and any pending reason to wake the writer.
 #[derive(Default)]
-struct State {
+struct ArchiveQueueState {
     /// The old files that wait, oldest first.
     retired: VecDeque<RetiredFile>,
     /// The number of the most recently retired file.
     count: u64,
     present: Option<Update>,
-    call: Option<Call>,
+    call: Option<ArchiverWakeReason>,
 }
 
 /// A reason to wake the writer before its interval is over. A later variant includes the earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Call {
+pub enum ArchiverWakeReason {
     Soon,
     /// The source is lost. The archive must also record until when it was current, since no later time may follow.
     SourceLost,
@@ -94,8 +94,12 @@ impl ArchiveQueue {
         }
         left.sort_by_key(|retired| retired.number);
         let count = left.last().map_or(0, |last| last.number);
-        let state = Mutex::new(State { retired: left.into(), count, ..State::default() });
-        Ok(ArchiveQueue(Arc::new(Shared {
+        let state = Mutex::new(ArchiveQueueState {
+            retired: left.into(),
+            count,
+            ..ArchiveQueueState::default()
+        });
+        Ok(ArchiveQueue(Arc::new(SharedArchiveQueue {
             replica: replica.to_owned(),
             state,
             changed: Condvar::new(),
@@ -135,19 +139,19 @@ impl ArchiveQueue {
             state.retired.iter_mut().filter(|retired| retired.held.copy != update.held.copy);
         replaced.for_each(RetiredFile::unlink);
         if state.present.replace(update).is_none() {
-            state.call = state.call.max(Some(Call::Soon));
+            state.call = state.call.max(Some(ArchiverWakeReason::Soon));
             self.0.changed.notify_all();
         }
     }
 
-    pub fn call(&self, call: Call) {
+    pub fn call(&self, call: ArchiverWakeReason) {
         let mut state = lock(&self.0.state);
         state.call = state.call.max(Some(call));
         self.0.changed.notify_all();
     }
 
-    /// Waits until `until` or until a `Call` arrives, and returns that call.
-    pub fn wait(&self, until: Instant) -> Option<Call> {
+    /// Waits until `until` or until a `ArchiverWakeReason` arrives, and returns that call.
+    pub fn wait(&self, until: Instant) -> Option<ArchiverWakeReason> {
         let left = until.saturating_duration_since(Instant::now());
         let waited = self
             .0

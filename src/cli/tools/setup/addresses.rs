@@ -7,7 +7,7 @@ use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{joined, listening};
 
 /// The values on the command line. Without one, a node keeps the address that it has.
-pub(super) struct Addresses<'a> {
+pub(super) struct AddressOptions<'a> {
     pub advertise: Option<&'a str>,
     pub peer: Option<&'a str>,
     pub http: Option<&'a str>,
@@ -22,7 +22,7 @@ fn is_ip(host: &str, test: fn(&IpAddr) -> bool) -> bool {
     host.parse().is_ok_and(|ip| test(&ip))
 }
 
-impl Addresses<'_> {
+impl AddressOptions<'_> {
     /// Validates the options. Call this before anything is created.
     pub fn check(&self) -> Result<()> {
         self.http.map(|http| split("--http", http)).transpose()?;

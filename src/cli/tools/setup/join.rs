@@ -14,7 +14,7 @@ use packmaster_server::enrolment::token::{self, certified_role, role_name};
 use packmaster_server::security::Role as Certified;
 use packmaster_server::{errln, outln, proxy};
 
-use super::addresses::Addresses;
+use super::addresses::AddressOptions;
 use super::{
     claim_to_start, exit, imported, refuse_if_left, refuse_if_removed, service, word, write_node,
 };
@@ -68,8 +68,8 @@ pub struct Args {
 }
 
 impl Args {
-    fn addresses(&self) -> Addresses<'_> {
-        Addresses {
+    fn addresses(&self) -> AddressOptions<'_> {
+        AddressOptions {
             advertise: self.advertise.as_deref(),
             peer: self.peer.as_deref(),
             http: self.http.as_deref(),

@@ -18,7 +18,7 @@ use crate::tools::{command_replacing, open_read_only};
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("of_archive").args(["at_seq", "at_time", "identity", "up_to",
     "take_over_archive"]).multiple(true).requires("restore"))]
-pub(super) struct Restore {
+pub(super) struct ServeRestoreArgs {
     /// Create a new cluster from the newest state of this archive, or the state at --at-time. The state is written to
     /// --file, which is named after the archive by default
     #[arg(long, value_name = "DIR-OR-URL", conflicts_with_all = ["readonly", "stop"])]
@@ -35,7 +35,7 @@ pub(super) struct Restore {
     take_over_archive: bool,
 }
 
-impl Restore {
+impl ServeRestoreArgs {
     fn place(&self) -> Option<&str> {
         self.restore.as_deref().map(|place| place.strip_prefix("archive:").unwrap_or(place))
     }

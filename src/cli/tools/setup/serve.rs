@@ -21,8 +21,8 @@ use packmaster_server::outln;
 use packmaster_server::security::Role;
 use packmaster_server::system::normalised;
 
-use super::addresses::Addresses;
-use super::restore::Restore;
+use super::addresses::AddressOptions;
+use super::restore::ServeRestoreArgs;
 use super::{claim_to_start, exit, imported, refuse_if_removed, service, word, write_node};
 use crate::client::{here, process};
 use crate::tools::place;
@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(long, value_name = "CLASS")]
     storage_class: Option<String>,
     #[command(flatten)]
-    restore: Restore,
+    restore: ServeRestoreArgs,
     #[arg(skip)]
     names_directory: bool,
 }
@@ -104,7 +104,7 @@ fn packaged_directory(file: &Path) -> Option<PathBuf> {
 }
 
 fn start(args: &Args, file: &Path) -> Result<()> {
-    let addresses = Addresses {
+    let addresses = AddressOptions {
         advertise: args.advertise.as_deref(),
         peer: args.single.peer.as_deref(),
         http: args.single.http.as_deref(),
@@ -242,7 +242,7 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
     Ok(raw)
 }
 
-/// Applies the options to the existing configuration. Once others know the peer address, only `Addresses` changes it.
+/// Applies the options to the existing configuration. Once others know the peer address, only `AddressOptions` changes it.
 fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {

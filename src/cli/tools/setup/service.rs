@@ -20,7 +20,7 @@ use rustix::process::{Pid, geteuid};
 use sha1::{Digest, Sha1};
 
 pub(super) use self::place::packaged_directory;
-use self::text::Plan;
+use self::text::SystemdUnitSpec;
 use super::{exit, word};
 use crate::client::units::{self, SystemdUnit, own_user_units};
 use crate::client::{here, process};
@@ -79,7 +79,9 @@ fn install(args: &Args) -> Result<()> {
     if args.print {
         outln!(
             "{}",
-            Plan::new(place::unit(&home)?, place::present_user(&home)?)?.text()?.trim_end()
+            SystemdUnitSpec::new(place::unit(&home)?, place::present_user(&home)?)?
+                .text()?
+                .trim_end()
         );
         return Ok(());
     }
@@ -147,7 +149,7 @@ pub(super) fn start(home: &Home) -> Result<()> {
     restart_if_changed(&plan)?;
     wait::until_ready(unit, true).map_err(|error| after_failure(unit, is_first, &error))?;
     // A new member learns the archive's directory from the cluster.
-    if Plan::new(unit.clone(), plan.user)?.text()? != plan.text()? {
+    if SystemdUnitSpec::new(unit.clone(), plan.user)?.text()? != plan.text()? {
         restart_if_changed(&write(home, false)?)?;
         wait::until_ready(unit, true).map_err(|error| after_failure(unit, false, &error))?;
     }
@@ -195,16 +197,16 @@ pub(super) fn check_installer(unit: &SystemdUnit) -> Result<()> {
 }
 
 /// Writes and enables the unit. With `chooses_user`, a directory of root may be given to another user.
-fn write(home: &Home, chooses_user: bool) -> Result<Plan> {
+fn write(home: &Home, chooses_user: bool) -> Result<SystemdUnitSpec> {
     check_directory(home)?;
     let unit = place::unit(home)?;
     check_installer(&unit)?;
     let mut user = place::present_user(home)?;
     if chooses_user {
-        user = place::new_user(&Plan::new(unit.clone(), user)?)?;
+        user = place::new_user(&SystemdUnitSpec::new(unit.clone(), user)?)?;
     }
     environment::update(&environment::file(&unit))?;
-    let plan = Plan::new(unit, user)?;
+    let plan = SystemdUnitSpec::new(unit, user)?;
     place::hand_over(&home.path().canonicalize()?, user)
         .with_context(|| format!("cannot change the owner of {}", home.path().display()))?;
     let unit = &plan.unit;
@@ -231,7 +233,7 @@ fn write(home: &Home, chooses_user: bool) -> Result<Plan> {
 }
 
 /// The hash of all that a start reads, and that a repeated command may have changed.
-fn inputs(plan: &Plan) -> Result<String> {
+fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
     let (unit, program) = (&plan.unit, plan.program.metadata()?);
     let mut hash = Sha1::new();
     hash.update(format!(
@@ -247,7 +249,7 @@ fn inputs(plan: &Plan) -> Result<String> {
     Ok(String::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}"))))
 }
 
-fn start_unit(plan: &Plan) -> Result<()> {
+fn start_unit(plan: &SystemdUnitSpec) -> Result<()> {
     let unit = &plan.unit;
     // This fails if systemd has not loaded the unit. It also resets the count of restarts.
     let _ = unit.systemctl(&["reset-failed", &unit.name]);
@@ -258,7 +260,7 @@ fn start_unit(plan: &Plan) -> Result<()> {
 }
 
 /// Starts or restarts the unit, unless it runs with unchanged inputs. Returns whether it was started.
-fn restart_if_changed(plan: &Plan) -> Result<bool> {
+fn restart_if_changed(plan: &SystemdUnitSpec) -> Result<bool> {
     let unit = &plan.unit;
     let started_with =
         std::fs::read_to_string(unit.home.tls().join(STARTED_WITH)).unwrap_or_default();

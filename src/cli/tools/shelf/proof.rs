@@ -27,7 +27,7 @@ const RUN_BYTES: u64 = 4 << 20;
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The result of verifying a whole file.
-pub struct FileProof {
+pub struct FileVerificationResult {
     pub scan: Scan,
     pub end: End,
     /// The parts that do not match their hashes, in the order of the file.
@@ -73,7 +73,7 @@ pub fn prove(
     file: &Arc<dyn DiskFile>,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
-) -> Result<FileProof> {
+) -> Result<FileVerificationResult> {
     let mut still = Scan::still(file.clone())?;
     let ends_in_chain = still.whole_hash().is_some();
     let mut scan = still.believing();
@@ -95,7 +95,7 @@ pub fn prove(
     })?;
     bar.finish_and_clear();
     bad.sort_by_key(Mismatch::offset);
-    Ok(FileProof { scan, end, bad })
+    Ok(FileVerificationResult { scan, end, bad })
 }
 
 /// Reads the file and distributes the work.

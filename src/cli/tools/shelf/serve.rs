@@ -159,7 +159,7 @@ mod tests {
     use packmaster_core::types::Seq;
 
     use super::*;
-    use crate::tools::bench::client::{Client, Committed, record};
+    use crate::tools::bench::client::{Client, CommitAnswer, record};
 
     #[test]
     fn clients_read_an_earlier_state_and_cannot_change_it() {
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(client.load(1).unwrap(), Some(12 + 9));
         assert_eq!(client.load(2).unwrap(), None);
         assert_eq!(client.new_oids(2).unwrap(), [2, 3]);
-        assert_eq!(client.commit(&[(1, record(1, 3, &[]))]).unwrap(), Committed::Conflict);
+        assert_eq!(client.commit(&[(1, record(1, 3, &[]))]).unwrap(), CommitAnswer::Conflict);
         assert_eq!(client.load(1).unwrap(), Some(12 + 9));
         assert!(client.sync().unwrap().is_empty());
     }

@@ -20,7 +20,7 @@ use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
 
 use super::past::{self, PointInTime, class_of};
-use super::proof::{FileProof, Mismatch, prove};
+use super::proof::{FileVerificationResult, Mismatch, prove};
 use super::{progress_bar, scan_at};
 use crate::tools::{error_text, open_read_only, place};
 
@@ -50,12 +50,12 @@ pub struct Examined {
     pub verdict: String,
     /// What the file contains.
     pub state: String,
-    pub next: Option<Next>,
+    pub next: Option<SuggestedRemedy>,
 }
 
 /// What to do with a file that is damaged or has no chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum SuggestedRemedy {
     /// The `shelf` command that repairs the file.
     Mend(&'static str),
     /// Nothing is wrong with the file, and a node can import it.
@@ -64,14 +64,14 @@ pub enum Next {
 
 /// The content of a file in numbers.
 #[derive(Default)]
-struct Counts {
+struct FileContentSummary {
     transactions: u64,
     objects: u64,
     /// Base hash of the last seal.
     base_hash: Option<Chain>,
 }
 
-impl Counts {
+impl FileContentSummary {
     fn add(&mut self, found: &ScanItem<'_>) {
         match found {
             ScanItem::Base { .. } => self.objects += 1,
@@ -94,18 +94,18 @@ pub fn examine(disk: &dyn Disk, name: &str) -> Result<Examined> {
 }
 
 fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
-    let mut counts = Counts::default();
+    let mut counts = FileContentSummary::default();
     let (scan, end) = match prove(file, bar, &mut |found| counts.add(&found)) {
-        Ok(FileProof { scan, end, bad }) if bad.is_empty() => (scan, end),
+        Ok(FileVerificationResult { scan, end, bad }) if bad.is_empty() => (scan, end),
         // To distinguish damage from an incomplete write at the end, the file is read again from the beginning, step by
         // step.
         _ => {
-            counts = Counts::default();
+            counts = FileContentSummary::default();
             bar.reset();
             scan_at(file, &PointInTime::default(), bar, &mut |found| counts.add(&found))?
         }
     };
-    let Counts { transactions, objects, base_hash } = counts;
+    let FileContentSummary { transactions, objects, base_hash } = counts;
     let state = match (scan.sealed(), base_hash) {
         (Some((info, tip)), Some(base_hash)) => format!(
             "generation {} (base hash {base_hash}, cut {}), {transactions} transactions after its seal, \
@@ -119,20 +119,22 @@ fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
 }
 
 /// The state of a file in a few words, and what to do with it.
-fn diagnose(scan: &Scan, end: &End) -> (String, Option<Next>) {
+fn diagnose(scan: &Scan, end: &End) -> (String, Option<SuggestedRemedy>) {
     if let Some(Torn { offset, len }) = &end.torn {
         let what = format!(
             "incomplete, {len} bytes from offset {offset} on are an unfinished transaction"
         );
-        return (what, Some(Next::Mend("adopt --cut-torn")));
+        return (what, Some(SuggestedRemedy::Mend("adopt --cut-torn")));
     }
     if let Some(offset) = end.foreign {
         let what = format!("stock Durus has appended from offset {offset} on");
-        return (what, Some(Next::Mend(ADOPT)));
+        return (what, Some(SuggestedRemedy::Mend(ADOPT)));
     }
     match scan.sealed() {
         Some(_) => ("complete and verified".to_owned(), None),
-        None => ("a healthy Durus file without a hash chain".to_owned(), Some(Next::Import)),
+        None => {
+            ("a healthy Durus file without a hash chain".to_owned(), Some(SuggestedRemedy::Import))
+        }
     }
 }
 
@@ -157,11 +159,11 @@ pub fn verify(args: &Args) -> Result<u8> {
     match next {
         None if *restore_check => check_restore(path, &mut out),
         None => Ok(0),
-        Some(Next::Mend(verb)) => {
+        Some(SuggestedRemedy::Mend(verb)) => {
             writeln!(out, "next: packmaster shelf {verb} {}", quoted(&shown))?;
             Ok(if verb == ADOPT { APPENDED_TO } else { TORN })
         }
-        Some(Next::Import) => {
+        Some(SuggestedRemedy::Import) => {
             writeln!(
                 out,
                 "next: packmaster config single --file {}  # prints a configuration for a node that serves a copy of \
@@ -225,7 +227,7 @@ fn tell_damage(
     });
     let mut repairs_itself = false;
     match proved {
-        Ok(FileProof { bad, .. }) if !bad.is_empty() => {
+        Ok(FileVerificationResult { bad, .. }) if !bad.is_empty() => {
             let mut lines = Vec::new();
             repairs_itself = true;
             for bad in &bad {

@@ -29,7 +29,7 @@ pub struct Args {
 }
 
 /// One state of an object.
-struct Version {
+struct ObjectVersion {
     /// The transaction that stored this state. `None` if the state is in the base, or was stored by stock Durus.
     seq: Option<u64>,
     epoch: Option<u64>,
@@ -38,7 +38,7 @@ struct Version {
     record: Vec<u8>,
 }
 
-impl Version {
+impl ObjectVersion {
     fn by(&self) -> String {
         match (self.seq, &self.time) {
             (Some(seq), Some(time)) => format!("by seq {seq} of {time}"),
@@ -67,7 +67,7 @@ impl Version {
 }
 
 /// Every state of the object in the file, the oldest first.
-fn versions(args: &Args) -> Result<Vec<Version>> {
+fn versions(args: &Args) -> Result<Vec<ObjectVersion>> {
     let file = open_read_only(&args.file)?;
     let (oid, mut places) = (Oid(args.oid), Vec::new());
     let (scan, _) = scan_at(&file, &args.at, &progress_bar(), &mut |found| match found {
@@ -89,7 +89,7 @@ fn versions(args: &Args) -> Result<Vec<Version>> {
         file.read_at(offset, &mut len)?;
         let mut record = vec![0; u64::from_be_bytes(len) as usize - 8];
         file.read_at(offset + 16, &mut record)?;
-        versions.push(Version {
+        versions.push(ObjectVersion {
             seq: meta.map(|meta| meta.seq.0),
             epoch: meta.map(|meta| meta.epoch.0),
             time: meta.and_then(|meta| rfc3339(meta.time_us)),

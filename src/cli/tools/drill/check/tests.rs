@@ -15,8 +15,8 @@ const WRITER: &str = r#"{"connected":{"address":"a"}}
 {"send":{"at":42,"tag":4}}
 {"disconnected":{"at":43,"error":"ShortRead"}}"#;
 
-fn writer() -> Record {
-    let mut record = Record::default();
+fn writer() -> ClientHistory {
+    let mut record = ClientHistory::default();
     WRITER.lines().for_each(|line| record.add(serde_json::from_str(line).unwrap()));
     record
 }
@@ -45,7 +45,7 @@ fn each_wrong_database_is_noticed() {
 #[test]
 fn each_wrong_read_is_noticed() {
     let judge = |reads: &[(Time, &[BookState])]| {
-        let mut reader = Record::default();
+        let mut reader = ClientHistory::default();
         for &(asked, seen) in reads {
             reader.add(Line::Read { asked, answered: asked + 1, seen: seen.to_vec() });
         }
@@ -80,7 +80,7 @@ fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
 fn a_restore_gives_up_exactly_the_commits_between_its_state_and_one_moment() {
     // Another client, whose commit 5 is acknowledged at 18.
     let other = || {
-        let mut record = Record::default();
+        let mut record = ClientHistory::default();
         record.add(Line::Read { asked: 15, answered: 16, seen: vec![(0, 1, 1)] });
         record.add(Line::Send { at: 17, tag: 5 });
         record.add(Line::Acknowledged { at: 18 });

@@ -14,18 +14,18 @@ use packmaster_core::admin::words::NodeRole;
 use packmaster_core::replica::{Origin, Provenance, Source, SourceError};
 use packmaster_server::security::Credentials;
 
-use super::{FileList, Node, origin_of, usable};
-use crate::tools::replicate::remote::Remote;
+use super::{ConnectedSourceNode, FileList, origin_of, usable};
+use crate::tools::replicate::remote::RemoteSource;
 
 /// How long a node may take to commit what the master has acknowledged, and how often it is asked.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// Connections by the names of members. A follower asks many times a second.
-pub(super) type MemberConnections = BTreeMap<String, Remote>;
+pub(super) type MemberConnections = BTreeMap<String, RemoteSource>;
 
 pub(super) fn list_confirmed(
-    node: &mut Node,
+    node: &mut ConnectedSourceNode,
     credentials: &Credentials,
 ) -> Result<FileList, SourceError> {
     let mut status = node.remote.status()?;
@@ -47,7 +47,7 @@ pub(super) fn list_confirmed(
     Ok(FileList { files: node.remote.files()?, provenance })
 }
 
-pub(super) fn list_stale(node: &mut Node) -> Result<FileList, SourceError> {
+pub(super) fn list_stale(node: &mut ConnectedSourceNode) -> Result<FileList, SourceError> {
     let status = node.remote.status()?;
     let files = node.remote.files()?;
     if let Some((own, newest)) = status.own().zip(files.first())
@@ -68,7 +68,7 @@ pub(super) fn list_stale(node: &mut Node) -> Result<FileList, SourceError> {
 
 /// The newest transaction that any client may know to be stored.
 fn acknowledged_seq(
-    node: &mut Node,
+    node: &mut ConnectedSourceNode,
     status: &Status,
     credentials: &Credentials,
 ) -> Result<u64, String> {
@@ -108,7 +108,7 @@ fn is_in_epoch(status: &Status, epoch: u64) -> bool {
 
 /// Asks a member for its own status. `status` is that of `node`, and was read after the request began.
 fn status_of(
-    node: &mut Node,
+    node: &mut ConnectedSourceNode,
     status: &Status,
     name: &str,
     credentials: &Credentials,
@@ -116,14 +116,14 @@ fn status_of(
     if name == status.answered_by {
         return Ok(status.clone());
     }
-    let mut ask = |mut remote: Remote| Ok::<_, SourceError>((remote.status()?, remote));
+    let mut ask = |mut remote: RemoteSource| Ok::<_, SourceError>((remote.status()?, remote));
     let (theirs, remote) = match node.others.remove(name).map(&mut ask) {
         Some(Ok(answered)) => answered,
         _ => {
             let peer = status.node(name).map(|row| &row.addresses.peer);
             let address = usable(&node.address, peer.into_iter()).pop();
             let address = address.ok_or_else(|| format!("{name} has no address for this host"))?;
-            let answered = Remote::node(&address, credentials).and_then(ask);
+            let answered = RemoteSource::node(&address, credentials).and_then(ask);
             answered.map_err(|error| format!("{name} does not answer at {error}"))?
         }
     };
@@ -134,7 +134,7 @@ fn status_of(
     Ok(theirs)
 }
 
-fn provenance(node: &Node, status: &Status) -> Provenance {
+fn provenance(node: &ConnectedSourceNode, status: &Status) -> Provenance {
     let with_data = status.nodes.iter().filter(|row| !row.is(NodeRole::Witness));
     // The id is the origin until a rescue, and after one the hello always has the origin.
     let by_id = || Origin::from_hex(status.cluster_id.as_ref()?);

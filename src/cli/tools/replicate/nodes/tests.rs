@@ -59,13 +59,13 @@ impl Member {
     }
 }
 
-fn nodes(addresses: &[&str], allow_stale: bool) -> Nodes {
+fn nodes(addresses: &[&str], allow_stale: bool) -> ClusterSource {
     let addresses = addresses.iter().map(|&address| address.to_owned()).collect();
-    Nodes::new(addresses, Credentials::default(), allow_stale)
+    ClusterSource::new(addresses, Credentials::default(), allow_stale)
 }
 
 /// The node that offers its files, and whether they are confirmed.
-fn source(nodes: &mut Nodes) -> (String, bool) {
+fn source(nodes: &mut ClusterSource) -> (String, bool) {
     nodes.files().unwrap();
     let provenance = nodes.provenance().unwrap();
     (provenance.node, provenance.confirmed)

@@ -14,7 +14,7 @@ use packmaster_server::system::{Account, user_name};
 use rustix::process::geteuid;
 use sha1::{Digest, Sha1};
 
-use super::text::Plan;
+use super::text::SystemdUnitSpec;
 use crate::client::units::{self, DROP_IN, SYSTEM_UNITS, SystemdUnit};
 
 /// The user and group as which a service runs.
@@ -102,7 +102,7 @@ pub(super) fn present_user(home: &Home) -> Result<ServiceUser> {
 
 /// Chooses the user for a directory that root owns: the package's user, or else the owner of the imported file, who ran
 /// the stock server, or else the caller of sudo. Keeps root if none of them can use the program, sockets and log.
-pub(super) fn new_user(plan: &Plan) -> Result<ServiceUser> {
+pub(super) fn new_user(plan: &SystemdUnitSpec) -> Result<ServiceUser> {
     let (unit, home, present) = (&plan.unit, &plan.unit.home, plan.user);
     if present.uid != 0 || !geteuid().is_root() {
         return Ok(present);

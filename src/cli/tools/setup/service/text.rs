@@ -66,7 +66,7 @@ ProtectProc=invisible
 const MOUNTS: [&str; 2] = ["/mnt", "/media"];
 
 /// What a unit is made from.
-pub(super) struct Plan {
+pub(super) struct SystemdUnitSpec {
     pub unit: SystemdUnit,
     pub user: ServiceUser,
     pub program: PathBuf,
@@ -85,10 +85,10 @@ pub(super) struct Plan {
     watches_file: bool,
 }
 
-impl Plan {
-    pub fn new(unit: SystemdUnit, user: ServiceUser) -> Result<Plan> {
+impl SystemdUnitSpec {
+    pub fn new(unit: SystemdUnit, user: ServiceUser) -> Result<SystemdUnitSpec> {
         let (home, program) = (unit.home.clone(), std::env::current_exe()?);
-        let mut plan = Plan {
+        let mut plan = SystemdUnitSpec {
             readable: BTreeSet::from_iter(environment::named_files(&environment::file(&unit))),
             writable: BTreeSet::from([home.path().to_owned()]),
             role: home.identity()?.role,

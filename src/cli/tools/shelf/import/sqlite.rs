@@ -31,7 +31,7 @@ const WAL: u8 = 2;
 
 /// A fingerprint that changes with any write to the file. A transaction that is rolled back changes only the time.
 #[derive(PartialEq, Eq)]
-struct Version {
+struct SqliteFileFingerprint {
     header: [u8; HEADER_LEN],
     inode: u64,
     modified: (i64, i64),
@@ -78,11 +78,15 @@ pub(super) fn read(path: &Path, create: impl Fn() -> Result<ImportFile>) -> Resu
     )
 }
 
-fn version(path: &Path) -> Result<Version> {
+fn version(path: &Path) -> Result<SqliteFileFingerprint> {
     let (mut file, mut header) = (File::open(path)?, [0; HEADER_LEN]);
     file.read_exact(&mut header).context("it is not an SQLite database")?;
     let meta = fs::metadata(path)?;
-    Ok(Version { header, inode: meta.ino(), modified: (meta.mtime(), meta.mtime_nsec()) })
+    Ok(SqliteFileFingerprint {
+        header,
+        inode: meta.ino(),
+        modified: (meta.mtime(), meta.mtime_nsec()),
+    })
 }
 
 fn journal(path: &Path) -> PathBuf {
