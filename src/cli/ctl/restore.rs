@@ -23,7 +23,7 @@ use self::interrupt::InterruptGuard;
 use self::plan::PreparedRestore;
 use super::{CtlOutput, POLL, done};
 use crate::client::{Client, Failure, refused};
-use crate::tools::archive::{FolderPrefix, IdentityOption, RestorePoint};
+use crate::tools::archive::{FolderUpToPiece, IdentityOption, RestorePoint};
 use crate::tools::from_archive::take_state;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text};
@@ -55,7 +55,7 @@ pub struct Args {
     from: Option<String>,
     /// Take the file in this folder of the archive, and end it with this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
-    up_to: Option<FolderPrefix>,
+    up_to: Option<FolderUpToPiece>,
     #[command(flatten)]
     identity: IdentityOption,
     /// Show what would change, and change nothing

@@ -5,11 +5,13 @@ use std::process::ExitCode;
 use indicatif::HumanBytes;
 use packmaster_core::admin::shell::{printable, quoted};
 pub(crate) use packmaster_server::archive::{
-    CurrentState, FolderPrefix, IdentityOption, Keys, Reader, RestoreError, RestorePoint, Update,
-    VerifiedState, WriteError, WriteOutcome, Writer, newest_settings, open, restore,
+    ArchiveUpdateRequest, FolderUpToPiece, IdentityOption, Keys, Reader, RestoreError,
+    RestorePoint, UpToDateAt, VerifiedState, WriteError, WriteOutcome, Writer, newest_settings,
+    open, restore,
 };
 use packmaster_server::archive::{
-    Encryption, Inventory, Range, TransactionRef, gap, inspect_with, words,
+    FolderRecipients, RestorableInventory, RestorableRange, TransactionRef, gap, inspect_with,
+    words,
 };
 use packmaster_server::errln;
 use serde_json::json;
@@ -72,7 +74,7 @@ pub fn run(verb: Verb) -> ExitCode {
     ExitCode::from(u8::from(!found.is_ok_and(|found| found.is_sound())))
 }
 
-fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
+fn as_text(found: &RestorableInventory, place: &str, reads_all: bool) -> String {
     let mut lines = Vec::new();
     let newest = found.ranges.last().map(|range| range.timeline);
     for (nth, range) in found.ranges.iter().enumerate() {
@@ -136,14 +138,16 @@ fn as_text(found: &Inventory, place: &str, reads_all: bool) -> String {
     lines.join("\n")
 }
 
-fn encryption_text(encryption: &Encryption) -> String {
+fn encryption_text(encryption: &FolderRecipients) -> String {
     match encryption {
-        Encryption::To(keys) if keys.is_empty() => "not encrypted".to_owned(),
-        Encryption::To(keys) => format!("encrypted; needs the secret key of {}", keys.join(" or ")),
-        Encryption::Unknown(keys) if keys.is_empty() => {
+        FolderRecipients::To(keys) if keys.is_empty() => "not encrypted".to_owned(),
+        FolderRecipients::To(keys) => {
+            format!("encrypted; needs the secret key of {}", keys.join(" or "))
+        }
+        FolderRecipients::Unknown(keys) if keys.is_empty() => {
             "encrypted by an earlier version, which did not record the key".to_owned()
         }
-        Encryption::Unknown(keys) => {
+        FolderRecipients::Unknown(keys) => {
             format!(
                 "encrypted by an earlier version, with changing keys; may need the secret keys of {}",
                 keys.join(" and ")
@@ -152,16 +156,17 @@ fn encryption_text(encryption: &Encryption) -> String {
     }
 }
 
-fn as_json(found: &Inventory, reads_all: bool) -> serde_json::Value {
+fn as_json(found: &RestorableInventory, reads_all: bool) -> serde_json::Value {
     let time = |point: Option<TransactionRef>| {
         point.filter(|point| point.time_us > 0).map(|point| words::time(point.time_us))
     };
-    let range = |range: &Range| {
+    let range = |range: &RestorableRange| {
         let last = range.whole.as_ref().and_then(|whole| whole.last);
         let first = range.first.filter(|_| last.is_some());
-        let (Encryption::To(recipients) | Encryption::Unknown(recipients)) = &range.encryption;
+        let (FolderRecipients::To(recipients) | FolderRecipients::Unknown(recipients)) =
+            &range.encryption;
         json!({
-            "encrypted": range.encryption != Encryption::To(Vec::new()), "recipients": recipients,
+            "encrypted": range.encryption != FolderRecipients::To(Vec::new()), "recipients": recipients,
             "folder": range.folder, "timeline": range.timeline, "cluster": range.cluster, "origin": range.origin,
             "first_seq": first.map(|first| first.seq), "first_time": time(first),
             "last_seq": last.map(|last| last.seq), "last_time": time(last),

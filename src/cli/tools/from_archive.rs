@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow, bail};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::replica::{Options, Replica, note_name};
-use packmaster_server::archive::Summary;
+use packmaster_server::archive::PieceSummary;
 use packmaster_server::disk::HashBehind;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
@@ -22,7 +22,7 @@ pub(crate) fn take_state(
     restore_point: RestorePoint,
     identity: &IdentityOption,
     file: &Path,
-) -> Result<Summary> {
+) -> Result<PieceSummary> {
     let until = restore_point.moment;
     let (directory, name) = place(file)?;
     let reader =

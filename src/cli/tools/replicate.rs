@@ -23,7 +23,7 @@ use packmaster_server::security::{SecurityError, TlsOption};
 use remote::RemoteSource;
 use serde_json::json;
 
-use crate::tools::archive::{self, FolderPrefix, IdentityOption, Keys, Reader, RestorePoint};
+use crate::tools::archive::{self, FolderUpToPiece, IdentityOption, Keys, Reader, RestorePoint};
 use crate::tools::destination::check_file;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_with, error_text, place, print, progress};
@@ -109,7 +109,7 @@ pub struct Args {
     identity: IdentityOption,
     /// With an archive as source: restore the file in this folder, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", conflicts_with_all = ["follow", "host"])]
-    up_to: Option<FolderPrefix>,
+    up_to: Option<FolderUpToPiece>,
     /// Only for a new replica.
     #[command(flatten)]
     at: PointInTime,

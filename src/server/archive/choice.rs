@@ -6,27 +6,27 @@ use packmaster_core::shelf::Moment;
 use super::folder::Folder;
 use super::names::{FolderName, Piece};
 use super::object::TransactionRef;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 use super::words;
 use crate::false_times::FUTURE_US;
 use crate::system::wall_us;
 
 /// A folder, and optionally the piece at which its file is to end.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FolderPrefix {
+pub struct FolderUpToPiece {
     pub folder: FolderName,
     pub piece: Option<Piece>,
 }
 
-impl std::str::FromStr for FolderPrefix {
+impl std::str::FromStr for FolderUpToPiece {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<FolderPrefix, String> {
+    fn from_str(text: &str) -> Result<FolderUpToPiece, String> {
         let (folder, piece) = text.split_once('/').unwrap_or((text, ""));
         let piece = (!piece.is_empty()).then(|| Piece::parse(piece));
         match FolderName::parse(folder) {
             Some(folder) if piece != Some(None) => {
-                Ok(FolderPrefix { folder, piece: piece.flatten() })
+                Ok(FolderUpToPiece { folder, piece: piece.flatten() })
             }
             _ => {
                 Err("expected FOLDER or FOLDER/OBJECT, as `packmaster archive list` names them"
@@ -36,7 +36,7 @@ impl std::str::FromStr for FolderPrefix {
     }
 }
 
-impl std::fmt::Display for FolderPrefix {
+impl std::fmt::Display for FolderUpToPiece {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}", self.folder)?;
         self.piece.iter().try_for_each(|piece| write!(f, "/{piece}"))
@@ -54,7 +54,7 @@ pub struct RestoreObstacle {
 /// A state whose objects have all been read and found sound.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedState {
-    pub up_to: FolderPrefix,
+    pub up_to: FolderUpToPiece,
     /// None for a plain file.
     pub last: Option<TransactionRef>,
     pub bytes: u64,
@@ -72,7 +72,7 @@ impl VerifiedState {
 pub type Choice = Result<usize, RestoreObstacle>;
 
 /// Chooses the folder that has the state at `moment`, or the newest state if `moment` is None.
-pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, SourceError> {
+pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Choice, SourceError> {
     let folders = survey.folders.len();
     if let Some(why) = survey.tie() {
         let why = format!("{why}: choose one with --up-to FOLDER");
@@ -125,7 +125,7 @@ pub fn choose(survey: &mut Survey, moment: Option<Moment>) -> Result<Choice, Sou
 
 /// The number of folders, from the oldest on, whose timelines had begun at `moment`. Until a rollback, the database
 /// still had the commits that the rollback discarded.
-fn in_effect(survey: &mut Survey, moment: Moment) -> Result<usize, SourceError> {
+fn in_effect(survey: &mut ArchiveListing, moment: Moment) -> Result<usize, SourceError> {
     let Moment::Time(time_us) = moment else { return Ok(survey.folders.len()) };
     let mut folders = survey.folders.len();
     for nth in (1..folders).rev() {
@@ -236,7 +236,8 @@ pub fn whole_part(folder: &Folder) -> Option<VerifiedState> {
     if folder.name.base.generation.is_some() && state.chained.is_none() {
         return None;
     }
-    let up_to = FolderPrefix { folder: folder.name.clone(), piece: folder.row().last().copied() };
+    let up_to =
+        FolderUpToPiece { folder: folder.name.clone(), piece: folder.row().last().copied() };
     Some(VerifiedState {
         up_to,
         last: summary.last().filter(|_| state.foreign.is_none()),

@@ -19,16 +19,16 @@ const UNFINISHED: &str = ".part";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
 /// A `Store` in a directory of the file system.
-pub struct Directory {
+pub struct DirectoryStore {
     root: PathBuf,
     tidies: bool,
     keys: Keys,
 }
 
-impl Directory {
+impl DirectoryStore {
     /// If `tidies` is set, a listing also removes abandoned unfinished objects.
-    pub fn new(root: PathBuf, tidies: bool, keys: Keys) -> Directory {
-        Directory { root, tidies, keys }
+    pub fn new(root: PathBuf, tidies: bool, keys: Keys) -> DirectoryStore {
+        DirectoryStore { root, tidies, keys }
     }
 
     fn tidy(&self, path: &Path) {
@@ -78,7 +78,7 @@ fn failed(verb: &str, path: &Path) -> impl FnOnce(io::Error) -> SourceError {
     }
 }
 
-impl Store for Directory {
+impl Store for DirectoryStore {
     fn list(
         &self,
         folder: Option<&str>,
@@ -156,7 +156,7 @@ mod tests {
     fn a_file_in_the_place_of_the_archive_is_not_an_empty_archive() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
-        let store = Directory::new(root.clone(), true, Keys::default());
+        let store = DirectoryStore::new(root.clone(), true, Keys::default());
         store.list(None, &mut |_, name| panic!("a missing archive has {name}")).unwrap();
         fs::write(&root, "text").unwrap();
         let why = store.list(None, &mut |_, _| {}).unwrap_err().to_string();

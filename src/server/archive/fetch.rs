@@ -26,19 +26,19 @@ const KEPT_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads the pieces of a folder as one file, with read-ahead.
 #[derive(Clone)]
-pub struct Fetcher(Arc<Shared>);
+pub struct Fetcher(Arc<PieceFileView>);
 
 /// The pieces of one folder, and the state of reading them as one file.
-struct Shared {
+struct PieceFileView {
     store: Arc<dyn Store>,
     folder: FolderName,
     row: Arc<[Piece]>,
-    state: Mutex<State>,
+    state: Mutex<ReadAheadState>,
 }
 
 /// The pieces that were read recently or are being fetched ahead, and the faults that were found.
 #[derive(Default)]
-struct State {
+struct ReadAheadState {
     /// Consecutive pieces that were read, and the index of the one after them.
     kept: VecDeque<Option<Bytes>>,
     kept_bytes: u64,
@@ -53,7 +53,7 @@ struct State {
     has_failed: bool,
 }
 
-impl Shared {
+impl PieceFileView {
     fn fetch(&self, piece: &Piece) -> Result<Option<Bytes>, ObjectError> {
         Ok(get_piece(&*self.store, &self.folder, piece)?.1)
     }
@@ -62,7 +62,7 @@ impl Shared {
 impl Fetcher {
     /// The pieces in `row` must cover a file from its first byte on, and may overlap.
     pub fn new(store: Arc<dyn Store>, folder: FolderName, row: Arc<[Piece]>) -> Fetcher {
-        Fetcher(Arc::new(Shared { store, folder, row, state: Mutex::default() }))
+        Fetcher(Arc::new(PieceFileView { store, folder, row, state: Mutex::default() }))
     }
 
     pub fn len(&self) -> u64 {
@@ -114,7 +114,7 @@ impl Fetcher {
             return Ok(state.kept[nth - first_kept].clone());
         }
         if nth != state.next {
-            *state = State { next: nth, sound: state.sound, ..State::default() };
+            *state = ReadAheadState { next: nth, sound: state.sound, ..ReadAheadState::default() };
         }
         if self.0.store.is_read_ahead() {
             self.fetch_ahead(&mut state);
@@ -128,7 +128,11 @@ impl Fetcher {
         let bytes = match fetched {
             Ok(bytes) => bytes,
             Err(error) => {
-                *state = State { sound: state.sound, has_failed: true, ..State::default() };
+                *state = ReadAheadState {
+                    sound: state.sound,
+                    has_failed: true,
+                    ..ReadAheadState::default()
+                };
                 if let ObjectError::Store(error) = error {
                     return Err(error);
                 }
@@ -150,7 +154,7 @@ impl Fetcher {
         Ok(bytes)
     }
 
-    fn fetch_ahead(&self, state: &mut State) {
+    fn fetch_ahead(&self, state: &mut ReadAheadState) {
         let wanted = self.0.row[state.next..].iter().take((state.run + 1).min(AHEAD_MAX));
         let mut bytes = 0;
         for (nth, piece) in wanted.copied().enumerate() {

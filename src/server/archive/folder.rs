@@ -11,13 +11,13 @@ use packmaster_core::types::Chain;
 use super::encoding::key_names;
 use super::fetch::Fetcher;
 use super::names::{FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, NextFolder, ObjectError, Summary, get_piece};
+use super::object::{self, Head, NextFolder, ObjectError, PieceSummary, get_piece};
 use super::store::Store;
 use super::version_1;
 
 /// Which keys open the pieces of a folder.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Encryption {
+pub enum FolderRecipients {
     /// Any one of these keys opens the pieces. Empty if the folder is not encrypted.
     To(Vec<String>),
     /// A version before 0.4.0 did not record the keys, or changed them within the folder. Lists those that are known.
@@ -45,7 +45,7 @@ pub struct Folder {
     /// A piece outside the row whose bytes contradict the row.
     rival: Option<Piece>,
     /// The summary of the last piece of the row.
-    summary: Summary,
+    summary: PieceSummary,
     /// Pieces that have been read and found sound.
     sound: BTreeSet<Piece>,
 }
@@ -64,7 +64,7 @@ impl Folder {
             bad: BTreeMap::new(),
             known_end: 0,
             rival: None,
-            summary: Summary::default(),
+            summary: PieceSummary::default(),
             sound: BTreeSet::new(),
         }
     }
@@ -132,12 +132,12 @@ impl Folder {
     }
 
     /// The summary of the available part of the file.
-    pub fn summary(&self) -> &Summary {
+    pub fn summary(&self) -> &PieceSummary {
         &self.summary
     }
 
     /// The last piece and the summary of the whole file, even if parts of it are lost.
-    pub fn furthest(&self) -> (Option<Piece>, &Summary) {
+    pub fn furthest(&self) -> (Option<Piece>, &PieceSummary) {
         match (self.head_piece(), self.head()) {
             (Some(piece), Some(head)) if piece.to > self.end() => (Some(piece), &head.summary),
             _ => (self.row.last().copied(), &self.summary),
@@ -149,21 +149,22 @@ impl Folder {
         self.pieces.iter().chain(self.bad.keys()).any(|piece| piece.to <= end)
     }
 
-    pub fn encryption(&self) -> Result<Encryption, SourceError> {
+    pub fn encryption(&self) -> Result<FolderRecipients, SourceError> {
         let last = self.furthest().1;
         if !last.encrypted || !last.recipients.is_empty() {
-            return Ok(Encryption::To(last.recipients.clone()));
+            return Ok(FolderRecipients::To(last.recipients.clone()));
         }
         // A cluster has recorded its settings with each piece.
-        let set =
-            |summary: &Summary| summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list));
+        let set = |summary: &PieceSummary| {
+            summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list))
+        };
         let Some((newest, first)) = set(last).zip(self.row.first()) else {
-            return Ok(Encryption::Unknown(Vec::new()));
+            return Ok(FolderRecipients::Unknown(Vec::new()));
         };
         let first = of_object(object::get_summary(&*self.store, &self.name, first))?;
         Ok(match first.ok().as_ref().and_then(set) {
-            Some(oldest) if oldest == newest => Encryption::To(newest),
-            oldest => Encryption::Unknown([oldest.unwrap_or_default(), newest].concat()),
+            Some(oldest) if oldest == newest => FolderRecipients::To(newest),
+            oldest => FolderRecipients::Unknown([oldest.unwrap_or_default(), newest].concat()),
         })
     }
 
@@ -308,7 +309,7 @@ impl Folder {
     }
 
     /// Adds pieces that continue the row, and the head that names the last of them.
-    pub fn extend(&mut self, pieces: &[Piece], summary: Summary, head: Option<Head>) {
+    pub fn extend(&mut self, pieces: &[Piece], summary: PieceSummary, head: Option<Head>) {
         self.pieces.extend(pieces);
         self.bad.clear();
         self.row = self.row.iter().chain(pieces).copied().collect();
@@ -351,12 +352,12 @@ impl Folder {
     }
 
     /// Whether the bytes up to a piece with this summary are readable: they are not encrypted, or there is an identity.
-    pub fn can_read(&self, summary: &Summary) -> bool {
+    pub fn can_read(&self, summary: &PieceSummary) -> bool {
         !summary.encrypted || !self.store.keys().identities.is_empty()
     }
 
-    fn read_summary(&self, fetcher: &Fetcher) -> Result<Summary, ObjectError> {
-        let Some(last) = self.row.last() else { return Ok(Summary::default()) };
+    fn read_summary(&self, fetcher: &Fetcher) -> Result<PieceSummary, ObjectError> {
+        let Some(last) = self.row.last() else { return Ok(PieceSummary::default()) };
         if self.name.is_version_1() {
             return Ok(version_1::summary(&self.name, &self.row, fetcher)?);
         }

@@ -10,11 +10,11 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_proto::control::ArchiveReport;
 
 use super::encoding::key_names;
-use super::folder::{Encryption, Folder};
-use super::inspect::{Inventory, gap, inspect_survey};
+use super::folder::{Folder, FolderRecipients};
+use super::inspect::{RestorableInventory, gap, inspect_survey};
 use super::names::FolderName;
 use super::store::Store;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 use super::words;
 use super::writer::{ExpectedEnd, Writer};
 use crate::system::lock;
@@ -23,29 +23,29 @@ use crate::system::lock;
 const TEXT_CHARS_MAX: usize = 400;
 
 /// Keeps the archiver's report about the archive at `url` up to date.
-pub struct Health {
+pub struct ArchiveHealthTracker {
     url: String,
     report: Mutex<ArchiveReport>,
 }
 
 /// One listing of the archive, with its findings.
-pub struct Review {
-    pub(super) survey: Survey,
-    pub(super) findings: Inventory,
+pub struct InspectedListing {
+    pub(super) survey: ArchiveListing,
+    pub(super) findings: RestorableInventory,
 }
 
-impl Review {
+impl InspectedListing {
     /// Reviews the archive, and also returns whether all folders were covered. If the store refuses to read an older
     /// folder, as after a move to cold storage, that is a fault, and only the newer folders are reviewed.
-    fn of(store: &Arc<dyn Store>) -> Result<(Review, bool), ReplicaError> {
-        let mut survey = Survey::of(store)?;
+    fn of(store: &Arc<dyn Store>) -> Result<(InspectedListing, bool), ReplicaError> {
+        let mut survey = ArchiveListing::of(store)?;
         let refusal = match inspect_survey(store, &mut survey, false, &mut |_, _| {}) {
-            Ok(findings) => return Ok((Review { survey, findings }, true)),
+            Ok(findings) => return Ok((InspectedListing { survey, findings }, true)),
             Err(refusal @ ReplicaError::Source(SourceError::Refused(_))) => refusal,
             Err(error) => return Err(error),
         };
         // List again, because a folder is examined only once, even if that has failed.
-        let mut survey = Survey::of(store)?;
+        let mut survey = ArchiveListing::of(store)?;
         let is_refused =
             |folder: &mut Folder| folder.examine().and_then(|()| folder.encryption()).is_err();
         let refused = survey.folders.iter_mut().rposition(is_refused);
@@ -56,7 +56,7 @@ impl Review {
         survey.folders.drain(..=last);
         let mut findings = inspect_survey(store, &mut survey, false, &mut |_, _| {})?;
         findings.faults.push(fault);
-        Ok((Review { survey, findings }, false))
+        Ok((InspectedListing { survey, findings }, false))
     }
 
     /// A folder becomes removable once no state before the returned time must be kept. None if there is only one
@@ -77,9 +77,9 @@ pub(super) fn shortened(text: &str) -> String {
     printable(text).chars().take(TEXT_CHARS_MAX).collect()
 }
 
-impl Health {
+impl ArchiveHealthTracker {
     /// `known` is the newest report of any node, and `recipients` the present setting.
-    pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> Health {
+    pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
         let keys = key_names(recipients).join(",");
         // 0.3.0 has not reported its keys.
         if known.keys != keys && !known.folder.is_empty() {
@@ -87,7 +87,7 @@ impl Health {
             known.verification = None;
         }
         let report = ArchiveReport { keys, error: String::new(), ..known };
-        Health { url: url.to_owned(), report: Mutex::new(report) }
+        ArchiveHealthTracker { url: url.to_owned(), report: Mutex::new(report) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, ArchiveReport> {
@@ -182,9 +182,9 @@ impl Health {
         &self,
         store: &Arc<dyn Store>,
         kept_since_us: u64,
-    ) -> Result<Review, ReplicaError> {
-        let (review, is_of_all) = Review::of(store)?;
-        let Inventory { ranges, faults, .. } = &review.findings;
+    ) -> Result<InspectedListing, ReplicaError> {
+        let (review, is_of_all) = InspectedListing::of(store)?;
+        let RestorableInventory { ranges, faults, .. } = &review.findings;
         let fault = ranges.iter().rev().find_map(|range| range.fault.as_ref()).or(faults.first());
         let gap = ranges.windows(2).rev().find_map(|pair| gap(&pair[0], &pair[1]));
         let gap = gap.map(|(last, first)| {
@@ -214,12 +214,12 @@ impl Health {
     }
 
     /// Records for the status how far back all folders are complete, readable, and open with the present key.
-    pub(super) fn note_reach(&self, review: &Review) {
+    pub(super) fn note_reach(&self, review: &InspectedListing) {
         let mut report = self.lock();
         let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);
-        let is_usable = |range: &&super::Range| {
+        let is_usable = |range: &&super::RestorableRange| {
             let opens = matches!(&range.encryption,
-                Encryption::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
+                FolderRecipients::To(keys) if keys.is_empty() || keys.join(",") == report.keys);
             opens && range.fault.is_none() && range.whole.is_some() && range.folder != damaged
         };
         let usable = review.findings.ranges.iter().rev().take_while(is_usable);

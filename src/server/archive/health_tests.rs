@@ -15,12 +15,12 @@ use packmaster_core::storage::mem::MemDisk;
 use packmaster_proto::control::ArchiveReport;
 
 use super::encoding::{Keys, identity};
-use super::health::Health;
+use super::health::ArchiveHealthTracker;
 use super::names::Piece;
 use super::reader::RestorePoint;
 use super::store::Store;
 use super::testing::{Database, Flavor, MemStore, value_in};
-use super::writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};
+use super::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
 
 const DAY_US: u64 = 86_400_000_000;
 
@@ -85,15 +85,15 @@ impl World {
         let place = self.local.clone().filter(|_| !is_mounted).unwrap_or(self.share.clone());
         let own = place.with_keys(Keys::for_recipients(&self.key.to_public().to_string()).unwrap());
         let (store, health): (Arc<dyn Store>, _) =
-            (own.clone(), Health::new("/a", self.report.clone(), &self.believed_key));
+            (own.clone(), ArchiveHealthTracker::new("/a", self.report.clone(), &self.believed_key));
         let (disk, mut writer) = (MemDisk::new(), Writer::new(store.clone()));
         (writer.piece_bytes, writer.lanes) = (1000, 1);
         put(&disk, "file", self.database.bytes());
         let (file, end) = (disk.open("file").unwrap(), self.database.bytes().len() as u64);
         let held =
             ReplicaFile { file, end, origin: self.database.said.origin, copy: 0, archived: None };
-        let current = Some(CurrentState { at: Instant::now(), wall_us: self.now_us });
-        let update = Update {
+        let current = Some(UpToDateAt { at: Instant::now(), wall_us: self.now_us });
+        let update = ArchiveUpdateRequest {
             held,
             cluster: None,
             rollback: None,
@@ -233,8 +233,10 @@ fn a_long_pass_keeps_to_its_daily_budget_and_another_archiver_continues_it() {
     let mut days = 0;
     while world.report.verified_wall_us < DAY_US {
         days += 1;
-        let (health, now_us) =
-            (Health::new("/a", world.report, &world.believed_key), world.now_us + days * DAY_US);
+        let (health, now_us) = (
+            ArchiveHealthTracker::new("/a", world.report, &world.believed_key),
+            world.now_us + days * DAY_US,
+        );
         assert!(health.is_verification_due(DAY_US, now_us));
         health.verify(&*store, &health.review(&store, 0).unwrap(), DAY_US, now_us).unwrap();
         world.report = health.report();

@@ -8,18 +8,18 @@ use packmaster_core::replica::{ReplicaError, SourceError};
 use packmaster_core::shelf::{Progress, Scan, ScanItem};
 
 use super::choice::{VerifiedState, whole_part};
-use super::folder::{Encryption, Folder};
+use super::folder::{Folder, FolderRecipients};
 use super::names::NEXT;
 use super::object::{ObjectError, TransactionRef, get_piece};
 use super::store::Store;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 use crate::disk::HashBehind;
 
 /// Bytes that are verified between two steps of the progress bar.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// What can be restored from one folder.
-pub struct Range {
+pub struct RestorableRange {
     pub folder: String,
     pub timeline: u32,
     pub cluster: Option<String>,
@@ -31,26 +31,29 @@ pub struct Range {
     pub fault: Option<String>,
     /// The folder is encrypted, and no identity was given.
     pub needs_identity: bool,
-    pub encryption: Encryption,
+    pub encryption: FolderRecipients,
 }
 
 /// What can be restored from an archive.
-pub struct Inventory {
-    pub ranges: Vec<Range>,
+pub struct RestorableInventory {
+    pub ranges: Vec<RestorableRange>,
     /// Faults of the archive as a whole.
     pub faults: Vec<String>,
     /// Findings that do not limit any range.
     pub remarks: Vec<String>,
 }
 
-impl Inventory {
+impl RestorableInventory {
     pub fn is_sound(&self) -> bool {
         self.faults.is_empty() && self.ranges.iter().all(|range| range.fault.is_none())
     }
 }
 
 #[cfg(test)]
-pub fn inspect(store: &Arc<dyn Store>, reads_all: bool) -> Result<Inventory, ReplicaError> {
+pub fn inspect(
+    store: &Arc<dyn Store>,
+    reads_all: bool,
+) -> Result<RestorableInventory, ReplicaError> {
     inspect_with(store, reads_all, &mut |_, _| {})
 }
 
@@ -59,17 +62,17 @@ pub fn inspect_with(
     store: &Arc<dyn Store>,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Inventory, ReplicaError> {
-    inspect_survey(store, &mut Survey::of(store)?, reads_all, progress)
+) -> Result<RestorableInventory, ReplicaError> {
+    inspect_survey(store, &mut ArchiveListing::of(store)?, reads_all, progress)
 }
 
 /// Inspects the folders of `survey`. The result has one range for each folder.
 pub(super) fn inspect_survey(
     store: &Arc<dyn Store>,
-    survey: &mut Survey,
+    survey: &mut ArchiveListing,
     reads_all: bool,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Inventory, ReplicaError> {
+) -> Result<RestorableInventory, ReplicaError> {
     if survey.folders.is_empty() && survey.unfinished.is_empty() {
         let why =
             "this is not an archive: the setting archive.url or replicate --archive creates one";
@@ -99,7 +102,7 @@ pub(super) fn inspect_survey(
             _ => {}
         }
         let known = folder.furthest().1;
-        ranges.push(Range {
+        ranges.push(RestorableRange {
             folder: folder.name.to_string(),
             timeline: folder.name.timeline,
             cluster: known.cluster.as_deref().map(printable),
@@ -112,7 +115,7 @@ pub(super) fn inspect_survey(
             encryption: folder.encryption()?,
         });
     }
-    Ok(Inventory { ranges, faults, remarks })
+    Ok(RestorableInventory { ranges, faults, remarks })
 }
 
 /// Reads the folder's file as a restore does, and verifies its chain.
@@ -155,14 +158,17 @@ fn damaged_spares(store: &dyn Store, folder: &Folder) -> Result<Vec<String>, Sou
 
 /// Returns the last transaction before a gap between two ranges of one timeline, and the first one after it. None if
 /// there is no gap, the timelines differ, or one of these transactions is unknown.
-pub fn gap(before: &Range, after: &Range) -> Option<(TransactionRef, TransactionRef)> {
+pub fn gap(
+    before: &RestorableRange,
+    after: &RestorableRange,
+) -> Option<(TransactionRef, TransactionRef)> {
     let (last, first) = (before.whole.as_ref()?.last?, after.first?);
     (before.timeline == after.timeline && first.seq > last.seq + 1).then_some((last, first))
 }
 
 /// The settings that the cluster had when it last wrote to the archive.
 pub fn newest_settings(store: &Arc<dyn Store>) -> Result<BTreeMap<String, String>, SourceError> {
-    for folder in Survey::of(store)?.folders.iter_mut().rev() {
+    for folder in ArchiveListing::of(store)?.folders.iter_mut().rev() {
         folder.examine()?;
         if let (Some(_), summary) = folder.furthest() {
             return Ok(summary.settings.clone());

@@ -45,13 +45,13 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{FolderPrefix, VerifiedState};
+pub use choice::{FolderUpToPiece, VerifiedState};
 pub use encoding::{IdentityOption, Keys};
-pub use folder::Encryption;
-pub use health::{Health, Review};
-pub use inspect::{Inventory, Range, gap, inspect_with, newest_settings};
-pub use object::{Summary, TransactionRef};
+pub use folder::FolderRecipients;
+pub use health::{ArchiveHealthTracker, InspectedListing};
+pub use inspect::{RestorableInventory, RestorableRange, gap, inspect_with, newest_settings};
+pub use object::{PieceSummary, TransactionRef};
 pub use prune::prune;
 pub use reader::{Reader, RestoreError, RestorePoint, restore};
 pub use store::{Store, local_path, open};
-pub use writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};
+pub use writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};

@@ -39,14 +39,14 @@ struct Header<T> {
 
 /// What a piece says about its database, and about its file up to its end.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Summary {
+pub struct PieceSummary {
     /// The origin of the cluster; None if the source has never been a node.
     pub origin: Option<String>,
     pub cluster: Option<String>,
     /// The seq of the first seal, and the first time that is not 0.
     pub first: Option<TransactionRef>,
     /// The last complete transaction; None if the piece ends inside the base.
-    pub state: Option<State>,
+    pub state: Option<LastCompleteTransaction>,
     /// At this time the database had no later commit; 0 if that is unknown. None unless the piece ends an upload.
     pub current_us: Option<u64>,
     /// Whether the writer encrypted the piece.
@@ -70,16 +70,16 @@ pub struct TransactionRef {
 
 /// The position of the last complete transaction in a folder's file.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct LastCompleteTransaction {
     pub end: u64,
     /// Where transactions of stock Durus begin after the last seal.
     pub foreign: Option<u64>,
-    pub chained: Option<ChainEnd>,
+    pub chained: Option<SealAndChainTip>,
 }
 
 /// The last seal, and the newest chained transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ChainEnd {
+pub struct SealAndChainTip {
     pub generation: u64,
     pub cut: u64,
     pub previous_chain: String,
@@ -96,7 +96,7 @@ pub struct Head {
     /// Name of the last piece.
     pub piece: String,
     #[serde(flatten)]
-    pub summary: Summary,
+    pub summary: PieceSummary,
 }
 
 /// The contents of a folder's object `next`, which names the folder that follows.
@@ -107,9 +107,9 @@ pub struct NextFolder {
     pub since_us: Option<u64>,
 }
 
-impl Summary {
+impl PieceSummary {
     /// The newest chained transaction.
-    pub fn chained(&self) -> Option<&ChainEnd> {
+    pub fn chained(&self) -> Option<&SealAndChainTip> {
         self.state.as_ref()?.chained.as_ref()
     }
 
@@ -118,9 +118,9 @@ impl Summary {
     }
 }
 
-impl State {
-    pub fn of(reached: &ScanState) -> State {
-        let chained = reached.sealed.map(|(seal, tip)| ChainEnd {
+impl LastCompleteTransaction {
+    pub fn of(reached: &ScanState) -> LastCompleteTransaction {
+        let chained = reached.sealed.map(|(seal, tip)| SealAndChainTip {
             generation: seal.generation.0,
             cut: seal.cut.0,
             previous_chain: seal.previous_chain.to_string(),
@@ -130,7 +130,7 @@ impl State {
             offset: tip.offset,
             chain: tip.chain.to_string(),
         });
-        State { end: reached.end, foreign: reached.foreign, chained }
+        LastCompleteTransaction { end: reached.end, foreign: reached.foreign, chained }
     }
 
     /// The state from which a scan can continue; None if a hash is malformed.
@@ -159,7 +159,7 @@ pub fn encode_piece(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
-    summary: &Summary,
+    summary: &PieceSummary,
     bytes: &[u8],
 ) -> Result<Bytes, SourceError> {
     let (encoding, payload) = store
@@ -201,7 +201,7 @@ pub fn get_summary(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
-) -> Result<Summary, ObjectError> {
+) -> Result<PieceSummary, ObjectError> {
     get(store, folder, &piece.to_string())
 }
 
@@ -237,10 +237,13 @@ pub fn get_piece(
     store: &dyn Store,
     folder: &FolderName,
     piece: &Piece,
-) -> Result<(Summary, Option<Bytes>), ObjectError> {
+) -> Result<(PieceSummary, Option<Bytes>), ObjectError> {
     let name = piece.to_string();
     let (summary, bytes) = if folder.is_version_1() {
-        (Summary::default(), Some(store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?))
+        (
+            PieceSummary::default(),
+            Some(store.get(folder.as_str(), &name)?.ok_or(ObjectError::Missing)?),
+        )
     } else {
         let (header, payload) = get_stored(store, folder, &name)?;
         (

@@ -12,7 +12,7 @@ use super::folder::Folder;
 use super::names::{HEAD, NEXT};
 use super::object::TransactionRef;
 use super::store::Store;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 
 /// Prunes all but the states from `since_us` on. Returns how many folders were removed, if any, and the first state
 /// left.
@@ -20,7 +20,7 @@ pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
 ) -> Result<Option<(usize, TransactionRef)>, ReplicaError> {
-    let mut survey = Survey::of(store)?;
+    let mut survey = ArchiveListing::of(store)?;
     if survey.doubt.is_some() || survey.tie().is_some() {
         return Ok(None);
     }
@@ -41,7 +41,8 @@ pub fn prune(
 
 /// Whether some folder has only states before `since_us`, so that `prune` would remove it.
 pub fn would_remove(store: &Arc<dyn Store>, since_us: u64) -> Result<bool, SourceError> {
-    Ok(first_needed(&mut Survey::of(store)?.folders, since_us)?.is_some_and(|(kept, _)| kept > 0))
+    Ok(first_needed(&mut ArchiveListing::of(store)?.folders, since_us)?
+        .is_some_and(|(kept, _)| kept > 0))
 }
 
 /// The index of the newest folder that has the state at `since_us`, and that folder's first transaction.

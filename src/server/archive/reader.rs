@@ -15,12 +15,12 @@ use packmaster_core::shelf::Moment;
 use packmaster_core::types::Chain;
 use sha1::{Digest, Sha1};
 
-use super::choice::{self, FolderPrefix, RestoreObstacle, VerifiedState};
+use super::choice::{self, FolderUpToPiece, RestoreObstacle, VerifiedState};
 use super::encoding::NEEDS_IDENTITY;
 use super::fetch::Fetcher;
-use super::object::Summary;
+use super::object::PieceSummary;
 use super::store::Store;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 use super::words;
 
 /// Bytes hashed at a time.
@@ -30,7 +30,7 @@ const HASH_BYTES: u64 = 1 << 20;
 #[derive(Clone, Default)]
 pub struct RestorePoint {
     pub moment: Option<Moment>,
-    pub up_to: Option<FolderPrefix>,
+    pub up_to: Option<FolderUpToPiece>,
     /// Whether to offer older folders too, because an existing replica may need the files from before packs.
     pub with_older: bool,
 }
@@ -59,7 +59,7 @@ pub struct Reader {
     place: String,
     restore_point: RestorePoint,
     /// The last listing of the archive. If None, the next list of files comes from a new listing.
-    survey: Option<Survey>,
+    survey: Option<ArchiveListing>,
     /// The offered folders by their index in the survey, the newest first.
     offered: Vec<(usize, Fetcher)>,
     lack: Option<RestoreObstacle>,
@@ -93,9 +93,9 @@ impl Reader {
         }
     }
 
-    fn survey(&self) -> Result<Survey, SourceError> {
+    fn survey(&self) -> Result<ArchiveListing, SourceError> {
         let refused = |why: String| Err(SourceError::Refused(why));
-        let mut survey = Survey::of(&self.store)?;
+        let mut survey = ArchiveListing::of(&self.store)?;
         if survey.folders.is_empty() {
             return refused(match survey.unfinished.first() {
                 Some(folder) => format!(
@@ -164,7 +164,7 @@ impl Reader {
     }
 
     /// The summary at the end of the folder that was offered.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> PieceSummary {
         let chosen = self.survey.as_ref().zip(self.offered.first());
         chosen.map(|(survey, (nth, _))| survey.folders[*nth].summary().clone()).unwrap_or_default()
     }

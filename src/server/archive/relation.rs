@@ -9,12 +9,12 @@ use packmaster_core::types::Seq;
 
 use super::folder::Folder;
 use super::names::{Base, FolderName, Piece};
-use super::object::ChainEnd;
+use super::object::SealAndChainTip;
 use super::upload;
 
 /// How a replica's file is related to the newest folder of an archive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Relation {
+pub enum FileToFolderRelation {
     /// The file begins with everything that the folder has.
     Continues,
     /// The file was derived from the folder's file by one or more packs.
@@ -28,7 +28,7 @@ pub enum Relation {
 }
 
 /// A file that is to be archived.
-pub struct Candidate<'a> {
+pub struct FileToArchive<'a> {
     pub held: &'a ReplicaFile,
     pub base: &'a Base,
     /// The last archived object, as in `ReplicaFile::archived`, or a later one.
@@ -47,7 +47,7 @@ pub fn contains(held: &ReplicaFile, piece: &Piece) -> Result<bool, ReplicaError>
     Ok(piece.to <= held.end && piece.has(&upload::read(held, piece.from, piece.to)?))
 }
 
-impl Candidate<'_> {
+impl FileToArchive<'_> {
     /// The database id in the folder names of a timeline that begins with this file.
     pub fn database(&self) -> String {
         self.held.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
@@ -65,7 +65,7 @@ impl Candidate<'_> {
         )
     }
 
-    pub fn relation(&self, folder: &Folder) -> Result<Relation, ReplicaError> {
+    pub fn relation(&self, folder: &Folder) -> Result<FileToFolderRelation, ReplicaError> {
         let (last_piece, summary) = folder.furthest();
         let is_same_base = *self.base == folder.name.base;
         let Some(last_piece) = last_piece else { return Ok(self.relation_by_name(&folder.name)) };
@@ -78,24 +78,28 @@ impl Candidate<'_> {
         let is_same_cluster = origin.is_some() && origin == summary.origin;
         let (Some((seal, meta, _)), Some(last)) = (seal_of(&self.held.file)?, summary.chained())
         else {
-            return Ok(if has_had { Relation::Follows } else { Relation::Unproved });
+            return Ok(if has_had {
+                FileToFolderRelation::Follows
+            } else {
+                FileToFolderRelation::Unproved
+            });
         };
         let is_next = seal.generation.0 == last.generation + 1;
         Ok(if seal.generation.0 < last.generation {
-            Relation::Older
+            FileToFolderRelation::Older
         } else if is_next && meta.is_restore() && seal.cut.0 < last.seq {
             // The transactions after the cut have lost their objects, so no chain leads from one file to the other.
             let is_proved = last.epoch == meta.epoch.0 && (has_had || is_same_cluster);
-            if is_proved { Relation::Follows } else { Relation::Unproved }
+            if is_proved { FileToFolderRelation::Follows } else { FileToFolderRelation::Unproved }
         } else if is_next && seal.cut.0 <= last.seq {
             self.overlap(&seal, last)?
         } else if seal.generation.0 > last.generation
             && (seal.cut.0 >= last.seq && meta.epoch.0 >= last.epoch)
             && (has_had || is_same_cluster)
         {
-            Relation::Follows
+            FileToFolderRelation::Follows
         } else {
-            Relation::Unproved
+            FileToFolderRelation::Unproved
         })
     }
 
@@ -105,23 +109,27 @@ impl Candidate<'_> {
     }
 
     /// Decides by the folder's name alone, if nothing is left in the folder that could contradict the file.
-    fn relation_by_name(&self, name: &FolderName) -> Relation {
+    fn relation_by_name(&self, name: &FolderName) -> FileToFolderRelation {
         let was_in = self.archived_object().map(|(folder, _)| folder);
         let was_in = was_in.filter(|folder| folder.timeline == name.timeline);
         let is_ours = name.database == Some(self.database())
             || was_in.as_ref().is_some_and(|folder| folder.database == name.database);
         let (ours, theirs) = (self.base.generation, name.base.generation);
         if *self.base == name.base && (is_ours || ours > Some(1)) {
-            Relation::Continues
+            FileToFolderRelation::Continues
         } else if was_in.as_ref() == Some(name) || (is_ours && ours > theirs) {
-            Relation::Follows
+            FileToFolderRelation::Follows
         } else {
-            Relation::Unproved
+            FileToFolderRelation::Unproved
         }
     }
 
     /// Compares the file with a folder that has the same base.
-    fn compare(&self, folder: &Folder, last_piece: &Piece) -> Result<Relation, ReplicaError> {
+    fn compare(
+        &self,
+        folder: &Folder,
+        last_piece: &Piece,
+    ) -> Result<FileToFolderRelation, ReplicaError> {
         let held = self.held;
         let summary = folder.furthest().1;
         // A chain covers all bytes before it, so those need no comparison.
@@ -134,15 +142,23 @@ impl Candidate<'_> {
         let beyond = (last_piece.to > folder.end()).then_some(last_piece);
         for piece in unread.iter().chain(beyond).take_while(|piece| piece.to <= held.end) {
             if !contains(held, piece)? {
-                return Ok(Relation::Unproved);
+                return Ok(FileToFolderRelation::Unproved);
             }
         }
-        Ok(if last_piece.to <= held.end { Relation::Continues } else { Relation::Older })
+        Ok(if last_piece.to <= held.end {
+            FileToFolderRelation::Continues
+        } else {
+            FileToFolderRelation::Older
+        })
     }
 
     /// Decides for a file of the next generation whose cut the folder reaches. The transactions after the cut are in
     /// both files. Re-chained onto the cut of the old file, they must give the folder's last chain.
-    fn overlap(&self, seal: &SealInfo, last: &ChainEnd) -> Result<Relation, ReplicaError> {
+    fn overlap(
+        &self,
+        seal: &SealInfo,
+        last: &SealAndChainTip,
+    ) -> Result<FileToFolderRelation, ReplicaError> {
         let (mut seq, mut chain) = (seal.cut.0, seal.previous_chain);
         let scan = Scan::up_to(self.held.file.clone(), self.held.end).skipping_base();
         scan.at_moment(Some(Moment::Seq(Seq(last.seq)))).finish(&mut |found| {
@@ -151,11 +167,11 @@ impl Candidate<'_> {
             }
         })?;
         Ok(if seq < last.seq {
-            Relation::Older
+            FileToFolderRelation::Older
         } else if chain.to_string() == last.chain {
-            Relation::Follows
+            FileToFolderRelation::Follows
         } else {
-            Relation::Unproved
+            FileToFolderRelation::Unproved
         })
     }
 }

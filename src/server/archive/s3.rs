@@ -16,7 +16,7 @@ use reqwest::Url;
 use tokio::runtime::{Builder, Runtime};
 
 use super::encoding::Keys;
-use super::s3_settings::{NO_KEYS, Settings};
+use super::s3_settings::{AwsVariables, NO_KEYS};
 use super::store::Store;
 use crate::system::lock;
 
@@ -31,8 +31,8 @@ const PAGE_BYTES: u64 = 512 << 10;
 const DETAIL_CHARS_MAX: usize = 300;
 
 /// A `Store` under a prefix of an S3 bucket.
-pub struct S3 {
-    settings: Settings,
+pub struct S3Store {
+    settings: AwsVariables,
     /// The client's builder, before the settings and the keys are applied.
     builder: AmazonS3Builder,
     client: Mutex<Client>,
@@ -55,7 +55,7 @@ struct Client {
 impl Client {
     fn build(
         builder: &AmazonS3Builder,
-        settings: &Settings,
+        settings: &AwsVariables,
         keys_in_file: BTreeMap<String, String>,
         sends_checksums: bool,
     ) -> Result<Client, String> {
@@ -72,8 +72,8 @@ impl Client {
     }
 }
 
-impl S3 {
-    pub fn open(url: &Url, keys: Keys) -> Result<S3, String> {
+impl S3Store {
+    pub fn open(url: &Url, keys: Keys) -> Result<S3Store, String> {
         let is_bare = url.port().is_none() && url.query().is_none() && url.fragment().is_none();
         let parsed = object_store::ObjectStoreScheme::parse(url).ok().filter(|_| is_bare);
         let Some((object_store::ObjectStoreScheme::AmazonS3, root)) = parsed else {
@@ -81,7 +81,7 @@ impl S3 {
                 "write s3://BUCKET/PREFIX; to use a server other than AWS, set AWS_ENDPOINT".into(),
             );
         };
-        let settings = Settings::of_environment()?;
+        let settings = AwsVariables::of_environment()?;
         let endpoint = settings.endpoint()?;
         let asks_machine = settings.asks_machine(endpoint.is_some())?;
         let proxy_variable = settings.proxy_variable(endpoint.as_ref());
@@ -101,7 +101,7 @@ impl S3 {
             Mutex::new(Client::build(&builder, &settings, settings.keys_in_file()?, false)?);
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        Ok(S3 { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
+        Ok(S3Store { settings, builder, client, root, runtime, asks_machine, proxy_variable, keys })
     }
 
     /// A client with the present keys of the credentials file. While the file is being replaced, the old keys stay in
@@ -211,7 +211,7 @@ fn explain(error: &object_store::Error, asks_machine: bool) -> String {
     }
 }
 
-impl Store for S3 {
+impl Store for S3Store {
     fn list(
         &self,
         folder: Option<&str>,

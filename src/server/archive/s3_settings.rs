@@ -19,10 +19,10 @@ const PAIRS: [(&str, &str); 5] = [
 ];
 
 /// The variables `AWS_*` that have a value.
-pub struct Settings(BTreeMap<String, String>);
+pub struct AwsVariables(BTreeMap<String, String>);
 
-impl Settings {
-    pub fn of_environment() -> Result<Settings, String> {
+impl AwsVariables {
+    pub fn of_environment() -> Result<AwsVariables, String> {
         let mut settings = BTreeMap::new();
         for (name, value) in std::env::vars_os() {
             let Some(name) = name.to_str().filter(|name| name.starts_with("AWS_")) else {
@@ -36,7 +36,7 @@ impl Settings {
                 settings.insert(name.to_owned(), value.to_owned());
             }
         }
-        Ok(Settings(settings))
+        Ok(AwsVariables(settings))
     }
 
     /// Reads the keys in the credentials file, by the names of their variables. Empty if no such file is in use.
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     fn asks_machine(names: &[&str]) -> Result<bool, String> {
-        Settings(names.iter().map(|name| (name.to_string(), "dummy".to_owned())).collect())
+        AwsVariables(names.iter().map(|name| (name.to_string(), "dummy".to_owned())).collect())
             .asks_machine(false)
     }
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use packmaster_core::replica::SourceError;
 use reqwest::Url;
 
-use super::directory::Directory;
+use super::directory::DirectoryStore;
 use super::encoding::Keys;
-use super::s3::S3;
+use super::s3::S3Store;
 use crate::disk::destination::check_local;
 
 /// Stores objects by folder and name. Calls block, and several threads may make them at once.
@@ -58,7 +58,7 @@ pub fn open(place: &str, writes: bool, keys: Keys) -> Result<Arc<dyn Store>, Sou
             url.to_file_path().map_err(|()| refused(&"write a local directory as file:///PATH"))?
         }
         Some(url) if matches!(url.scheme(), "s3" | "s3a" | "https") => {
-            return Ok(Arc::new(S3::open(url, keys).map_err(|why| refused(&why))?));
+            return Ok(Arc::new(S3Store::open(url, keys).map_err(|why| refused(&why))?));
         }
         None if place.to_ascii_lowercase().starts_with("s3:") => {
             return Err(refused(&"write a place in S3 as s3://BUCKET/PREFIX, with two slashes"));
@@ -70,7 +70,7 @@ pub fn open(place: &str, writes: bool, keys: Keys) -> Result<Arc<dyn Store>, Sou
         _ => return Err(refused(&"an archive is a directory or s3://BUCKET/PREFIX")),
     };
     check_directory(&path, writes).map_err(|why| SourceError::Refused(why.to_string()))?;
-    Ok(Arc::new(Directory::new(path, writes, keys)))
+    Ok(Arc::new(DirectoryStore::new(path, writes, keys)))
 }
 
 fn check_directory(path: &Path, writes: bool) -> anyhow::Result<()> {

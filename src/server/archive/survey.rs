@@ -11,7 +11,7 @@ use super::object::ObjectError;
 use super::store::Store;
 
 /// The folders that one listing of an archive has found.
-pub struct Survey {
+pub struct ArchiveListing {
     /// The folders, oldest first. The newest may have no objects, and be known only because its predecessor names it.
     pub folders: Vec<Folder>,
     /// The folders whose first upload has not ended. They are not part of the history.
@@ -22,8 +22,8 @@ pub struct Survey {
     pub doubt: Option<String>,
 }
 
-impl Survey {
-    pub fn of(store: &Arc<dyn Store>) -> Result<Survey, SourceError> {
+impl ArchiveListing {
+    pub fn of(store: &Arc<dyn Store>) -> Result<ArchiveListing, SourceError> {
         let mut found: BTreeMap<String, Folder> = BTreeMap::new();
         let (mut objects, mut later) = (0, None);
         store.list(None, &mut |folder, object| {
@@ -46,7 +46,7 @@ impl Survey {
         let (unfinished, mut folders): (Vec<_>, Vec<_>) =
             found.into_values().filter(|folder| !is_empty(folder)).partition(Folder::is_unfinished);
         folders.sort_by(|one, other| one.name.cmp(&other.name));
-        let mut survey = Survey { folders, unfinished, objects, doubt: None };
+        let mut survey = ArchiveListing { folders, unfinished, objects, doubt: None };
         survey.find_lost_folder(store)?;
         Ok(survey)
     }

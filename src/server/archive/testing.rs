@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::encoding::Keys;
 use super::reader::{Reader, RestoreError, RestorePoint, restore};
 use super::store::Store;
-use super::writer::{CurrentState, Update, WriteError, WriteOutcome, Writer};
+use super::writer::{ArchiveUpdateRequest, UpToDateAt, WriteError, WriteOutcome, Writer};
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -301,7 +301,7 @@ pub struct Standby {
     writer: Writer,
     retired: Arc<Mutex<Vec<ReplicaFile>>>,
     rebase: bool,
-    update: Option<Update>,
+    update: Option<ArchiveUpdateRequest>,
 }
 
 impl Standby {
@@ -339,7 +339,7 @@ impl Standby {
 
     /// Updates the replica from `source`, and prepares the next `archive`. Returns false if the replica has diverged.
     pub fn follow(&mut self, source: &SharedSource, now_us: u64) -> bool {
-        let current = Some(CurrentState { at: Instant::now(), wall_us: now_us });
+        let current = Some(UpToDateAt { at: Instant::now(), wall_us: now_us });
         match self.replica.round(source) {
             Err(packmaster_core::replica::ReplicaError::Diverged(_)) => return false,
             round => _ = round.unwrap(),
@@ -349,7 +349,14 @@ impl Standby {
         let (cluster, rollback) =
             (said.clone().map(|said| said.cluster), said.and_then(|said| said.rollback));
         let (held, rebase) = (self.replica.held().unwrap(), self.rebase);
-        self.update = Some(Update { held, cluster, rollback, current, rebase, is_replaced: false });
+        self.update = Some(ArchiveUpdateRequest {
+            held,
+            cluster,
+            rollback,
+            current,
+            rebase,
+            is_replaced: false,
+        });
         true
     }
 
@@ -359,7 +366,7 @@ impl Standby {
         loop {
             let Some(held) = self.retired.lock().unwrap().first().cloned() else { break };
             let is_replaced = held.copy != update.held.copy;
-            let old = Update {
+            let old = ArchiveUpdateRequest {
                 held,
                 cluster: None,
                 rollback: None,

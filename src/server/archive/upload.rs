@@ -10,12 +10,14 @@ use packmaster_core::replica::{ReplicaError, ReplicaFile, seal_of};
 use packmaster_core::shelf::{Progress, Scan, ScanItem, TxMeta};
 
 use super::names::{FolderName, Piece};
-use super::object::{self, ObjectError, State, Summary, TransactionRef, get_piece};
+use super::object::{
+    self, LastCompleteTransaction, ObjectError, PieceSummary, TransactionRef, get_piece,
+};
 use super::store::Store;
 
 /// The pieces that are missing from a folder.
-pub struct Plan {
-    pub pieces: Vec<(Piece, Summary)>,
+pub struct PiecesToUpload {
+    pub pieces: Vec<(Piece, PieceSummary)>,
     /// The time of the first transaction after the `later_than_us` that was passed to `plan`.
     pub later_us: Option<u64>,
 }
@@ -25,16 +27,16 @@ pub struct Plan {
 pub fn plan(
     held: &ReplicaFile,
     after: Option<Piece>,
-    mut summary: Summary,
+    mut summary: PieceSummary,
     piece_bytes: u64,
     later_than_us: u64,
-) -> Result<Plan, ReplicaError> {
-    let mut plan = Plan { pieces: Vec::new(), later_us: None };
+) -> Result<PiecesToUpload, ReplicaError> {
+    let mut plan = PiecesToUpload { pieces: Vec::new(), later_us: None };
     let mut from = after.map_or(0, |piece| piece.to);
     if from >= held.end {
         return Ok(plan);
     }
-    let mut scan = match summary.state.as_ref().and_then(State::reached) {
+    let mut scan = match summary.state.as_ref().and_then(LastCompleteTransaction::reached) {
         Some(reached) => Scan::going_on(held.file.clone(), held.end, &reached),
         None => Scan::up_to(held.file.clone(), held.end).expecting_chain()?,
     };
@@ -67,10 +69,10 @@ pub fn plan(
             (before, now) = (now, scan.reached());
         }
         let reached = [now, before].into_iter().flatten().find(|reached| reached.end <= to);
-        (summary.first, summary.state) = (first, reached.as_ref().map(State::of));
+        (summary.first, summary.state) = (first, reached.as_ref().map(LastCompleteTransaction::of));
         let piece = Piece::after(previous.as_ref(), &read(held, from, to)?);
         let current_us = summary.current_us.filter(|_| to == held.end);
-        plan.pieces.push((piece, Summary { current_us, ..summary.clone() }));
+        plan.pieces.push((piece, PieceSummary { current_us, ..summary.clone() }));
         (from, previous) = (to, Some(piece));
     }
     Ok(plan)
@@ -97,13 +99,17 @@ impl Upload<'_> {
     pub fn run(
         &self,
         held: &ReplicaFile,
-        pieces: &[(Piece, Summary)],
+        pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         let (first, rest) = pieces.split_at(pieces.partition_point(|(piece, _)| piece.from == 0));
         Ok(self.all(held, rest)? + self.all(held, first)?)
     }
 
-    fn all(&self, held: &ReplicaFile, pieces: &[(Piece, Summary)]) -> Result<u64, ReplicaError> {
+    fn all(
+        &self,
+        held: &ReplicaFile,
+        pieces: &[(Piece, PieceSummary)],
+    ) -> Result<u64, ReplicaError> {
         let waiting = Mutex::new(pieces.iter());
         let waiting = || waiting.lock().expect("nothing panics while it holds the lock");
         let lane = || -> Result<u64, ReplicaError> {
@@ -127,7 +133,7 @@ impl Upload<'_> {
         &self,
         held: &ReplicaFile,
         piece: &Piece,
-        summary: &Summary,
+        summary: &PieceSummary,
     ) -> Result<u64, ReplicaError> {
         if self.listed.contains(piece) {
             match get_piece(self.store, self.folder, piece) {

@@ -6,7 +6,7 @@
 use packmaster_core::replica::SourceError;
 use packmaster_proto::control::ArchiveVerification;
 
-use super::health::{Health, Review};
+use super::health::{ArchiveHealthTracker, InspectedListing};
 use super::names::{FolderName, Piece};
 use super::object::{ObjectError, get_piece};
 use super::store::Store;
@@ -19,7 +19,7 @@ const REQUESTS_PER_UPLOAD: u64 = 4;
 const FILE_LENGTHS: u64 = 4;
 const BYTES_MIN: u64 = 256 << 20;
 
-impl Health {
+impl ArchiveHealthTracker {
     /// Whether `verify` has something to do. `every_us` is the setting `scrub.every`.
     pub fn is_verification_due(&self, every_us: u64, now_us: u64) -> bool {
         let verified_us = self.lock().verified_wall_us;
@@ -52,7 +52,7 @@ impl Health {
     pub fn verify(
         &self,
         store: &dyn Store,
-        review: &Review,
+        review: &InspectedListing,
         every_us: u64,
         now_us: u64,
     ) -> Result<(), SourceError> {

@@ -6,7 +6,7 @@ use packmaster_core::replica::{ReplicaError, SourceError, seal_of};
 
 use super::fetch::Fetcher;
 use super::names::{FolderName, Piece};
-use super::object::{ChainEnd, State, Summary, TransactionRef};
+use super::object::{LastCompleteTransaction, PieceSummary, SealAndChainTip, TransactionRef};
 use crate::disk::last::Last;
 
 /// A piece of this length may end anywhere. All others end with a transaction.
@@ -29,26 +29,31 @@ pub fn row(pieces: &BTreeSet<Piece>) -> Vec<Piece> {
 }
 
 /// Builds from the file's content the summary that a piece of version 2 has in its header.
-pub fn summary(name: &FolderName, row: &[Piece], file: &Fetcher) -> Result<Summary, SourceError> {
+pub fn summary(
+    name: &FolderName,
+    row: &[Piece],
+    file: &Fetcher,
+) -> Result<PieceSummary, SourceError> {
     let seal = match seal_of(&file.as_file()) {
         Ok(seal) => seal,
         Err(ReplicaError::Source(error)) if file.has_failed() => return Err(error),
         // The row ends inside the base.
-        Err(_) => return Ok(Summary::default()),
+        Err(_) => return Ok(PieceSummary::default()),
     };
     let last = row.iter().rev().find(|piece| piece.len() < FULL_BYTES).or(row.last());
     let end = last.map_or(0, |piece| piece.to);
-    let chained = Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| ChainEnd {
-        generation: name.base.generation.unwrap_or(1),
-        epoch: last.epoch.0,
-        seq: last.seq.0,
-        time_us: last.time_us,
-        offset: end,
-        chain: last.chain.to_string(),
-        ..ChainEnd::default()
-    });
-    let state = State { end, foreign: None, chained };
+    let chained =
+        Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| SealAndChainTip {
+            generation: name.base.generation.unwrap_or(1),
+            epoch: last.epoch.0,
+            seq: last.seq.0,
+            time_us: last.time_us,
+            offset: end,
+            chain: last.chain.to_string(),
+            ..SealAndChainTip::default()
+        });
+    let state = LastCompleteTransaction { end, foreign: None, chained };
     let first = seal.map(|(_, meta, _)| TransactionRef { seq: meta.seq.0, time_us: meta.time_us });
     let first = first.or(state.chained.as_ref().map(|_| TransactionRef::default()));
-    Ok(Summary { first, state: Some(state), ..Summary::default() })
+    Ok(PieceSummary { first, state: Some(state), ..PieceSummary::default() })
 }

@@ -13,12 +13,12 @@ use packmaster_core::replica::{Origin, ReplicaError, ReplicaFile, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
 
-use super::folder::{Encryption, Folder};
+use super::folder::{Folder, FolderRecipients};
 use super::names::{Base, FolderName, HEAD, NEXT, Piece};
-use super::object::{self, Head, NextFolder, Summary};
-use super::relation::{self, Candidate, Relation};
+use super::object::{self, Head, NextFolder, PieceSummary};
+use super::relation::{self, FileToArchive, FileToFolderRelation};
 use super::store::Store;
-use super::survey::Survey;
+use super::survey::ArchiveListing;
 use super::upload::{self, Upload};
 use super::words;
 
@@ -31,13 +31,13 @@ const PAGE: usize = 1000;
 
 /// A file to archive, and what is known about its source.
 #[derive(Clone)]
-pub struct Update {
+pub struct ArchiveUpdateRequest {
     pub held: ReplicaFile,
     pub cluster: Option<String>,
     /// As in `Provenance`.
     pub rollback: Option<Epoch>,
     /// A time at which the source had nothing newer than the file.
-    pub current: Option<CurrentState>,
+    pub current: Option<UpToDateAt>,
     /// The user has asked for a rollback.
     pub rebase: bool,
     /// The file has since been replaced by another copy of the replica, so it must not start a new archive.
@@ -46,16 +46,16 @@ pub struct Update {
 
 /// A time, on both clocks, at which the source had nothing newer than the file.
 #[derive(Clone, Copy)]
-pub struct CurrentState {
+pub struct UpToDateAt {
     pub at: Instant,
     /// Microseconds since 1970-01-01 UTC.
     pub wall_us: u64,
 }
 
-impl CurrentState {
+impl UpToDateAt {
     /// The present time. Call this before the source is asked for its state.
-    pub fn now() -> CurrentState {
-        CurrentState { at: Instant::now(), wall_us: wall_us() }
+    pub fn now() -> UpToDateAt {
+        UpToDateAt { at: Instant::now(), wall_us: wall_us() }
     }
 }
 
@@ -99,7 +99,7 @@ pub struct ExpectedEnd {
 
 impl ExpectedEnd {
     /// Why `survey` is not the expected archive. The loss of only some objects of the newest folder does not count.
-    fn why_missing(&self, survey: &Survey) -> Option<String> {
+    fn why_missing(&self, survey: &ArchiveListing) -> Option<String> {
         let Some(newest) = survey.folders.last() else {
             return Some("it is empty, although it was written before".to_owned());
         };
@@ -130,7 +130,7 @@ pub struct Writer {
     /// For `prune`: the clock, and the zero of its monotonic time.
     clock: Option<(JumpFilter, Instant)>,
     /// The known state of the archive. If None, the next update lists the archive.
-    survey: Option<Survey>,
+    survey: Option<ArchiveListing>,
     /// The time at which the archive had everything in `survey`.
     seen: Instant,
     updates_since_listing: usize,
@@ -221,7 +221,7 @@ impl Writer {
 
     /// The generation and seq at which the archive ends; None unless it belongs to the cluster with this origin.
     pub fn end_of(&self, origin: Option<Origin>) -> Result<Option<(u64, u64)>> {
-        let mut survey = Survey::of(&self.store)?;
+        let mut survey = ArchiveListing::of(&self.store)?;
         let Some(newest) = survey.folders.last_mut() else { return Ok(None) };
         newest.examine()?;
         let summary = newest.summary();
@@ -236,7 +236,11 @@ impl Writer {
 
     /// Uploads what the archive is missing. If nothing is new, the head is only rewritten if that moves the time at
     /// which the archive was current forward by more than `idle_us`.
-    pub fn update(&mut self, update: &Update, idle_us: u64) -> Result<WriteOutcome, WriteError> {
+    pub fn update(
+        &mut self,
+        update: &ArchiveUpdateRequest,
+        idle_us: u64,
+    ) -> Result<WriteOutcome, WriteError> {
         let written =
             self.look(update).and_then(|survey| self.update_with(survey, update, idle_us));
         self.is_undecided = matches!(written, Ok(WriteOutcome::Undecided));
@@ -246,7 +250,7 @@ impl Writer {
     }
 
     /// The present state of the archive or, after an undecided update, the state that this update saw.
-    fn look(&mut self, update: &Update) -> Result<Survey, WriteError> {
+    fn look(&mut self, update: &ArchiveUpdateRequest) -> Result<ArchiveListing, WriteError> {
         self.updates_since_listing += 1;
         if let Some(mut survey) = self.survey.take() {
             let is_later = update.current.is_some_and(|current| current.at > self.seen);
@@ -259,7 +263,7 @@ impl Writer {
                 return Ok(survey);
             }
         }
-        let mut survey = Survey::of(&self.store)?;
+        let mut survey = ArchiveListing::of(&self.store)?;
         if let Some(newest) = survey.folders.last_mut() {
             newest.examine()?;
             if self.verifies_all { newest.check_row()? } else { newest.check_beyond_head()? }
@@ -274,8 +278,8 @@ impl Writer {
 
     fn update_with(
         &mut self,
-        survey: Survey,
-        update: &Update,
+        survey: ArchiveListing,
+        update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         if let Some(why) = self.expected.as_ref().and_then(|expected| expected.why_missing(&survey))
@@ -286,7 +290,8 @@ impl Writer {
         let base = self.base_of(held)?;
         let archived = self.archived().filter(|(copy, _)| *copy == held.copy);
         let archived = archived.map(|(_, name)| name).or(held.archived.clone());
-        let mut file = Candidate { held, base: &base, archived: archived.as_deref(), compared: 0 };
+        let mut file =
+            FileToArchive { held, base: &base, archived: archived.as_deref(), compared: 0 };
         let Some(newest) = survey.folders.last() else {
             if update.is_replaced {
                 return Ok(WriteOutcome::Undecided);
@@ -315,29 +320,34 @@ impl Writer {
             && update.rollback.zip(summary.chained()).is_some_and(|(new, last)| new.0 > last.epoch);
         let split = survey.tie().or(newest.fault().filter(|_| newest.is_forked()));
         let is_given_up = file.was_given_up(newest);
-        let relation = if is_given_up { Relation::GivenUp } else { file.relation(newest)? };
+        let relation =
+            if is_given_up { FileToFolderRelation::GivenUp } else { file.relation(newest)? };
         let FolderName { timeline, number, .. } = newest.name;
         let database = newest.name.database.clone().unwrap_or_else(|| file.database());
         // One key must open a whole folder. What is left of a lost folder says nothing about its keys.
         let has_same_keys = newest.furthest().0.is_none()
-            || newest.encryption()? == Encryption::To(self.store.keys().names.clone());
+            || newest.encryption()? == FolderRecipients::To(self.store.keys().names.clone());
         match relation {
             _ if is_other_cluster || split.is_some() => {}
-            Relation::Continues if !has_same_keys => {
+            FileToFolderRelation::Continues if !has_same_keys => {
                 self.remarks
                     .push("the recipients have changed, so a new full copy begins".to_owned());
                 let name = FolderName::new(timeline, number + 1, base.clone(), database);
                 return self.begin(survey, name, update);
             }
-            Relation::Continues if !newest.name.is_version_1() && survey.doubt.is_none() => {
+            FileToFolderRelation::Continues
+                if !newest.name.is_version_1() && survey.doubt.is_none() =>
+            {
                 return self.append(survey, update, idle_us);
             }
-            Relation::Follows if is_rolled_back => {}
-            Relation::Continues | Relation::Follows => {
+            FileToFolderRelation::Follows if is_rolled_back => {}
+            FileToFolderRelation::Continues | FileToFolderRelation::Follows => {
                 let name = FolderName::new(timeline, number + 1, base.clone(), database);
                 return self.begin(survey, name, update);
             }
-            Relation::Older | Relation::GivenUp | Relation::Unproved => {}
+            FileToFolderRelation::Older
+            | FileToFolderRelation::GivenUp
+            | FileToFolderRelation::Unproved => {}
         }
         if update.current.is_none_or(|current| current.at <= self.seen) {
             self.survey = Some(survey);
@@ -376,9 +386,9 @@ impl Writer {
     /// archive is empty or does not show which database it holds.
     fn is_related(
         &self,
-        survey: &Survey,
-        file: &Candidate<'_>,
-        update: &Update,
+        survey: &ArchiveListing,
+        file: &FileToArchive<'_>,
+        update: &ArchiveUpdateRequest,
     ) -> Result<bool, ReplicaError> {
         let Some(newest) = survey.folders.last() else { return Ok(true) };
         let (last_piece, summary) = newest.furthest();
@@ -409,8 +419,8 @@ impl Writer {
     /// Continues the newest folder. If it has lost objects, everything after the first of them is written again.
     fn append(
         &mut self,
-        mut survey: Survey,
-        update: &Update,
+        mut survey: ArchiveListing,
+        update: &ArchiveUpdateRequest,
         idle_us: u64,
     ) -> Result<WriteOutcome, WriteError> {
         let folder = survey.folders.last_mut().expect("the file continues this folder");
@@ -452,15 +462,15 @@ impl Writer {
     /// Writes the whole file into a new folder.
     fn begin(
         &mut self,
-        mut survey: Survey,
+        mut survey: ArchiveListing,
         name: FolderName,
-        update: &Update,
+        update: &ArchiveUpdateRequest,
     ) -> Result<WriteOutcome, WriteError> {
         let before = survey.folders.last();
         let is_rollback = before.is_some_and(|before| before.name.timeline != name.timeline);
         let earlier = before.map(|before| before.furthest().1.clone()).unwrap_or_default();
-        let inherited = if is_rollback { Summary::default() } else { earlier.clone() };
-        let summary = self.summary_after(&Summary::default(), &inherited, update);
+        let inherited = if is_rollback { PieceSummary::default() } else { earlier.clone() };
+        let summary = self.summary_after(&PieceSummary::default(), &inherited, update);
         let last_us = earlier.last().map_or(0, |last| last.time_us);
         let plan = upload::plan(&update.held, None, summary, self.piece_bytes, last_us)?;
         let begun = survey.unfinished.iter().position(|folder| folder.name == name);
@@ -510,8 +520,8 @@ impl Writer {
     fn upload(
         &self,
         folder: &Folder,
-        update: &Update,
-        pieces: &[(Piece, Summary)],
+        update: &ArchiveUpdateRequest,
+        pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
         // On a very slow link, a piece arrives in time only if it has the link to itself.
         let lanes = if self.has_failed { 1 } else { self.lanes };
@@ -521,8 +531,13 @@ impl Writer {
 
     /// The summary from which an upload starts: the position of `position`, and the database of the update or of
     /// `known`.
-    fn summary_after(&self, position: &Summary, known: &Summary, update: &Update) -> Summary {
-        Summary {
+    fn summary_after(
+        &self,
+        position: &PieceSummary,
+        known: &PieceSummary,
+        update: &ArchiveUpdateRequest,
+    ) -> PieceSummary {
+        PieceSummary {
             origin: update.held.origin.map(|origin| origin.to_string()).or(known.origin.clone()),
             cluster: update.cluster.clone().or(known.cluster.clone()),
             current_us: Some(update.current.map_or(0, |current| current.wall_us)),
@@ -534,7 +549,7 @@ impl Writer {
     }
 
     /// Writes the folder's head, unless another writer's head already reaches further.
-    fn put_head(&self, folder: &Folder, last: &Piece, summary: &Summary) -> Result<Head> {
+    fn put_head(&self, folder: &Folder, last: &Piece, summary: &PieceSummary) -> Result<Head> {
         let head = Head { piece: last.to_string(), summary: summary.clone() };
         let there = folder.read_head()?.ok().and_then(|head| Piece::parse(&head.piece));
         if there.is_none_or(|there| there.to <= last.to) {
@@ -546,7 +561,12 @@ impl Writer {
 
     /// Records the end of an update, and links the previous folder to the newest, so that a loss of the newest is
     /// noticed.
-    fn finish(&mut self, mut survey: Survey, update: &Update, since_us: Option<u64>) -> Result<()> {
+    fn finish(
+        &mut self,
+        mut survey: ArchiveListing,
+        update: &ArchiveUpdateRequest,
+        since_us: Option<u64>,
+    ) -> Result<()> {
         if let [.., before, newest] = &mut survey.folders[..]
             && !before.lists_next
         {
@@ -565,7 +585,7 @@ impl Writer {
 }
 
 /// Brings the survey of a large archive up to date without a listing. Returns false if a listing is needed.
-fn look_at_head(survey: &mut Survey) -> Result<bool> {
+fn look_at_head(survey: &mut ArchiveListing) -> Result<bool> {
     let Some(folder) = survey.folders.last_mut() else { return Ok(false) };
     let (Ok(head), Err(object::ObjectError::Missing)) = (folder.read_head()?, folder.read_next()?)
     else {
@@ -585,13 +605,17 @@ fn look_at_head(survey: &mut Survey) -> Result<bool> {
     }
 }
 
-fn why_not(newest: &Folder, relation: Relation, is_other_cluster: bool) -> String {
+fn why_not(newest: &Folder, relation: FileToFolderRelation, is_other_cluster: bool) -> String {
     let last = newest.furthest().1.last().map(words::point);
     let end = last.map(|last| format!(", which ends with {last}")).unwrap_or_default();
     match relation {
         _ if is_other_cluster => format!("another cluster has written the archive{end}"),
-        Relation::Older => format!("the replica is an older copy than the archive{end}"),
-        Relation::GivenUp => "the replica has commits that a rollback has discarded".to_owned(),
+        FileToFolderRelation::Older => {
+            format!("the replica is an older copy than the archive{end}")
+        }
+        FileToFolderRelation::GivenUp => {
+            "the replica has commits that a rollback has discarded".to_owned()
+        }
         _ => format!("cannot verify that the replica continues the archive{end}"),
     }
 }

@@ -16,7 +16,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::plan_restore::State;
 use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, Upload};
 use packmaster_proto::control::RestoreSource;
-use packmaster_server::archive::{Summary, TransactionRef, words};
+use packmaster_server::archive::{PieceSummary, TransactionRef, words};
 use packmaster_server::false_times;
 use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
 use serde_json::{Value, json};
@@ -138,7 +138,7 @@ impl PreparedRestore {
         path: &Path,
         moment: Option<Moment>,
         name: &str,
-        archive: Option<&Summary>,
+        archive: Option<&PieceSummary>,
         interrupt: &InterruptGuard,
     ) -> Result<PreparedRestore, Failure> {
         let read = || -> anyhow::Result<_> {

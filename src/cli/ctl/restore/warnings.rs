@@ -8,11 +8,11 @@ use packmaster_core::admin::shell::printable;
 use packmaster_core::disk_space;
 use packmaster_core::replica::{Provenance, seal_of};
 use packmaster_core::storage::DiskFile;
-use packmaster_server::archive::Summary;
+use packmaster_server::archive::PieceSummary;
 use packmaster_server::node::admin::restore::plan::Plan;
 
 /// Describes the archive's cluster, if that is not this cluster.
-pub(super) fn other_cluster(archive: &Summary, own: &Provenance) -> Option<String> {
+pub(super) fn other_cluster(archive: &PieceSummary, own: &Provenance) -> Option<String> {
     archive
         .origin
         .as_ref()

@@ -14,7 +14,9 @@ use packmaster_server::system::lock;
 use super::Failure;
 use super::lag::Lag;
 use super::waiting::{ArchiveQueue, ArchiverWakeReason, NextUpload};
-use crate::tools::archive::{self, CurrentState, Keys, Update, WriteError, WriteOutcome, Writer};
+use crate::tools::archive::{
+    self, ArchiveUpdateRequest, Keys, UpToDateAt, WriteError, WriteOutcome, Writer,
+};
 use crate::tools::command_with;
 
 /// While nobody commits, the archive records at this interval that it is still current.
@@ -53,16 +55,11 @@ pub struct ArchiverHandle {
 
 impl ArchiverHandle {
     /// Offers the replica's file to the writer. `said` and `current` come from the last successful round.
-    pub fn offer(
-        &self,
-        replica: &Replica,
-        said: Option<&Provenance>,
-        current: Option<CurrentState>,
-    ) {
+    pub fn offer(&self, replica: &Replica, said: Option<&Provenance>, current: Option<UpToDateAt>) {
         let Some(held) = replica.held() else { return };
         let cluster = said.map(|said| said.cluster.clone());
         let rollback = said.filter(|said| said.confirmed).and_then(|said| said.rollback);
-        self.waiting.offer(Update {
+        self.waiting.offer(ArchiveUpdateRequest {
             held,
             cluster,
             rollback,
@@ -131,7 +128,7 @@ impl Archiver {
                     let copy = Some(update.held.copy);
                     let rebase = self.rebase && self.accepted != copy;
                     let held = update.held.clone();
-                    let has_it = self.write(&Update { rebase, ..update }, idle)?;
+                    let has_it = self.write(&ArchiveUpdateRequest { rebase, ..update }, idle)?;
                     self.accepted = if has_it { copy } else { self.accepted };
                     if has_it {
                         self.prune_if_due(&held);
@@ -142,7 +139,7 @@ impl Archiver {
         }
     }
 
-    fn write(&mut self, update: &Update, idle: Duration) -> Result<bool, WriteError> {
+    fn write(&mut self, update: &ArchiveUpdateRequest, idle: Duration) -> Result<bool, WriteError> {
         let written = self.writer.update(update, idle.as_micros().try_into().unwrap_or(u64::MAX));
         for remark in self.writer.take_remarks() {
             errln!("{}: {remark}", self.place);

@@ -22,7 +22,7 @@ use super::lag::Lag;
 use super::tell::tell;
 use super::waiting::ArchiverWakeReason;
 use super::{Args, Failure, node, reach};
-use crate::tools::archive::CurrentState;
+use crate::tools::archive::UpToDateAt;
 
 /// Shortest time between two updates. Changes in between are copied together.
 const ROUNDS_APART: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ struct ReplicaUpdateLoop {
     source: Option<SharedSource>,
     /// The provenance that the source reported in the last successful round.
     said: Option<Provenance>,
-    current: Option<CurrentState>,
+    current: Option<UpToDateAt>,
     /// The next pause between attempts. It is set only while the source is lost.
     pause: Option<Backoff>,
     /// In the last round, the replica was ahead of the source.
@@ -158,7 +158,7 @@ impl ReplicaUpdateLoop {
     }
 
     fn round(&mut self) -> Result<(), ReplicaError> {
-        let current = CurrentState::now();
+        let current = UpToDateAt::now();
         let source = match &self.source {
             Some(source) => source.clone(),
             None => self.source.insert(reach(&self.args)?).clone(),
@@ -178,7 +178,7 @@ impl ReplicaUpdateLoop {
         Ok(())
     }
 
-    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: CurrentState) {
+    fn on_in_step(&mut self, report: &Report, said: Option<Provenance>, current: UpToDateAt) {
         // A source that was rolled back is behind the replica, so the replica is not known to be current.
         let was_ahead = std::mem::replace(&mut self.is_ahead, report.way == UpdateMethod::Ahead);
         if self.is_ahead {

@@ -13,7 +13,7 @@ use packmaster_server::system::lock;
 use super::archiving::Archiver;
 use super::tell::tell;
 use super::{Args, Failure, archived, node, reach, read_archive};
-use crate::tools::archive::{self, CurrentState, RestoreError, VerifiedState};
+use crate::tools::archive::{self, RestoreError, UpToDateAt, VerifiedState};
 use crate::tools::command_replacing;
 use crate::tools::source_file::check_times;
 
@@ -25,7 +25,7 @@ pub(super) fn run(
     mut replica: Replica,
     archiver: Option<Archiver>,
 ) -> Result<(), Failure> {
-    let current = CurrentState::now();
+    let current = UpToDateAt::now();
     let copied = match archived(args) {
         Some(place) => restore(args, place, &mut replica),
         None => copy(args, &mut replica),
@@ -143,7 +143,7 @@ fn update_archive(
     source: &SharedSource,
     replica: &mut Replica,
     mut archiver: Archiver,
-    mut current: CurrentState,
+    mut current: UpToDateAt,
 ) -> Result<(), Failure> {
     let handover = archiver.handover();
     loop {
@@ -155,7 +155,7 @@ fn update_archive(
             Some(true) => break,
             // Either the source is older than the archive, or another writer has been faster. A second round tells.
             Some(false) => {
-                current = CurrentState::now();
+                current = UpToDateAt::now();
                 replica.round(source)?;
             }
             None => {

@@ -15,7 +15,7 @@ use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::errln;
 use packmaster_server::system::{lock, with_suffix};
 
-use crate::tools::archive::Update;
+use crate::tools::archive::ArchiveUpdateRequest;
 use crate::tools::place;
 
 /// Limit of waiting old files. The oldest is also dropped if the disk has no room for two more files of the replica.
@@ -39,7 +39,7 @@ struct ArchiveQueueState {
     retired: VecDeque<RetiredFile>,
     /// The number of the most recently retired file.
     count: u64,
-    present: Option<Update>,
+    present: Option<ArchiveUpdateRequest>,
     call: Option<ArchiverWakeReason>,
 }
 
@@ -63,8 +63,8 @@ struct RetiredFile {
 /// What the writer takes next.
 pub enum NextUpload {
     /// An old file from before a pack, with the number to pass to `done`.
-    Retired(u64, Update),
-    Present(Update),
+    Retired(u64, ArchiveUpdateRequest),
+    Present(ArchiveUpdateRequest),
 }
 
 impl RetiredFile {
@@ -132,7 +132,7 @@ impl ArchiveQueue {
     }
 
     /// Offers the replica's current file to the writer.
-    pub fn offer(&self, update: Update) {
+    pub fn offer(&self, update: ArchiveUpdateRequest) {
         let mut state = lock(&self.0.state);
         // Unlink the files of another copy: a later run could not tell that their history is not the replica's.
         let replaced =
@@ -170,8 +170,14 @@ impl ArchiveQueue {
         let is_replaced = present.as_ref().is_some_and(|present| present.held.copy != held.copy);
         let cluster = present.and_then(|present| present.cluster).filter(|_| !is_replaced);
         let held = held.clone();
-        let update =
-            Update { held, cluster, rollback: None, current: None, rebase: false, is_replaced };
+        let update = ArchiveUpdateRequest {
+            held,
+            cluster,
+            rollback: None,
+            current: None,
+            rebase: false,
+            is_replaced,
+        };
         Some(NextUpload::Retired(*number, update))
     }
 

@@ -33,7 +33,8 @@ use self::stored::StoredReport;
 use super::admin_gateway::AdminGateway;
 use super::files::{CoreClient, DataFile, Files};
 use crate::archive::{
-    self, CurrentState, Health, Keys, Store, Update, WriteError, WriteOutcome, Writer,
+    self, ArchiveHealthTracker, ArchiveUpdateRequest, Keys, Store, UpToDateAt, WriteError,
+    WriteOutcome, Writer,
 };
 use crate::disk::last::Last;
 use crate::node::datadir::believed_time::BelievedTime;
@@ -64,7 +65,7 @@ struct Assignment {
     asker: CoreClient,
     directory: PathBuf,
     log: Logger,
-    health: Health,
+    health: ArchiveHealthTracker,
     /// The cluster's time in the last orders, and when they came.
     time: Mutex<(ClusterTime, Instant)>,
     is_over: AtomicBool,
@@ -162,7 +163,7 @@ impl Assignment {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
         let settings = Settings::from_texts(&orders.settings);
         let term = Arc::new(Assignment {
-            health: Health::new(&orders.url, known, &settings.archive_recipients),
+            health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
             asker: asker.clone(),
@@ -280,7 +281,7 @@ impl Uploads {
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
     fn update(&mut self, term: &Arc<Assignment>) -> Result<bool> {
         let time = term.time();
-        let asked = CurrentState { at: Instant::now(), wall_us: time.wall_us };
+        let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
         let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
@@ -327,7 +328,7 @@ impl Uploads {
         &mut self,
         term: &Assignment,
         files: &Files,
-        asked: Option<CurrentState>,
+        asked: Option<UpToDateAt>,
     ) -> Result<bool> {
         let newest = &files.all[0];
         self.writer.expected = term.health.expected();
@@ -407,7 +408,7 @@ impl Uploads {
         files: &Files,
         file: &DataFile,
         end: u64,
-        current: Option<CurrentState>,
+        current: Option<UpToDateAt>,
     ) -> Result<bool> {
         match self.offer(term, files, file, end, current) {
             Ok(written) => Ok(written != WriteOutcome::Undecided),
@@ -425,7 +426,7 @@ impl Uploads {
         files: &Files,
         file: &DataFile,
         end: u64,
-        current: Option<CurrentState>,
+        current: Option<UpToDateAt>,
     ) -> Result<WriteOutcome, WriteError> {
         let said = &files.provenance;
         let held = ReplicaFile {
@@ -436,7 +437,7 @@ impl Uploads {
             archived: None,
         };
         let cluster = Some(said.cluster.clone());
-        let update = Update {
+        let update = ArchiveUpdateRequest {
             held,
             cluster,
             rollback: said.rollback,
