@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 pub use builder::Builder;
 use packmaster::ctl::client::Client;
-use packmaster::security::{Authority, Credentials, DAY, Files, Role};
+use packmaster::security::{Authority, Credentials, DAY, PemFilePaths, Role};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -232,7 +232,7 @@ impl Cluster {
         let config = &self.nodes[i].config;
         let text = fs::read_to_string(config).expect("read a node's configuration");
         let before = text.split("\n[tls]\n").next().unwrap_or_default();
-        let Files { ca, cert, key } = Files::of_directory(certificate);
+        let PemFilePaths { ca, cert, key } = PemFilePaths::of_directory(certificate);
         let tls = format!("mode = {mode:?}\nca = {ca:?}\ncert = {cert:?}\nkey = {key:?}\n");
         fs::write(config, format!("{before}\n[tls]\n{tls}")).expect("write a configuration");
     }

@@ -36,7 +36,7 @@ const STEP_BYTES: u64 = 1 << 20;
      `packmaster shelf log` list the commits",
     time = rfc3339(*false_us).unwrap_or_default()
 )]
-pub struct FalseTimes {
+pub struct UntrustedTimesError {
     first: u64,
     last: u64,
     false_us: u64,
@@ -64,7 +64,7 @@ struct TimeChecker {
     before_jump: Option<TransactionTime>,
     /// The transactions before and after the wanted time.
     around: Option<(TransactionTime, TransactionTime)>,
-    found: Option<FalseTimes>,
+    found: Option<UntrustedTimesError>,
     is_done: bool,
 }
 
@@ -92,25 +92,26 @@ impl TimeChecker {
             gap_us > TOLERANCE_US && this.time_us - after.time_us < gap_us.min(LOOK_AHEAD_US);
         if is_near && self.held_since.is_some() {
             let first = self.found.as_ref().map_or(before.seq, |found| found.first);
-            self.found = Some(FalseTimes { first, last: this.seq, false_us: after.time_us });
+            self.found =
+                Some(UntrustedTimesError { first, last: this.seq, false_us: after.time_us });
         }
         self.is_done = !is_near && self.ahead_us.is_none();
     }
 
     /// Commits that were held back may have been made at any time until the next one, which is at `next_us`.
-    fn held_before(&self, last: TransactionTime, next_us: u64) -> Option<FalseTimes> {
+    fn held_before(&self, last: TransactionTime, next_us: u64) -> Option<UntrustedTimesError> {
         let first =
             self.held_since.filter(|_| next_us.saturating_sub(last.time_us) > TOLERANCE_US)?;
-        Some(FalseTimes { first, last: last.seq, false_us: last.time_us })
+        Some(UntrustedTimesError { first, last: last.seq, false_us: last.time_us })
     }
 
-    fn verdict(self, now_us: u64) -> Option<FalseTimes> {
+    fn verdict(self, now_us: u64) -> Option<UntrustedTimesError> {
         let last = self.previous;
         if self.ahead_us.is_some() {
             // Without a jump in this file, all its times are ahead.
             let trusted = self.before_jump.unwrap_or_default();
             if trusted.time_us <= self.wanted_us {
-                return Some(FalseTimes {
+                return Some(UntrustedTimesError {
                     first: trusted.seq,
                     last: last.seq,
                     false_us: last.time_us,
@@ -125,12 +126,21 @@ impl TimeChecker {
 }
 
 /// Checks the first `len` bytes of a file, if `moment` is a time. Damage is left to the reader that follows.
-pub fn check(file: &Arc<dyn DiskFile>, len: u64, moment: Option<Moment>) -> Result<(), FalseTimes> {
+pub fn check(
+    file: &Arc<dyn DiskFile>,
+    len: u64,
+    moment: Option<Moment>,
+) -> Result<(), UntrustedTimesError> {
     let Some(Moment::Time(wanted_us)) = moment else { return Ok(()) };
     check_at(file, len, wanted_us, wall_us()).map_or(Ok(()), Err)
 }
 
-fn check_at(file: &Arc<dyn DiskFile>, len: u64, wanted_us: u64, now_us: u64) -> Option<FalseTimes> {
+fn check_at(
+    file: &Arc<dyn DiskFile>,
+    len: u64,
+    wanted_us: u64,
+    now_us: u64,
+) -> Option<UntrustedTimesError> {
     let last = Last::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
     let ahead_us = last.map(|last| last.time_us.saturating_sub(now_us));
     let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);

@@ -53,9 +53,9 @@ pub struct Reader {
 }
 
 /// The remaining bytes, which are read from the front.
-struct Input<'a>(&'a [u8]);
+struct ByteCursor<'a>(&'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> ByteCursor<'a> {
     fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
@@ -84,7 +84,7 @@ impl Reader {
     /// Reads the pickle at the beginning of `bytes`. Also returns what follows it. None if it is damaged or of an
     /// unknown kind.
     pub fn read<'a>(&mut self, bytes: &'a [u8]) -> Option<(Id, &'a [u8])> {
-        let mut input = Input(bytes);
+        let mut input = ByteCursor(bytes);
         self.stack.clear();
         loop {
             match input.take(1)?[0] {
@@ -94,7 +94,7 @@ impl Reader {
         }
     }
 
-    fn step(&mut self, opcode: u8, input: &mut Input<'_>) -> Option<()> {
+    fn step(&mut self, opcode: u8, input: &mut ByteCursor<'_>) -> Option<()> {
         let value = match opcode {
             // protocol, frame
             0x80 => return input.take(1).map(drop),

@@ -355,7 +355,7 @@ fn left(deadline: Instant) -> Duration {
 /// user@host, for the history.
 fn whoami() -> String {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
-    let host = packmaster_server::config::Host::name();
+    let host = packmaster_server::config::HostSystemFiles::name();
     format!("{}@{host}", user.as_deref().unwrap_or("unknown"))
 }
 

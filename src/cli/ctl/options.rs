@@ -8,7 +8,7 @@ use packmaster_server::config::{
     HTTP_PORT, Output, PEER_PORT, addresses_in, host_and_port, peer_addresses, with_port,
 };
 use packmaster_server::enrolment::renewal::renew_if_due;
-use packmaster_server::security::{Files, TlsOption};
+use packmaster_server::security::{PemFilePaths, TlsOption};
 
 use crate::client::{Client, nearest};
 
@@ -42,7 +42,7 @@ impl Options {
     pub fn client(&self) -> anyhow::Result<Client> {
         if let Some(directory) = self.tls.directory() {
             // A failed renewal does no harm while the certificate is valid, and there is a warning in its last weeks.
-            let _ = renew_if_due(&Files::of_directory(directory));
+            let _ = renew_if_due(&PemFilePaths::of_directory(directory));
         }
         Ok(Client::new(self.nodes()?, self.timeout).with(self.tls.credentials()?))
     }

@@ -26,7 +26,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 use nodes::{Node, PlaygroundPlan};
 use packmaster_core::admin::model::{Status, Verdict};
 use packmaster_server::errln;
-use packmaster_server::security::Published;
+use packmaster_server::security::AdminCertSymlinks;
 use packmaster_server::system::fail;
 use relay::Relays;
 pub(super) use stop::Stop;
@@ -129,7 +129,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
     plan.check_ports()?;
     let certificate = args.tls.then(|| plan.certify(home.path())).transpose()?;
     let peers: Vec<&str> = plan.nodes.iter().map(|node| node.peer.as_str()).collect();
-    let published = Published::new(&peers, certificate.as_deref());
+    let published = AdminCertSymlinks::new(&peers, certificate.as_deref());
     let _published = published.context("cannot store the certificate where ctl looks for it")?;
     let relays = args.chaos.then(|| Relays::start(&plan.nodes).map(Arc::new)).transpose()?;
     plan.is_relayed = args.chaos;

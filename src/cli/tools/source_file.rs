@@ -7,7 +7,7 @@ use packmaster_core::replica::{FileOffer, SharedSource, locked};
 use packmaster_core::shelf::Moment;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::storage::{DiskError, DiskFile};
-use packmaster_server::false_times::{self, FalseTimes};
+use packmaster_server::false_times::{self, UntrustedTimesError};
 use packmaster_server::system::disk_error;
 
 /// A file that a source offers, readable like a local file.
@@ -37,6 +37,6 @@ pub fn check_times(
     source: &SharedSource,
     offer: &FileOffer,
     moment: Moment,
-) -> Result<(), FalseTimes> {
+) -> Result<(), UntrustedTimesError> {
     false_times::check(&open(source, offer), offer.len, Some(moment))
 }

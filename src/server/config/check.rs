@@ -12,10 +12,10 @@ use super::address::{AddressError, check_tcp, host_and_port};
 use super::limits::check_limits;
 use super::{
     Allow, Config, ConfigError, DurusAddress, HostSocket, Listen, Log, LogFormat, Member,
-    RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls, UnixSockets,
-    ports,
+    RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls,
+    UnixSocketPermissions, ports,
 };
-use crate::security::{Files, Role};
+use crate::security::{PemFilePaths, Role};
 
 const KEEP_GENERATIONS: u32 = 1;
 
@@ -182,7 +182,11 @@ pub(super) fn check_tls(raw: RawTls) -> Result<Tls> {
                 invalid(format!("tls.{name}"), why)
             })
         };
-        Ok(Files { ca: given("ca", ca)?, cert: given("cert", cert)?, key: given("key", key)? })
+        Ok(PemFilePaths {
+            ca: given("ca", ca)?,
+            cert: given("cert", cert)?,
+            key: given("key", key)?,
+        })
     };
     match mode.as_deref() {
         None if !has_files => Ok(Tls::Absent),
@@ -216,7 +220,7 @@ fn check_any_hosts(durus: &[DurusAddress]) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSockets> {
+pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSocketPermissions> {
     for (key, name) in [("listen.unix.owner", &raw.owner), ("listen.unix.group", &raw.group)] {
         if name.as_ref().is_some_and(|name| name.is_empty() || name.contains('\0')) {
             return Err(invalid(key, "is neither a name nor a number"));
@@ -232,7 +236,7 @@ pub(super) fn check_unix(raw: RawUnix) -> Result<UnixSockets> {
             invalid("listen.unix.umask", why)
         })
     });
-    Ok(UnixSockets { owner: raw.owner, group: raw.group, umask: umask.transpose()? })
+    Ok(UnixSocketPermissions { owner: raw.owner, group: raw.group, umask: umask.transpose()? })
 }
 
 fn check_ctl(raw: RawCtl) -> Result<HostSocket> {

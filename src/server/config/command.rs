@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use super::single::{self, Single};
-use super::{Config, ConfigError, EXAMPLE, Finding, Host, RawProxy};
+use super::single::{self, SingleNodeArgs};
+use super::{Config, ConfigError, EXAMPLE, Finding, HostSystemFiles, RawProxy};
 use crate::system::fail;
 use crate::{errln, outln};
 
@@ -23,7 +23,7 @@ enum Verb {
     Example,
     /// Print the configuration for a single node, from the options of `durus -s`
     #[command(after_help = single::HELP)]
-    Single(Single),
+    Single(SingleNodeArgs),
     /// Check the configuration file of a node or a proxy for this host, and report what is wrong with it
     #[command(after_help = "Example: packmaster config check /etc/packmaster.toml")]
     Check {
@@ -57,7 +57,7 @@ fn examine(file: &Path, overrides: &[String]) -> Result<(String, Vec<Finding>), 
         let config = RawProxy::load(Some(file), overrides)?.check()?;
         return Ok((
             format!("a proxy for {}", config.nodes.join(", ")),
-            config.findings(&Host::this()),
+            config.findings(&HostSystemFiles::this()),
         ));
     }
     let config = Config::load(file, overrides)?;
@@ -67,7 +67,7 @@ fn examine(file: &Path, overrides: &[String]) -> Result<(String, Vec<Finding>), 
         None => format!("node {name} ({}) of cluster {cluster} with {count} members", me.id),
         Some(_) => format!("node {name} of cluster {cluster}, at {}", me.peer),
     };
-    Ok((what, config.findings(&Host::this())))
+    Ok((what, config.findings(&HostSystemFiles::this())))
 }
 
 fn report(file: &Path, what: &str, findings: Vec<Finding>) -> ExitCode {

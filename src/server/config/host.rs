@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::{Config, Tls, host_and_port};
-use crate::security::{Files, Role};
+use crate::security::{PemFilePaths, Role};
 
 /// A problem of a configuration on this host.
 #[derive(Debug, PartialEq)]
@@ -17,16 +17,16 @@ pub enum Finding {
 }
 
 /// Files that describe the host. An unreadable file counts as empty.
-pub struct Host {
+pub struct HostSystemFiles {
     pub hosts: String,
     pub fstab: String,
     pub mounts: String,
 }
 
-impl Host {
-    pub fn this() -> Host {
+impl HostSystemFiles {
+    pub fn this() -> HostSystemFiles {
         let read = |path| fs::read_to_string(path).unwrap_or_default();
-        Host {
+        HostSystemFiles {
             hosts: read("/etc/hosts"),
             fstab: read("/etc/fstab"),
             mounts: read("/proc/self/mounts"),
@@ -68,7 +68,7 @@ impl Host {
 }
 
 impl Config {
-    pub fn findings(&self, host: &Host) -> Vec<Finding> {
+    pub fn findings(&self, host: &HostSystemFiles) -> Vec<Finding> {
         let mut found = Vec::new();
         self.inspect_directories(host, &mut found);
         self.inspect_addresses(host, &mut found);
@@ -79,13 +79,13 @@ impl Config {
     }
 
     /// Whether other hosts can connect to the peer port without a certificate.
-    pub fn peer_port_is_open(&self, host: &Host) -> bool {
+    pub fn peer_port_is_open(&self, host: &HostSystemFiles) -> bool {
         let is_loopback = |(name, _): (&str, u16)| host.is_loopback(name);
         let is_exposed = !host_and_port(&self.listen.peer).is_some_and(is_loopback);
         is_exposed && !matches!(self.tls, Tls::Required(_))
     }
 
-    fn inspect_protection(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_protection(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
         let is_open = self.peer_port_is_open(host);
         let address = &self.listen.peer;
         match &self.tls {
@@ -112,7 +112,7 @@ impl Config {
         }
     }
 
-    fn inspect_certificate(&self, files: &Files, found: &mut Vec<Finding>) {
+    fn inspect_certificate(&self, files: &PemFilePaths, found: &mut Vec<Finding>) {
         let keys = match files.load() {
             Ok(keys) => keys,
             Err(error) => return found.push(Finding::Wrong(format!("tls: {error}"))),
@@ -133,7 +133,7 @@ impl Config {
         found.extend(keys.unused_lists.iter().map(|list| Finding::Odd(format!("tls.ca: {list}"))));
     }
 
-    fn inspect_directories(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_directories(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
         let data = self.data.display();
         if let Some(point) = host.unmounted(&self.data) {
             let point = point.display();
@@ -169,7 +169,7 @@ impl Config {
         }
     }
 
-    fn inspect_addresses(&self, host: &Host, found: &mut Vec<Finding>) {
+    fn inspect_addresses(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
         let (Some((listens, port)), Some((_, told))) =
             (host_and_port(&self.listen.peer), host_and_port(&self.me().peer))
         else {
@@ -223,7 +223,8 @@ mod tests {
         config.members.iter_mut().for_each(|member| member.peer = "127.0.0.1:3972".into());
         config.tls = Tls::Absent;
         edit(&mut config);
-        let host = Host { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: mounts.into() };
+        let host =
+            HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: mounts.into() };
         let text = |finding| match finding {
             Finding::Wrong(text) => format!("wrong: {text}"),
             Finding::Odd(text) => format!("odd: {text}"),
@@ -241,7 +242,8 @@ mod tests {
         let wrong = |allow: &str| {
             let set = [format!("listen.allow.peer={allow}")];
             let config = Config::parse(EXAMPLE, "example", &set).unwrap();
-            let host = Host { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: String::new() };
+            let host =
+                HostSystemFiles { hosts: HOSTS.into(), fstab: FSTAB.into(), mounts: String::new() };
             let found = config.findings(&host);
             let about =
                 |it: &Finding| matches!(it, Finding::Wrong(why) if why.contains("allow.peer"));
@@ -319,10 +321,10 @@ mod tests {
         one(&findings("", |config| config.data = home.path().into()), "chmod 700");
         Authority::create(home.path(), "shop").unwrap();
         let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY * 99);
-        let files = Files::of_directory(&made.unwrap().directory);
+        let files = PemFilePaths::of_directory(&made.unwrap().directory);
         chmod(&files.ca, 0o666).unwrap();
         one(&findings("", |config| config.tls = Tls::Required(files.clone())), "chmod o-w");
-        let files = Files { ca: home.path().join("ca.pem"), ..files };
+        let files = PemFilePaths { ca: home.path().join("ca.pem"), ..files };
         one(&findings("", |config| config.tls = Tls::Required(files.clone())), "a safe machine");
     }
 
@@ -336,7 +338,7 @@ mod tests {
             let made = authority.certify(role, name, DAY * days).unwrap();
             move |config: &mut Config| {
                 config.listen.peer = "0.0.0.0:3972".into();
-                config.tls = Tls::Required(Files::of_directory(&made.directory));
+                config.tls = Tls::Required(PemFilePaths::of_directory(&made.directory));
             }
         };
         assert_eq!(findings("", with(Role::Node, "n1", 100)), [""; 0]);

@@ -31,7 +31,7 @@ pub use address::{
 pub use command::{Args, run};
 pub use file::addresses_in;
 pub use hooks::{Hook, HookAction, RawHook};
-pub use host::{Finding, Host};
+pub use host::{Finding, HostSystemFiles};
 pub use limits::{EXAMPLE, Limits, RawLimits};
 pub use networks::{Allow, Networks};
 pub use otlp::Otlp;
@@ -45,7 +45,7 @@ pub use raw::{
 };
 pub use units::{ByteSize, OneOrMore, Span};
 
-use crate::security::{Files, Role};
+use crate::security::{PemFilePaths, Role};
 
 /// Why a configuration cannot be read or is not valid.
 #[derive(Debug, thiserror::Error)]
@@ -111,7 +111,7 @@ pub struct Listen {
     /// The address for other nodes, as HOST:PORT. `http` has the same form.
     pub peer: String,
     pub http: String,
-    pub unix: UnixSockets,
+    pub unix: UnixSocketPermissions,
     pub allow: Allow,
 }
 
@@ -124,13 +124,13 @@ pub enum Tls {
     /// Explicitly unprotected, although other hosts can connect.
     Unprotected,
     /// Connections without TLS work as well, while a running cluster changes to TLS.
-    Both(Files),
-    Required(Files),
+    Both(PemFilePaths),
+    Required(PemFilePaths),
 }
 
 /// Who may connect to Unix sockets that have a path.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct UnixSockets {
+pub struct UnixSocketPermissions {
     /// Name or number of a user; None: the user of the process.
     pub owner: Option<String>,
     pub group: Option<String>,
@@ -229,3 +229,7 @@ impl Member {
         }
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{HostSystemFiles as Host, UnixSocketPermissions as UnixSockets};

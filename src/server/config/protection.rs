@@ -7,11 +7,11 @@ use std::path::Path;
 use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use packmaster_core::admin::shell::quoted;
 
-use super::{Allow, Config, DurusAddress, Finding, Host, Listener, Tls, host_and_port};
+use super::{Allow, Config, DurusAddress, Finding, HostSystemFiles, Listener, Tls, host_and_port};
 use crate::security::{Callers, PortFiles, PortTls};
 
 impl Config {
-    pub(super) fn inspect_ports(&self, host: &Host, found: &mut Vec<Finding>) {
+    pub(super) fn inspect_ports(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
         found.extend(all_exposed(&self.listen.durus, &self.listen.allow, &self.listeners, host));
         for listener in &self.listeners {
             if let Some(files) = &listener.tls {
@@ -79,7 +79,7 @@ pub(super) fn all_exposed(
     plain: &[DurusAddress],
     allow: &Allow,
     listeners: &[Listener],
-    host: &Host,
+    host: &HostSystemFiles,
 ) -> Vec<Finding> {
     let plain = plain.iter().filter(|_| allow.durus.is_everybody());
     let mut found: Vec<_> =
@@ -95,7 +95,12 @@ pub(super) fn all_exposed(
 }
 
 /// The warning for an address without allowed networks or client certificates; None if only this host can reach it.
-fn exposed(key: &str, address: &DurusAddress, read_only: bool, host: &Host) -> Option<Finding> {
+fn exposed(
+    key: &str,
+    address: &DurusAddress,
+    read_only: bool,
+    host: &HostSystemFiles,
+) -> Option<Finding> {
     let DurusAddress::Tcp(address) = address else { return None };
     let (name, _) = host_and_port(address)?;
     let can = if read_only {

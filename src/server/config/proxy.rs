@@ -10,11 +10,11 @@ use super::check::{
 };
 use super::limits::check_limits;
 use super::{
-    Allow, ByteSize, ConfigError, DurusAddress, Finding, Host, Http, Limits, Listener, Log,
-    RawHttp, RawLimits, RawListen, RawListener, RawLog, RawTls, Span, Tls, UnixSockets, ports,
-    protection, raw,
+    Allow, ByteSize, ConfigError, DurusAddress, Finding, HostSystemFiles, Http, Limits, Listener,
+    Log, RawHttp, RawLimits, RawListen, RawListener, RawLog, RawTls, Span, Tls,
+    UnixSocketPermissions, ports, protection, raw,
 };
-use crate::security::Files;
+use crate::security::PemFilePaths;
 
 const CACHE_BYTES: u64 = 64 << 20;
 const CLIENTS_MAX: u64 = 16_384;
@@ -61,11 +61,11 @@ pub struct ProxyConfig {
     pub busy_poll_us: Option<u64>,
     pub durus: Vec<DurusAddress>,
     pub listeners: Vec<Listener>,
-    pub unix: UnixSockets,
+    pub unix: UnixSocketPermissions,
     pub allow: Allow,
     /// HOST:PORT and its rules.
     pub http: Option<(String, Http)>,
-    pub tls: Option<Files>,
+    pub tls: Option<PemFilePaths>,
     pub limits: Limits,
     pub log: Log,
 }
@@ -151,7 +151,7 @@ impl RawProxy {
 
 impl ProxyConfig {
     /// Warnings about addresses that everybody can use.
-    pub fn findings(&self, host: &Host) -> Vec<Finding> {
+    pub fn findings(&self, host: &HostSystemFiles) -> Vec<Finding> {
         protection::all_exposed(&self.durus, &self.allow, &self.listeners, host)
     }
 }

@@ -28,7 +28,7 @@ The first start copies the file into --data. The original is never changed. A ma
 keeps the node from copying it again if --data is missing later.";
 
 #[derive(Debug, clap::Args)]
-pub struct Single {
+pub struct SingleNodeArgs {
     /// The Durus file to start with; if it does not exist, the node starts empty
     #[arg(long, value_name = "FILE", required = true)]
     pub file: Option<PathBuf>,
@@ -72,7 +72,7 @@ pub struct Single {
 }
 
 /// Returns the text of a checked configuration.
-pub fn write(options: &Single) -> Result<String, ConfigError> {
+pub fn write(options: &SingleNodeArgs) -> Result<String, ConfigError> {
     let raw = raw(options)?;
     let given = options.file.clone().unwrap_or_default();
     let text = raw.to_toml();
@@ -99,7 +99,7 @@ pub fn write(options: &Single) -> Result<String, ConfigError> {
 }
 
 /// The configuration that these options describe, before its checks.
-pub fn raw(options: &Single) -> Result<RawConfig, ConfigError> {
+pub fn raw(options: &SingleNodeArgs) -> Result<RawConfig, ConfigError> {
     let file =
         absolute("file", options.file.as_ref().ok_or_else(|| invalid("file", "is missing"))?)?;
     let data = match &options.data {
@@ -189,6 +189,10 @@ fn level(number: u32) -> &'static str {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SingleNodeArgs as Single;
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -198,7 +202,7 @@ mod tests {
     #[derive(Parser)]
     struct Cli {
         #[command(flatten)]
-        single: Single,
+        single: SingleNodeArgs,
     }
 
     fn written(args: &[&str]) -> anyhow::Result<Config> {

@@ -16,9 +16,9 @@ use crate::system::lock;
 /// Detects that the data directory was replaced. Holds the device and inode of the directory, and the id of the disk in
 /// its identity, as they were last seen.
 #[derive(Default)]
-pub(super) struct Owner(Mutex<Option<((u64, u64), String)>>);
+pub(super) struct DirectorySwapGuard(Mutex<Option<((u64, u64), String)>>);
 
-impl Owner {
+impl DirectorySwapGuard {
     /// Fails if another node's directory has appeared at `root`. Call this before each change of a name in it.
     pub fn check(&self, root: &Path, directory: &Metadata) -> io::Result<()> {
         let text = std::fs::read_to_string(root.join(identity::NAME)).unwrap_or_default();

@@ -38,7 +38,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{Errno, ReadWriteFlags};
 
-use super::write_behind::WriteBehind;
+use super::write_behind::BackgroundWrittenFile;
 use super::{private, release};
 
 /// A callback that receives the name of each file that this process syncs, and how long the sync took.
@@ -55,13 +55,13 @@ pub struct PosixDisk {
     read_only: bool,
     /// Created files are written on threads of their own.
     writes_behind: bool,
-    rules: Rules,
+    rules: CreationPermissions,
     shared: Arc<Shared>,
 }
 
 /// How files and directories are created.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rules {
+enum CreationPermissions {
     Umask,
     /// See `PosixDisk::private`.
     Private,
@@ -73,8 +73,8 @@ enum Rules {
 #[derive(Default)]
 struct Shared {
     root: PathBuf,
-    owner: super::owner::Owner,
-    table: Mutex<Table>,
+    owner: super::owner::DirectorySwapGuard,
+    table: Mutex<OpenFilesAndDirtyDirs>,
     /// Signals that a file in the table was closed.
     closed: Condvar,
     /// Locked while directories are synced. Contains the first error: after that, nothing is known about any directory.
@@ -86,9 +86,9 @@ struct Shared {
 
 /// The open files of a disk, and its directories that need a sync.
 #[derive(Default)]
-struct Table {
+struct OpenFilesAndDirtyDirs {
     /// Open files by device and inode, until they are closed.
-    open: HashMap<(u64, u64), Weak<OpenFile>>,
+    open: HashMap<(u64, u64), Weak<SharedOpenFile>>,
     /// Directories below the root whose entries have changed since `sync_dir`.
     changed: BTreeSet<PathBuf>,
 }
@@ -110,34 +110,40 @@ impl PosixDisk {
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
         let shared = Arc::new(Shared { root: root.clone(), ..Shared::default() });
-        PosixDisk { root, read_only: false, writes_behind: false, rules: Rules::Umask, shared }
+        PosixDisk {
+            root,
+            read_only: false,
+            writes_behind: false,
+            rules: CreationPermissions::Umask,
+            shared,
+        }
     }
 
     /// Only this user can use files and directories that are created from now on, whatever the umask permits.
     pub fn private(self) -> PosixDisk {
-        PosixDisk { rules: Rules::Private, ..self }
+        PosixDisk { rules: CreationPermissions::Private, ..self }
     }
 
     /// For copies of the data outside of a node's directory. Created files get the modes of `disk::private`, and a file
     /// that is renamed over another one gets that one's mode and owner. The root is never created. It is no error if
     /// the file system has no locks, or cannot sync a directory.
     pub fn for_copies(self) -> PosixDisk {
-        PosixDisk { rules: Rules::Copies, ..self }
+        PosixDisk { rules: CreationPermissions::Copies, ..self }
     }
 
     fn new_file(&self) -> OpenOptions {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
-        options.mode(if self.rules == Rules::Umask { 0o666 } else { 0o600 });
+        options.mode(if self.rules == CreationPermissions::Umask { 0o666 } else { 0o600 });
         options
     }
 
     fn make_dirs(&self, path: &Path) -> io::Result<()> {
-        if self.rules == Rules::Copies {
+        if self.rules == CreationPermissions::Copies {
             let below: Vec<&Path> = path.ancestors().take_while(|dir| *dir != self.root).collect();
             return below.into_iter().rev().try_for_each(private::create_dir);
         }
-        let mode = if self.rules == Rules::Umask { 0o777 } else { 0o700 };
+        let mode = if self.rules == CreationPermissions::Umask { 0o777 } else { 0o700 };
         DirBuilder::new().recursive(true).mode(mode).create(path)
     }
 
@@ -189,14 +195,14 @@ impl PosixDisk {
     /// Creates the directory again if it was removed while this process runs, since open files must get names again.
     fn keep_root(&self) -> io::Result<()> {
         if let Some(directory) = self.root.metadata().ok().filter(|root| root.is_dir()) {
-            let is_of_node = self.rules == Rules::Private;
+            let is_of_node = self.rules == CreationPermissions::Private;
             return if is_of_node {
                 self.shared.owner.check(&self.root, &directory)
             } else {
                 Ok(())
             };
         }
-        if self.rules == Rules::Copies {
+        if self.rules == CreationPermissions::Copies {
             let why = format!("{} is not a directory: mount or create it", self.root.display());
             return Err(io::Error::other(why));
         }
@@ -211,7 +217,7 @@ impl PosixDisk {
     /// before, `sync_dir` of another thread could take the record and sync the directory before the change. If that
     /// happens between the change and the record, the record remains for the caller's own `sync_dir`.
     fn changed(&self, path: &Path) {
-        self.shared.reached(Moment::Changed, path);
+        self.shared.reached(TestHookPoint::Changed, path);
         let parents = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
         self.shared.table().changed.extend(parents.map(Path::to_path_buf));
     }
@@ -231,7 +237,7 @@ impl PosixDisk {
                     if !self.read_only {
                         self.lock_file(&file, name)?;
                     }
-                    let inner = Arc::new(OpenFile::new(file, key, self.shared.clone()));
+                    let inner = Arc::new(SharedOpenFile::new(file, key, self.shared.clone()));
                     table.open.insert(key, Arc::downgrade(&inner));
                     break inner;
                 }
@@ -240,7 +246,7 @@ impl PosixDisk {
         drop(table);
         if empty {
             inner.file().set_len(0).map_err(failed("create", &self.root.join(name)))?;
-            if self.rules == Rules::Copies {
+            if self.rules == CreationPermissions::Copies {
                 // Also if an interrupted run has left the file: what is written now is a new copy.
                 private::restrict(&inner.file(), private::parent(&self.root.join(name)));
             }
@@ -251,7 +257,8 @@ impl PosixDisk {
     fn lock_file(&self, file: &File, name: &str) -> Result<(), DiskError> {
         match flock(file, &self.root.join(name), "another process has it open for writing") {
             Err(DiskError::Io { source, .. })
-                if self.rules == Rules::Copies && private::is_unsupported(&source) =>
+                if self.rules == CreationPermissions::Copies
+                    && private::is_unsupported(&source) =>
             {
                 Ok(())
             }
@@ -263,7 +270,11 @@ impl PosixDisk {
     fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
         let dir = File::open(dir).map_err(|error| (false, error))?;
         match dir.sync_all() {
-            Err(error) if self.rules == Rules::Copies && private::is_unsupported(&error) => Ok(()),
+            Err(error)
+                if self.rules == CreationPermissions::Copies && private::is_unsupported(&error) =>
+            {
+                Ok(())
+            }
             synced => synced.map_err(|error| (true, error)),
         }
     }
@@ -308,7 +319,7 @@ impl Disk for PosixDisk {
         self.changed(&path);
         let file =
             self.handle(name, file.map_err(failed("create", &self.root.join(name)))?, true)?;
-        Ok(if self.writes_behind { Arc::new(WriteBehind::new(file)?) } else { file })
+        Ok(if self.writes_behind { Arc::new(BackgroundWrittenFile::new(file)?) } else { file })
     }
 
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
@@ -318,7 +329,7 @@ impl Disk for PosixDisk {
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
         let source = self.path_to_change("rename", from)?;
         let target = self.path_to_change("rename", to)?;
-        if self.rules == Rules::Copies {
+        if self.rules == CreationPermissions::Copies {
             private::inherit(&source, &target);
         }
         let renamed = fs::rename(&source, &target);
@@ -356,7 +367,7 @@ impl Disk for PosixDisk {
         }
         let changed = std::mem::take(&mut self.shared.table().changed);
         for dir in changed.iter().chain([&self.root]) {
-            self.shared.reached(Moment::Syncing, dir);
+            self.shared.reached(TestHookPoint::Syncing, dir);
             if let Err((is_lost, error)) = self.sync_one_dir(dir) {
                 // The directory was removed, with all the changes in it.
                 if error.kind() == io::ErrorKind::NotFound && *dir != self.root {
@@ -406,7 +417,7 @@ impl Disk for PosixDisk {
 }
 
 /// Points where a test can interrupt a thread.
-enum Moment {
+enum TestHookPoint {
     /// Something in the directory has changed, and is not recorded yet.
     Changed,
     /// The directory will be synced.
@@ -418,11 +429,14 @@ enum Moment {
 }
 
 impl Shared {
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, OpenFilesAndDirtyDirs> {
         self.table.lock().expect("a thread panicked while it held the table of open files")
     }
 
-    fn wait_closed<'a>(&self, table: MutexGuard<'a, Table>) -> MutexGuard<'a, Table> {
+    fn wait_closed<'a>(
+        &self,
+        table: MutexGuard<'a, OpenFilesAndDirtyDirs>,
+    ) -> MutexGuard<'a, OpenFilesAndDirtyDirs> {
         self.closed.wait(table).expect("a thread panicked while it held the table of open files")
     }
 
@@ -433,25 +447,25 @@ impl Shared {
     /// Closes a file, on another thread if that may free much space. Until then, a nameless file's lock blocks nobody.
     fn close(&self, file: Arc<File>) {
         if file.metadata().is_ok_and(|meta| meta.nlink() == 0 && meta.len() >= LARGE_BYTES) {
-            self.reached(Moment::ClosingBehind, Path::new(""));
+            self.reached(TestHookPoint::ClosingBehind, Path::new(""));
             release::close_behind(file);
         }
     }
 
     #[cfg(test)]
-    fn reached(&self, moment: Moment, path: &Path) {
+    fn reached(&self, moment: TestHookPoint, path: &Path) {
         if let Some(hook) = self.hook.get() {
             hook(moment, path);
         }
     }
 
     #[cfg(not(test))]
-    fn reached(&self, _: Moment, _: &Path) {}
+    fn reached(&self, _: TestHookPoint, _: &Path) {}
 }
 
 /// One open file description, which all handles share.
-struct OpenFile {
-    opened: RwLock<Opened>,
+struct SharedOpenFile {
+    opened: RwLock<DescriptorAndInode>,
     shared: Arc<Shared>,
     /// A sync has failed: nothing is known about this file any more.
     failed: AtomicBool,
@@ -460,18 +474,18 @@ struct OpenFile {
 }
 
 /// The descriptor of an open file, with its device and inode.
-struct Opened {
+struct DescriptorAndInode {
     /// None while it is being dropped. The file is closed before it is removed from the table.
     file: Option<Arc<File>>,
     /// Device and inode.
     key: (u64, u64),
 }
 
-impl OpenFile {
-    fn new(file: File, key: (u64, u64), shared: Arc<Shared>) -> OpenFile {
-        let opened = Opened { file: Some(Arc::new(file)), key };
+impl SharedOpenFile {
+    fn new(file: File, key: (u64, u64), shared: Arc<Shared>) -> SharedOpenFile {
+        let opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
         let (failed, always_waits) = (AtomicBool::new(false), AtomicBool::new(false));
-        OpenFile { opened: RwLock::new(opened), shared, failed, always_waits }
+        SharedOpenFile { opened: RwLock::new(opened), shared, failed, always_waits }
     }
 
     fn file(&self) -> Arc<File> {
@@ -487,14 +501,14 @@ impl OpenFile {
     fn replace(&self, file: File, key: (u64, u64)) -> (u64, u64) {
         let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
         let before = opened.key;
-        *opened = Opened { file: Some(Arc::new(file)), key };
+        *opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
         before
     }
 }
 
-impl Drop for OpenFile {
+impl Drop for SharedOpenFile {
     fn drop(&mut self) {
-        self.shared.reached(Moment::Closing, Path::new(""));
+        self.shared.reached(TestHookPoint::Closing, Path::new(""));
         let opened = self.opened.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(file) = opened.file.take() {
             unlock(&file);
@@ -511,7 +525,7 @@ struct PosixFile {
     name: String,
     /// The full path, for error messages.
     path: PathBuf,
-    inner: Arc<OpenFile>,
+    inner: Arc<SharedOpenFile>,
 }
 
 impl PosixFile {

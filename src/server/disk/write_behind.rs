@@ -19,14 +19,14 @@ use crate::system::disk_error;
 /// Number of writes that may wait in addition to the one in progress.
 const WAITING_MAX: usize = 1;
 /// A file whose writes are executed by another thread.
-pub(super) struct WriteBehind {
+pub(super) struct BackgroundWrittenFile {
     file: Arc<dyn DiskFile>,
     /// Locked so that tasks from several threads keep their order.
-    writer: Mutex<Writer>,
+    writer: Mutex<WriterThreadHandle>,
 }
 
 /// The caller's handle of the thread that writes one file.
-struct Writer {
+struct WriterThreadHandle {
     /// The name of the file, for errors.
     name: String,
     /// The queue of the writing thread; None after an error, or when the file is dropped.
@@ -48,8 +48,8 @@ enum Task {
     Sync(Sender<()>),
 }
 
-impl WriteBehind {
-    pub fn new(file: Arc<dyn DiskFile>) -> Result<WriteBehind, DiskError> {
+impl BackgroundWrittenFile {
+    pub fn new(file: Arc<dyn DiskFile>) -> Result<BackgroundWrittenFile, DiskError> {
         let (tasks, received) = sync_channel(WAITING_MAX);
         let (freed, free) = channel();
         let written = file.clone();
@@ -58,12 +58,17 @@ impl WriteBehind {
             .spawn(move || work(&*written, received, freed))
             .map_err(|source| disk_error("write", file.name(), source))?;
         let name = file.name().to_owned();
-        let writer =
-            Writer { name, tasks: Some(tasks), thread: Some(thread), free, pending: false };
-        Ok(WriteBehind { file, writer: Mutex::new(writer) })
+        let writer = WriterThreadHandle {
+            name,
+            tasks: Some(tasks),
+            thread: Some(thread),
+            free,
+            pending: false,
+        };
+        Ok(BackgroundWrittenFile { file, writer: Mutex::new(writer) })
     }
 
-    fn writer(&self) -> MutexGuard<'_, Writer> {
+    fn writer(&self) -> MutexGuard<'_, WriterThreadHandle> {
         self.writer.lock().expect("a thread panicked while it sent a task")
     }
 
@@ -78,7 +83,7 @@ impl WriteBehind {
     }
 }
 
-impl Writer {
+impl WriterThreadHandle {
     fn give(&mut self, verb: &'static str, task: Task) -> Result<(), DiskError> {
         match self.tasks.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
@@ -138,7 +143,7 @@ fn work(
     Ok(())
 }
 
-impl DiskFile for WriteBehind {
+impl DiskFile for BackgroundWrittenFile {
     fn name(&self) -> &str {
         self.file.name()
     }
@@ -183,7 +188,7 @@ impl DiskFile for WriteBehind {
     }
 }
 
-impl Drop for WriteBehind {
+impl Drop for BackgroundWrittenFile {
     /// Waits for the thread to end. Errors are ignored: a caller that needs the data has called `sync`.
     fn drop(&mut self) {
         let writer = self.writer.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
@@ -241,10 +246,10 @@ mod tests {
         }
     }
 
-    fn slow(fails_at: usize) -> (Arc<Slow>, WriteBehind) {
+    fn slow(fails_at: usize) -> (Arc<Slow>, BackgroundWrittenFile) {
         let file = MemDisk::new().create("slow").unwrap();
         let slow = Arc::new(Slow { file, done: Mutex::default(), fails_at });
-        (slow.clone(), WriteBehind::new(slow).unwrap())
+        (slow.clone(), BackgroundWrittenFile::new(slow).unwrap())
     }
 
     #[test]

@@ -13,7 +13,7 @@ use packmaster_proto::entry::{NodeRequest, Reply, Request, node_request};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::{EnrolmentError, Result};
-use crate::net::frame::{self, Taken};
+use crate::net::frame::{self, FrameParseOutcome};
 use crate::security::entry::{PROTOCOL, any_name};
 use crate::security::{Identity, explain};
 
@@ -104,7 +104,7 @@ fn exchange(
     stream.write_all(&bytes.split())?;
     stream.flush()?;
     loop {
-        if let Taken::Frame(reply) =
+        if let FrameParseOutcome::Frame(reply) =
             frame::take(&mut bytes, ADMIN_BYTES_MAX).map_err(io::Error::other)?
         {
             return Ok((frame::decode("reply", reply).map_err(io::Error::other)?, own));

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! packmaster.toml   the configuration; an administrator has none
-//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `Note`, and a node's ledger.json
+//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `EnrolmentMetadata`, and a node's ledger.json
 //! authority/        on nodes that have the CA key: as `packmaster cert` makes it
 //! removed           marks a node that was removed from its cluster
 //! ```
@@ -18,11 +18,11 @@ use packmaster_core::admin::shell::quoted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::original::Original;
+use super::original::ImportedFileStamp;
 use super::{EnrolmentError, Result};
 use crate::config::{Config, RawConfig, RawTls, Tls, file};
-use crate::security::issuing::{Bundle, CertificateFields, replace};
-use crate::security::{Files, Identity, Role};
+use crate::security::issuing::{CertificateFields, TrustBundle, replace};
+use crate::security::{Identity, PemFilePaths, Role};
 use crate::system::{normalised, with_suffix};
 
 const TLS: &str = "tls";
@@ -37,7 +37,7 @@ pub struct Home(PathBuf);
 /// Enrolment metadata that is in neither the configuration nor the certificate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Note {
+pub struct EnrolmentMetadata {
     /// SHA-256 of the secret of the redeemed invitation, in hexadecimal.
     pub invitation: String,
     /// The cluster id from that invitation, in hexadecimal. Empty in directories of 0.3.0.
@@ -50,7 +50,7 @@ pub struct Note {
     pub is_joining: bool,
     /// True for a node that `serve` has created, until its first invitation.
     pub is_private: bool,
-    pub original: Option<Original>,
+    pub original: Option<ImportedFileStamp>,
     /// The value of `serve --gcbytes`, kept until it is a setting of the cluster.
     pub pack_bytes: Option<u64>,
     /// The settings that `serve --restore` has taken from the archive, kept until they are settings of this cluster.
@@ -64,7 +64,7 @@ impl Home {
     }
 
     /// The home that contains these certificate files; None if they are not in a home.
-    pub fn of(files: &Files) -> Option<Home> {
+    pub fn of(files: &PemFilePaths) -> Option<Home> {
         let tls =
             files.cert.parent().filter(|tls| tls.ends_with(TLS) && tls.join(NOTE).exists())?;
         Home::new(&tls.parent()?.join(".")).ok()
@@ -94,8 +94,8 @@ impl Home {
         self.0.join(TLS)
     }
 
-    pub fn files(&self) -> Files {
-        Files::of_directory(&self.tls())
+    pub fn files(&self) -> PemFilePaths {
+        PemFilePaths::of_directory(&self.tls())
     }
 
     pub fn authority(&self) -> PathBuf {
@@ -158,7 +158,7 @@ impl Home {
 
     /// Whether both homes trust a common CA. Also false if this user cannot read one of them.
     pub fn shares_authority(&self, other: &Home) -> bool {
-        let [own, theirs] = [self, other].map(|home| Bundle::read(&home.tls()).ok());
+        let [own, theirs] = [self, other].map(|home| TrustBundle::read(&home.tls()).ok());
         own.zip(theirs).is_some_and(|(own, theirs)| own.shares_root(&theirs))
     }
 
@@ -171,12 +171,12 @@ impl Home {
         self.tls().join(NOTE).exists()
     }
 
-    pub fn note(&self) -> Result<Note> {
+    pub fn note(&self) -> Result<EnrolmentMetadata> {
         read_json(&self.tls().join(NOTE))
     }
 
-    /// Applies `change` to the `Note`, and writes it if it has changed. Calls from several threads are serialised.
-    pub fn change_note(&self, change: impl FnOnce(&mut Note)) -> Result<()> {
+    /// Applies `change` to the `EnrolmentMetadata`, and writes it if it has changed. Calls from several threads are serialised.
+    pub fn change_note(&self, change: impl FnOnce(&mut EnrolmentMetadata)) -> Result<()> {
         static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _turn = crate::system::lock(&TURN);
         let before = self.note()?;
@@ -190,7 +190,7 @@ impl Home {
     }
 
     pub fn raw_tls(&self) -> RawTls {
-        let Files { ca, cert, key } = self.files();
+        let PemFilePaths { ca, cert, key } = self.files();
         RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
     }
 
@@ -244,3 +244,7 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
     let json = serde_json::to_string_pretty(value).map_err(|error| failed(path, error.into()))?;
     Ok(replace(path, &json, 0o600)?)
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::EnrolmentMetadata as Note;

@@ -21,7 +21,7 @@ use super::renewal::REFRESH_EVERY;
 use super::token::{self, SECRET_BYTES, certified_role, role_name};
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::private::sync_dir;
-use crate::security::issuing::{Bundle, CertificateFields, check_name, own_key, replace};
+use crate::security::issuing::{CertificateFields, TrustBundle, check_name, own_key, replace};
 use crate::security::{Authority, Role};
 use crate::system::{wall_us, with_suffix};
 
@@ -59,10 +59,10 @@ pub fn found(home: &Home, cluster: &str, node: &str) -> Result<()> {
 }
 
 /// Creates a CA that is newer than one that became valid at `earlier_s`, and moves an existing CA aside.
-fn create(home: &Home, cluster: &str, earlier_s: u64) -> Result<Bundle> {
+fn create(home: &Home, cluster: &str, earlier_s: u64) -> Result<TrustBundle> {
     put_aside(home)?;
     Authority::create_after(&home.authority(), cluster, earlier_s)?;
-    Ok(Bundle::read(&home.authority())?)
+    Ok(TrustBundle::read(&home.authority())?)
 }
 
 /// Renames the directory of an earlier CA, or a copy that cannot be used.
@@ -130,16 +130,16 @@ impl Issuer {
             return Ok(());
         }
         let (directory, new) = (self.home.authority(), with_suffix(&self.home.authority(), ".new"));
-        Authority::restore(&new, Bundle::read(&self.home.tls())?, key)?;
+        Authority::restore(&new, TrustBundle::read(&self.home.tls())?, key)?;
         put_aside(&self.home)?;
         let renamed = std::fs::rename(&new, &directory).and_then(|()| sync_dir(self.home.path()));
         renamed.map_err(|source| failed(&directory, source))
     }
 
     /// Opens the CA. Also returns the bundle that everybody is to trust.
-    fn open(&self) -> Result<(Authority, Bundle)> {
+    fn open(&self) -> Result<(Authority, TrustBundle)> {
         let (trusted, own) =
-            (Bundle::read(&self.home.tls())?, Bundle::read(&self.home.authority())?);
+            (TrustBundle::read(&self.home.tls())?, TrustBundle::read(&self.home.authority())?);
         if own.newest() != trusted.newest() {
             return refuse("the CA was replaced: run `packmaster invite` for a new token");
         }
@@ -392,7 +392,7 @@ impl Issuer {
     /// Begins a change to a new CA, whose key this node has. Returns the members that cannot fetch it, and so need a
     /// new invitation. Without `force`, it refuses to leave members behind that might only be stopped.
     pub(crate) fn replace(&mut self, status: &Status, force: bool) -> Result<BTreeSet<String>> {
-        let (files, trusted) = (self.home.files(), Bundle::read(&self.home.tls())?);
+        let (files, trusted) = (self.home.files(), TrustBundle::read(&self.home.tls())?);
         let own = CertificateFields::read(&files.cert)?;
         let has_expired =
             |node: &NodeStatus| node.certificate.as_ref().is_some_and(|cert| cert.days_left < 0);
@@ -439,7 +439,7 @@ impl Issuer {
     }
 }
 
-fn reply_with(bundle: &Bundle) -> Reply {
+fn reply_with(bundle: &TrustBundle) -> Reply {
     Reply { authorities: bundle.authorities(), lists: bundle.lists(), ..Reply::default() }
 }
 

@@ -38,7 +38,7 @@ pub(crate) struct Ledger {
     /// The serial numbers in `revoked` that belong to removed members.
     pub removed: BTreeSet<String>,
     /// What this node has seen of the members, by their ids. It is not shared.
-    members: BTreeMap<u64, CertifiedName>,
+    members: BTreeMap<u64, MemberCertSerials>,
     /// The members that the last change of the CA by this node does not wait for. It is not shared.
     pub left_behind: BTreeSet<String>,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Invitation {
 /// The serial numbers of one member's certificates, which are revoked when the member is removed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct CertifiedName {
+struct MemberCertSerials {
     serials: BTreeSet<String>,
     /// The serial number that the member has last reported.
     current: Option<String>,
@@ -280,7 +280,7 @@ impl Ledger {
         }
         // A node that reads its log again has states from before a member was added.
         let is_current = status.own().is_some_and(|own| own.in_step);
-        let is_removed = |id: &u64, known: &mut CertifiedName| {
+        let is_removed = |id: &u64, known: &mut MemberCertSerials| {
             is_current
                 && status.decisions > known.decision
                 && status.nodes.iter().all(|node| node.id != *id)
@@ -310,10 +310,10 @@ impl Ledger {
         used.for_each(|used| used.is_admitted = true);
     }
 
-    fn member(&mut self, id: u64, status: &Status) -> &mut CertifiedName {
-        self.members.entry(id).or_insert_with(|| CertifiedName {
+    fn member(&mut self, id: u64, status: &Status) -> &mut MemberCertSerials {
+        self.members.entry(id).or_insert_with(|| MemberCertSerials {
             decision: status.decisions,
-            ..CertifiedName::default()
+            ..MemberCertSerials::default()
         })
     }
 }

@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 /// The path, length and modification time that the imported file had at the import.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Original {
+pub struct ImportedFileStamp {
     pub path: PathBuf,
     len: u64,
     /// The modification time, in seconds and nanoseconds.
     modified: (i64, i64),
 }
 
-impl Original {
+impl ImportedFileStamp {
     /// The present state of the file; None if it does not exist.
-    pub fn of(path: &Path) -> Option<Original> {
+    pub fn of(path: &Path) -> Option<ImportedFileStamp> {
         let file = path.metadata().ok()?;
-        Some(Original {
+        Some(ImportedFileStamp {
             path: path.to_owned(),
             len: file.len(),
             modified: (file.mtime(), file.mtime_nsec()),
@@ -26,19 +26,19 @@ impl Original {
     }
 
     /// For a file that was missing, and so was not imported.
-    pub fn missing(path: &Path) -> Original {
-        Original { path: path.to_owned(), len: 0, modified: (0, 0) }
+    pub fn missing(path: &Path) -> ImportedFileStamp {
+        ImportedFileStamp { path: path.to_owned(), len: 0, modified: (0, 0) }
     }
 
     /// Whether both have the same length and modification time, whatever their paths are.
-    pub fn is_same_version(&self, other: &Original) -> bool {
+    pub fn is_same_version(&self, other: &ImportedFileStamp) -> bool {
         (self.len, self.modified) == (other.len, other.modified)
     }
 
     /// Whether the file has changed since the import, or a program holds a write lock on it, as stock Durus does. A
     /// program that only has the file open is not detected. False if the file is no longer at its path.
     pub fn is_used(&self) -> bool {
-        Original::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
+        ImportedFileStamp::of(&self.path).is_some_and(|now| now != *self || is_held(&self.path))
     }
 }
 
@@ -51,3 +51,7 @@ fn is_held(path: &Path) -> bool {
     let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
     locks.lines().any(|lock| lock.contains(" WRITE ") && lock.contains(&id))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ImportedFileStamp as Original;

@@ -18,8 +18,8 @@ use super::token::certified_role;
 use super::{EnrolmentError, Result, refuse};
 use crate::disk::posix::PosixDisk;
 use crate::errln;
-use crate::security::issuing::{Bundle, CertificateFields, own_key, replace};
-use crate::security::{Files, Role, entry};
+use crate::security::issuing::{CertificateFields, TrustBundle, own_key, replace};
+use crate::security::{PemFilePaths, Role, entry};
 
 /// How long to wait for a node that does not answer, as when all containers start at once.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -54,13 +54,13 @@ pub fn redeem(home: &Home, token: &Token) -> Result<()> {
         }
     })?;
     let (bundle, issued) = (
-        Bundle::parse(&reply.authorities, &reply.lists)?,
+        TrustBundle::parse(&reply.authorities, &reply.lists)?,
         CertificateFields::parse(&reply.certificate)?,
     );
     if issued.public_key != public_key || issued.identity.name != token.name {
         return refuse("the cluster has answered with a certificate for somebody else");
     }
-    let (files, key) = (home.files(), Files::of_directory(&pending).key);
+    let (files, key) = (home.files(), PemFilePaths::of_directory(&pending).key);
     bundle.write(&home.tls())?;
     replace(
         &files.key,
@@ -115,7 +115,7 @@ fn check_owner(home: &Home, token: &Token) -> Result<()> {
 
 /// Whether home and token share the CA or the cluster id. A rescue changes the id, and a CA replacement the CA.
 fn is_same_cluster(home: &Home, token: &Token) -> Result<bool> {
-    if Bundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
+    if TrustBundle::read(&home.tls()).is_ok_and(|bundle| bundle.has_root(&token.authority)) {
         return Ok(true);
     }
     if token.cluster_id.is_empty() {

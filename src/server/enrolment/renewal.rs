@@ -11,8 +11,8 @@ use super::call::call;
 use super::home::Home;
 use super::{EnrolmentError, Result, refuse};
 use crate::config::host_and_port;
-use crate::security::issuing::{Bundle, CertificateFields, replace};
-use crate::security::{Files, KeysInUse, entry};
+use crate::security::issuing::{CertificateFields, TrustBundle, replace};
+use crate::security::{KeysInUse, PemFilePaths, entry};
 
 /// How often nodes and proxies ask for a refresh. A revocation takes this long to reach them.
 pub(crate) const REFRESH_EVERY: Duration = Duration::from_secs(5);
@@ -21,8 +21,8 @@ const ADDRESSES_MAX: usize = 32;
 
 /// Stores the reply of a holder of the CA key. Returns whether it had a new certificate.
 pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
-    let (present, files) = (Bundle::read(&home.tls())?, home.files());
-    let bundle = present.clone().updated(Bundle::parse(&reply.authorities, &reply.lists)?);
+    let (present, files) = (TrustBundle::read(&home.tls())?, home.files());
+    let bundle = present.clone().updated(TrustBundle::parse(&reply.authorities, &reply.lists)?);
     if !reply.certificate.is_empty() {
         let (own, new) =
             (CertificateFields::read(&files.cert)?, CertificateFields::parse(&reply.certificate)?);
@@ -42,7 +42,7 @@ pub(crate) fn take(home: &Home, reply: &Reply) -> Result<bool> {
 /// Asks the node at this address for a refresh.
 pub(crate) fn ask(home: &Home, address: &str) -> Result<Reply> {
     let (tls, lists) =
-        (entry::certified(&home.files().load()?), Bundle::read(&home.tls())?.lists());
+        (entry::certified(&home.files().load()?), TrustBundle::read(&home.tls())?.lists());
     Ok(call(
         address,
         &tls,
@@ -76,7 +76,7 @@ fn refresh(home: &Home) -> Result<bool> {
 }
 
 /// For a command of an administrator: renews the certificate in this directory, if it is from an invitation and due.
-pub fn renew_if_due(files: &Files) -> Result<()> {
+pub fn renew_if_due(files: &PemFilePaths) -> Result<()> {
     match Home::of(files) {
         Some(home) if CertificateFields::read(&files.cert)?.is_due() => refresh(&home).map(drop),
         _ => Ok(()),
@@ -85,7 +85,7 @@ pub fn renew_if_due(files: &Files) -> Result<()> {
 
 /// Keeps a proxy's certificate current, on a thread of its own. Never returns.
 pub(crate) fn keep(home: &Home, keys: &KeysInUse, log: &Logger) {
-    let mut failures = Failures::default();
+    let mut failures = FailureChangeLogger::default();
     loop {
         let refreshed = refresh(home).and_then(|is_new| use_files(keys, is_new, log));
         failures.tell(refreshed, log);
@@ -103,9 +103,9 @@ pub(crate) fn use_files(keys: &KeysInUse, is_new: bool, log: &Logger) -> Result<
 
 /// Logs a failure when it begins or changes.
 #[derive(Default)]
-pub(crate) struct Failures(Option<String>);
+pub(crate) struct FailureChangeLogger(Option<String>);
 
-impl Failures {
+impl FailureChangeLogger {
     pub fn tell(&mut self, result: Result<()>, log: &Logger) {
         let why = result.err().map(|error| error.to_string());
         if let Some(why) = why.as_ref().filter(|_| why != self.0) {

@@ -7,7 +7,7 @@ use super::home::Home;
 use super::issuer::{Issuer, found};
 use super::ledger::{Invitation, Ledger, OPEN_MAX, hash};
 use super::{address, token};
-use crate::security::issuing::{Bundle, CertificateFields, own_key};
+use crate::security::issuing::{CertificateFields, TrustBundle, own_key};
 use crate::security::{self, Authority, DAY};
 
 fn founded() -> (TempDir, Home, Issuer, Status) {
@@ -117,7 +117,7 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
     for (decisions, is_revoked) in [(9, false), (11, true)] {
         status.decisions = decisions;
         issuer.follow(&status).unwrap();
-        assert_eq!(Bundle::read(&home.authority()).unwrap().has_revoked(&issued), is_revoked);
+        assert_eq!(TrustBundle::read(&home.authority()).unwrap().has_revoked(&issued), is_revoked);
     }
     assert!(issuer.awaited_role(&issued).unwrap().is_none());
     assert!(issuer.refresh(&issued, "", &status).is_err());
@@ -130,14 +130,14 @@ fn a_removed_member_is_revoked_but_not_by_an_earlier_state() {
 fn a_holder_that_is_behind_takes_no_revocation_back() {
     let (_dir, home, ..) = founded();
     let (before, own) = (
-        Bundle::read(&home.authority()).unwrap(),
+        TrustBundle::read(&home.authority()).unwrap(),
         CertificateFields::read(&home.files().cert).unwrap(),
     );
     Authority::open(&home.authority())
         .unwrap()
         .revoke_all(std::slice::from_ref(&own.serial))
         .unwrap();
-    let after = Bundle::read(&home.authority()).unwrap();
+    let after = TrustBundle::read(&home.authority()).unwrap();
     assert!(!before.has_revoked(&own));
     assert!(
         before.clone().updated(after.clone()).has_revoked(&own)

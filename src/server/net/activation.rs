@@ -24,22 +24,22 @@ pub enum ActivationError {
 }
 
 /// A passed socket.
-pub enum Passed {
+pub enum SystemdListener {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 /// Takes all passed sockets. It removes the variables from the environment, so it must be called only once, before
 /// other threads exist.
-pub fn passed() -> Result<Vec<Passed>, ActivationError> {
+pub fn passed() -> Result<Vec<SystemdListener>, ActivationError> {
     let mut given = ListenFd::from_env();
     let mut passed = Vec::new();
     for number in 0..given.len() {
         let one = take(&mut given, number)
             .map_err(|source| ActivationError::Kind { number: number + 1, source })?;
         let fd = match &one {
-            Passed::Tcp(socket) => socket.as_fd(),
-            Passed::Unix(socket) => socket.as_fd(),
+            SystemdListener::Tcp(socket) => socket.as_fd(),
+            SystemdListener::Unix(socket) => socket.as_fd(),
         };
         if !socket_acceptconn(fd).unwrap_or(false) {
             return Err(ActivationError::NotListening { number: number + 1 });
@@ -49,10 +49,14 @@ pub fn passed() -> Result<Vec<Passed>, ActivationError> {
     Ok(passed)
 }
 
-fn take(given: &mut ListenFd, number: usize) -> io::Result<Passed> {
+fn take(given: &mut ListenFd, number: usize) -> io::Result<SystemdListener> {
     const TAKEN: &str = "each number is taken only once";
     if let Ok(socket) = given.take_tcp_listener(number) {
-        return Ok(Passed::Tcp(socket.expect(TAKEN)));
+        return Ok(SystemdListener::Tcp(socket.expect(TAKEN)));
     }
-    Ok(Passed::Unix(given.take_unix_listener(number)?.expect(TAKEN)))
+    Ok(SystemdListener::Unix(given.take_unix_listener(number)?.expect(TAKEN)))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SystemdListener as Passed;

@@ -32,15 +32,15 @@ impl Port {
 }
 
 /// Checks the address of each connection against its port's allowed networks, and counts and logs refusals.
-pub struct Admission {
+pub struct IpAllowlistFilter {
     log: Logger,
     /// In the order of `Port::ALL`.
-    rules: [Rule; 3],
+    rules: [PortAllowlist; 3],
 }
 
 /// The allowed networks of one port, with the count of its refused connections.
 #[derive(Default)]
-struct Rule {
+struct PortAllowlist {
     networks: Networks,
     denied: AtomicU64,
     lines: LogThrottle,
@@ -48,10 +48,13 @@ struct Rule {
     tls_lines: LogThrottle,
 }
 
-impl Admission {
-    pub fn new(allow: &Allow, log: Logger) -> Admission {
-        let rule = |networks: &Networks| Rule { networks: networks.clone(), ..Rule::default() };
-        Admission { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
+impl IpAllowlistFilter {
+    pub fn new(allow: &Allow, log: Logger) -> IpAllowlistFilter {
+        let rule = |networks: &Networks| PortAllowlist {
+            networks: networks.clone(),
+            ..PortAllowlist::default()
+        };
+        IpAllowlistFilter { log, rules: [rule(&allow.durus), rule(&allow.peer), rule(&allow.http)] }
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
@@ -111,7 +114,7 @@ mod tests {
         let lines = Lines::default();
         let set = r#"listen.allow.durus=["10.1.0.0/16", "192.168.7.7", "fd00::/8"]"#;
         let config = Config::parse(EXAMPLE, "example", &[set.to_owned()]).unwrap();
-        let admission = Admission::new(&config.listen.allow, lines.logger());
+        let admission = IpAllowlistFilter::new(&config.listen.allow, lines.logger());
         let admits = |port, from: &str| admission.admits(port, from.parse().unwrap());
         for from in ["10.1.2.3", "192.168.7.7", "fd00::1", "::ffff:10.1.2.3"] {
             assert!(admits(Port::Durus, from), "{from}");

@@ -15,10 +15,10 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-use super::activation::Passed;
+use super::activation::SystemdListener;
 use super::sockets::tune_client;
 use super::unix_socket::{self, SocketFile, UnixError};
-use crate::config::{DurusAddress, UnixSockets, host_and_port};
+use crate::config::{DurusAddress, UnixSocketPermissions, host_and_port};
 
 /// Why a listening socket cannot be opened. `key` is its key in the configuration.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ fn remedy(name: &str, error: &io::Error) -> String {
 }
 
 /// One of the addresses to which Durus clients can connect.
-pub struct Bound {
+pub struct BoundDurusListener {
     /// The address as configured, for the log.
     pub name: String,
     // Fields are dropped in this order.
@@ -86,8 +86,8 @@ pub fn check_local(key: &'static str, address: &str) -> Result<(), BindError> {
 pub async fn durus(
     key: &'static str,
     address: &DurusAddress,
-    as_: &UnixSockets,
-) -> Result<Bound, BindError> {
+    as_: &UnixSocketPermissions,
+) -> Result<BoundDurusListener, BindError> {
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, file) = match address {
@@ -105,14 +105,14 @@ pub async fn durus(
             (Socket::Unix(bind().map_err(failed)?), None)
         }
     };
-    Ok(Bound { name, socket, _file: file })
+    Ok(BoundDurusListener { name, socket, _file: file })
 }
 
 /// Takes a socket from systemd, which also owns the files of its Unix sockets.
-pub fn passed(number: usize, passed: Passed) -> Result<Bound, BindError> {
+pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListener, BindError> {
     let mut name = format!("systemd's socket {number}");
     let adopted = match passed {
-        Passed::Tcp(listener) => {
+        SystemdListener::Tcp(listener) => {
             if let Ok(address) = listener.local_addr() {
                 name += &format!(" ({address})");
             }
@@ -121,7 +121,7 @@ pub fn passed(number: usize, passed: Passed) -> Result<Bound, BindError> {
                 .and_then(|()| TcpListener::from_std(listener))
                 .map(Socket::Tcp)
         }
-        Passed::Unix(listener) => {
+        SystemdListener::Unix(listener) => {
             if let Ok(address) = listener.local_addr() {
                 name += &format!(" ({})", of_unix(&address));
             }
@@ -129,25 +129,25 @@ pub fn passed(number: usize, passed: Passed) -> Result<Bound, BindError> {
         }
     };
     match adopted {
-        Ok(socket) => Ok(Bound { name, socket, _file: None }),
+        Ok(socket) => Ok(BoundDurusListener { name, socket, _file: None }),
         Err(source) => Err(BindError::Socket { key: "LISTEN_FDS", name, source }),
     }
 }
 
 /// Takes a socket from the previous process, where it had this name.
-pub fn inherited(name: String, socket: OwnedFd) -> io::Result<Bound> {
+pub fn inherited(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener> {
     let socket = match rustix::net::sockopt::socket_domain(&socket)? {
         rustix::net::AddressFamily::UNIX => Socket::Unix(unix(socket.into())?),
         _ => Socket::Tcp(TcpListener::from_std(socket.into())?),
     };
-    Ok(Bound {
+    Ok(BoundDurusListener {
         _file: name.starts_with('/').then(|| SocketFile(name.clone().into())),
         name,
         socket,
     })
 }
 
-impl AsFd for Bound {
+impl AsFd for BoundDurusListener {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.socket {
             Socket::Tcp(listener) => listener.as_fd(),
@@ -169,7 +169,7 @@ pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<Uni
     UnixListener::from_std(listener)
 }
 
-impl Bound {
+impl BoundDurusListener {
     /// Returns the next client, its address unless it is on this host, and a description of it for the log.
     pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
         match &self.socket {
@@ -248,3 +248,7 @@ impl AsFd for Stream {
         self.0.get_ref().as_fd()
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::BoundDurusListener as Bound;

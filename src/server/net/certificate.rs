@@ -16,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::runtime::reactor::InputSender;
-use crate::security::{DAY, Files, KeysInUse, SecurityError, Stamp};
+use crate::security::{CertFilesStamp, DAY, KeysInUse, PemFilePaths, SecurityError};
 
 /// The interval between polls. Changed files are read only once they are the same in two consecutive polls, since
 /// several files are copied one after the other.
@@ -26,8 +26,8 @@ pub(crate) const POLL_EVERY: Duration = Duration::from_secs(2);
 pub struct CertificateWatch {
     keys: Arc<KeysInUse>,
     /// The stamp of the files when they were last read. `seen` is their stamp at the last poll.
-    read: Stamp,
-    seen: Stamp,
+    read: CertFilesStamp,
+    seen: CertFilesStamp,
     /// Why the present files are not in use; empty if they are.
     unused: String,
     /// When the last warning about the certificate's expiry was logged.
@@ -45,9 +45,9 @@ enum CertificateChange {
 }
 
 impl CertificateWatch {
-    pub fn open(files: &Files) -> Result<(Arc<KeysInUse>, CertificateWatch), SecurityError> {
+    pub fn open(files: &PemFilePaths) -> Result<(Arc<KeysInUse>, CertificateWatch), SecurityError> {
         // A change while they are read is noticed later.
-        let read = Stamp::of(files);
+        let read = CertFilesStamp::of(files);
         let keys = Arc::new(KeysInUse::open(files.clone())?);
         // At the start, the check of the configuration has warned.
         let warned = expires_soon(&keys).then(Instant::now);
@@ -107,7 +107,7 @@ impl CertificateWatch {
     }
 
     fn look(&mut self, is_asked: bool) -> CertificateChange {
-        let now = Stamp::of(self.keys.files());
+        let now = CertFilesStamp::of(self.keys.files());
         let is_settled = now == self.seen;
         self.seen = now.clone();
         // Unusable files may become usable without a change: a certificate that is not valid yet.
@@ -173,11 +173,11 @@ mod tests {
         std::array::from_fn(|_| watch.look(false))
     }
 
-    fn node(dir: &Path, days: u32) -> Files {
+    fn node(dir: &Path, days: u32) -> PemFilePaths {
         // Full days are left for a minute.
         let validity = DAY * days + Duration::from_secs(60);
         let made = Authority::open(dir).unwrap().certify(Role::Node, "n1", validity).unwrap();
-        Files::of_directory(&made.directory)
+        PemFilePaths::of_directory(&made.directory)
     }
 
     #[test]

@@ -8,13 +8,13 @@ use std::sync::Mutex;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
 
-use crate::security::{Records, Socket};
+use crate::security::{Socket, TlsRecordCodec};
 
 /// The sending side of a link's TCP connection, with or without TLS.
 pub struct Connection {
     stream: TcpStream,
     /// Encrypts what is sent; None for a connection without TLS.
-    sealer: Option<Mutex<Records>>,
+    sealer: Option<Mutex<TlsRecordCodec>>,
 }
 
 /// What a connection has not accepted at once.
@@ -104,7 +104,7 @@ fn rest(mut bytes: Bytes, written: usize) -> UnsentBytes {
     if bytes.is_empty() { UnsentBytes::Nothing } else { UnsentBytes::Rest(bytes) }
 }
 
-fn seal(sealer: &Mutex<Records>, plain: &[u8]) -> io::Result<Bytes> {
+fn seal(sealer: &Mutex<TlsRecordCodec>, plain: &[u8]) -> io::Result<Bytes> {
     let mut sealed = BytesMut::with_capacity(plain.len() + plain.len() / 64 + 64);
     let mut sealer = sealer.lock().expect("a thread panicked while it encrypted");
     sealer.seal(plain, &mut sealed)?;

@@ -87,8 +87,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     pub async fn next(&mut self, max: u32) -> Result<Option<Bytes>, FrameError> {
         loop {
             let missing = match take(&mut self.buf, max)? {
-                Taken::Frame(frame) => return Ok(Some(frame)),
-                Taken::Missing(missing) => missing,
+                FrameParseOutcome::Frame(frame) => return Ok(Some(frame)),
+                FrameParseOutcome::Missing(missing) => missing,
             };
             self.buf.reserve(missing.clamp(READ_BYTES_MIN, READ_BYTES_MAX));
             if self.from.read_buf(&mut self.buf).await? == 0 {
@@ -108,7 +108,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 /// What the beginning of a buffer contains.
-pub enum Taken {
+pub enum FrameParseOutcome {
     /// A frame without its length. It has been removed from the buffer.
     Frame(Bytes),
     /// An incomplete frame, of which at least this many bytes are missing.
@@ -116,18 +116,18 @@ pub enum Taken {
 }
 
 /// Removes a frame from the beginning of the buffer.
-pub fn take(buf: &mut BytesMut, max: u32) -> Result<Taken, FrameError> {
-    let Some(mut head) = buf.get(..4) else { return Ok(Taken::Missing(4 - buf.len())) };
+pub fn take(buf: &mut BytesMut, max: u32) -> Result<FrameParseOutcome, FrameError> {
+    let Some(mut head) = buf.get(..4) else { return Ok(FrameParseOutcome::Missing(4 - buf.len())) };
     let len = head.get_u32();
     if len > max {
         return Err(FrameError::TooLong { len, max });
     }
     let whole = 4 + len as usize;
     if buf.len() < whole {
-        return Ok(Taken::Missing(whole - buf.len()));
+        return Ok(FrameParseOutcome::Missing(whole - buf.len()));
     }
     buf.advance(4);
-    Ok(Taken::Frame(buf.split_to(len as usize).freeze()))
+    Ok(FrameParseOutcome::Frame(buf.split_to(len as usize).freeze()))
 }
 
 /// Checks what is left at the end of the stream. A partial frame is an error.
@@ -137,6 +137,10 @@ pub fn ended(rest: &[u8]) -> Result<(), FrameError> {
         got => Err(FrameError::Truncated { got }),
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::FrameParseOutcome as Taken;
 
 #[cfg(test)]
 mod tests {

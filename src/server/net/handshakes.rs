@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::runtime::threads::stand_back;
-use crate::security::{Guard, HandshakeError, Socket};
+use crate::security::{HandshakeError, Socket, TransportSecurity};
 use crate::system::lock;
 
 /// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
@@ -26,25 +26,29 @@ const WAITING_MAX: usize = 16;
 const NICE: i32 = 10;
 
 /// Decides whether a TLS handshake of one port runs at normal priority, or on the thread of low priority.
-pub struct Handshakes {
+pub struct TlsHandshakeScheduler {
     /// When the present second began, and the number of handshakes since then, over all connections.
     second: Mutex<(Instant, u32)>,
     waiting: Arc<Semaphore>,
 }
 
-impl Default for Handshakes {
-    fn default() -> Handshakes {
-        Handshakes {
+impl Default for TlsHandshakeScheduler {
+    fn default() -> TlsHandshakeScheduler {
+        TlsHandshakeScheduler {
             second: Mutex::new((Instant::now(), 0)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
         }
     }
 }
 
-impl Handshakes {
-    /// Calls [`Guard::accept`]. Dropping the future ends the handshake.
-    pub async fn accept(&self, guard: Guard, stream: TcpStream) -> Result<Socket, HandshakeError> {
-        if matches!(guard, Guard::Plain) {
+impl TlsHandshakeScheduler {
+    /// Calls [`TransportSecurity::accept`]. Dropping the future ends the handshake.
+    pub async fn accept(
+        &self,
+        guard: TransportSecurity,
+        stream: TcpStream,
+    ) -> Result<Socket, HandshakeError> {
+        if matches!(guard, TransportSecurity::Plain) {
             return guard.accept(stream).await;
         }
         // Silent connections cost nothing, and do not count.
@@ -100,7 +104,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_storm_has_low_priority_and_only_while_the_thread_keeps_up() {
-        let (now, handshakes) = (Instant::now(), Handshakes::default());
+        let (now, handshakes) = (Instant::now(), TlsHandshakeScheduler::default());
         let is_aside = async |now| {
             let work = async { std::thread::current().name() == Some("handshakes") };
             handshakes.run(now, work).await.unwrap()

@@ -20,7 +20,7 @@ use crate::system::lock;
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Time before the next address is tried as well.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// Time before the second attempt of `Route::unless_refused`.
+/// Time before the second attempt of `PeerConnector::unless_refused`.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(2);
 /// Longer than a resolver needs if its first servers do not answer (resolv.conf: 5 s for each, twice).
 const LOOK_UP_WITHIN: Duration = Duration::from_secs(30);
@@ -71,14 +71,14 @@ impl From<io::Error> for Failure {
 type LookUp = JoinHandle<io::Result<Vec<SocketAddr>>>;
 
 /// Opens connections to one HOST:PORT, and remembers which of the host's addresses has worked.
-pub struct Route {
+pub struct PeerConnector {
     address: String,
-    state: Mutex<State>,
+    state: Mutex<PeerConnectorState>,
 }
 
 /// What earlier attempts to connect have found out about a host's addresses.
 #[derive(Default)]
-struct State {
+struct PeerConnectorState {
     /// A name look-up in progress. It may take longer than one attempt to connect waits for it.
     look_up: Option<LookUp>,
     /// The address of the last connection.
@@ -87,9 +87,9 @@ struct State {
     mute: Vec<SocketAddr>,
 }
 
-impl Route {
-    pub fn new(address: &str) -> Route {
-        Route { address: address.to_string(), state: Mutex::default() }
+impl PeerConnector {
+    pub fn new(address: &str) -> PeerConnector {
+        PeerConnector { address: address.to_string(), state: Mutex::default() }
     }
 
     pub async fn connect(&self) -> Result<TcpStream, Failure> {
@@ -234,14 +234,14 @@ mod tests {
     #[tokio::test]
     async fn a_closed_port_is_noticed_although_the_first_attempt_gets_no_answer() {
         let unanswered = std::future::pending::<Result<(), Failure>>();
-        let route = Route::new(&closed().to_string());
+        let route = PeerConnector::new(&closed().to_string());
         assert_eq!(route.unless_refused(unanswered).await, Err(Failure::Refused));
         let there = TcpListener::bind("127.0.0.1:0").unwrap();
         let slow = async {
             sleep(10 * ASK_AGAIN_AFTER).await;
             Ok(())
         };
-        let route = Route::new(&there.local_addr().unwrap().to_string());
+        let route = PeerConnector::new(&there.local_addr().unwrap().to_string());
         assert_eq!(route.unless_refused(slow).await, Ok(()));
     }
 
@@ -249,7 +249,7 @@ mod tests {
     async fn the_last_working_address_is_tried_while_a_name_is_resolved() {
         let there = TcpListener::bind("127.0.0.1:0").unwrap();
         let good = there.local_addr().unwrap();
-        let route = Route::new(&format!("localhost:{}", good.port()));
+        let route = PeerConnector::new(&format!("localhost:{}", good.port()));
         route.connect().await.unwrap();
         assert_eq!(lock(&route.state).good, Some(good));
         // Simulates a name server that no longer answers.
@@ -257,7 +257,7 @@ mod tests {
         let began = Instant::now();
         route.connect().await.unwrap();
         assert!(began.elapsed() >= LOOK_UP_BESIDE && lock(&route.state).look_up.is_some());
-        let unknown = Route::new("no.such.name.invalid:1");
+        let unknown = PeerConnector::new("no.such.name.invalid:1");
         let Err(Failure::Other(why)) = unknown.connect().await else { panic!("it has no address") };
         assert!(why.starts_with("cannot resolve its name"), "{why}");
     }

@@ -25,20 +25,20 @@ pub(crate) fn reduce_places(permille: usize) {
 pub type Place = oneshot::Receiver<()>;
 
 /// The connections that have a place, oldest first.
-pub struct Places {
+pub struct StrangerSlots {
     held: VecDeque<oneshot::Sender<()>>,
     max: usize,
 }
 
-impl Default for Places {
-    fn default() -> Places {
-        Places::new(PLACES)
+impl Default for StrangerSlots {
+    fn default() -> StrangerSlots {
+        StrangerSlots::new(PLACES)
     }
 }
 
-impl Places {
-    pub fn new(max: usize) -> Places {
-        Places { held: VecDeque::new(), max }
+impl StrangerSlots {
+    pub fn new(max: usize) -> StrangerSlots {
+        StrangerSlots { held: VecDeque::new(), max }
     }
 
     /// A place for a new connection, and whether an old one must close for it.
@@ -67,7 +67,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_connection_closes_when_all_places_are_taken() {
-        let mut places = Places::default();
+        let mut places = StrangerSlots::default();
         let mut held: Vec<Place> = Vec::new();
         for _ in 0..PLACES {
             held.push(places.take().await.0);
@@ -86,7 +86,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_burst_of_connections_does_not_outrun_the_closing_of_old_ones() {
-        let (mut places, open) = (Places::default(), Arc::new(()));
+        let (mut places, open) = (StrangerSlots::default(), Arc::new(()));
         let accepting = tokio::spawn(async move {
             for _ in 0..4 * PLACES {
                 let (connection, (place, _)) = (open.clone(), places.take().await);

@@ -11,7 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::admission::{Admission, Port};
+use super::admission::{IpAllowlistFilter, Port};
 use super::certificate::POLL_EVERY;
 use super::strangers::Place;
 use crate::net::{HELLO_WITHIN, ServeError};
@@ -41,7 +41,7 @@ pub async fn handshake(
     tls: &PortTls,
     stream: TcpStream,
     place: &mut Place,
-    (admission, port): (&Admission, Port),
+    (admission, port): (&IpAllowlistFilter, Port),
     from: &str,
 ) -> Option<(Socket, Option<Identity>)> {
     let why = tokio::select! {

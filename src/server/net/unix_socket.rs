@@ -12,7 +12,7 @@ use nix::unistd::{Group, User};
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-use crate::config::UnixSockets;
+use crate::config::UnixSocketPermissions;
 
 /// Why a Unix socket cannot be opened. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +45,10 @@ impl Drop for SocketFile {
 }
 
 /// Listens on `path`. Must be called before other threads create files, since the umask applies to the whole process.
-pub fn listen(path: &Path, as_: &UnixSockets) -> Result<(UnixListener, SocketFile), UnixError> {
+pub fn listen(
+    path: &Path,
+    as_: &UnixSocketPermissions,
+) -> Result<(UnixListener, SocketFile), UnixError> {
     let owner = as_.owner.as_deref().map(user).transpose()?;
     let group = as_.group.as_deref().map(group).transpose()?;
     remove_stale(path)?;
@@ -126,7 +129,8 @@ mod tests {
     fn a_socket_has_its_permissions_and_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
-        let wanted = UnixSockets { umask: Some(0o007), ..UnixSockets::default() };
+        let wanted =
+            UnixSocketPermissions { umask: Some(0o007), ..UnixSocketPermissions::default() };
         let (listener, file) = listen(&path, &wanted).unwrap();
         assert_eq!(mode(&path), 0o770);
         UnixStream::connect(&path).unwrap();
@@ -134,7 +138,7 @@ mod tests {
         drop(listener);
         // Simulates what a killed process leaves.
         assert!(path.exists());
-        let open = UnixSockets { umask: Some(0), ..UnixSockets::default() };
+        let open = UnixSocketPermissions { umask: Some(0), ..UnixSocketPermissions::default() };
         let (listener, newer) = listen(&path, &open).unwrap();
         assert_eq!(mode(&path), 0o777);
         drop(file);
@@ -162,7 +166,7 @@ mod tests {
         for (owner, group) in wanted {
             let number = |number: u32| number.to_string();
             let (to, of) = (owner.map(number), group.map(number));
-            let as_ = UnixSockets { owner: to, group: of, umask: Some(0o007) };
+            let as_ = UnixSocketPermissions { owner: to, group: of, umask: Some(0o007) };
             let (listener, file) = listen(&path, &as_).unwrap();
             let there = std::fs::symlink_metadata(&path).unwrap();
             let expected = (owner.unwrap_or(me), group.unwrap_or(mine), 0o770);
@@ -176,7 +180,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         std::fs::write(&path, "precious").unwrap();
-        let usual = UnixSockets::default();
+        let usual = UnixSocketPermissions::default();
         let error = listen(&path, &usual).unwrap_err().to_string();
         assert!(error.contains("not a socket") && error.contains("move it away"), "{error}");
         assert_eq!(std::fs::read(&path).unwrap(), b"precious");
@@ -185,7 +189,10 @@ mod tests {
         assert!(matches!(listen(&link, &usual), Err(UnixError::NotASocket)));
         let error = listen(&dir.path().join("no/socket"), &usual).unwrap_err().to_string();
         assert!(error.contains("create it"), "{error}");
-        let nobody = UnixSockets { owner: Some("no such user".into()), ..UnixSockets::default() };
+        let nobody = UnixSocketPermissions {
+            owner: Some("no such user".into()),
+            ..UnixSocketPermissions::default()
+        };
         let error = listen(&dir.path().join("new"), &nobody).unwrap_err().to_string();
         assert!(error.contains("listen.unix.owner") && error.contains("/etc/passwd"), "{error}");
         assert!(!dir.path().join("new").exists());

@@ -44,25 +44,25 @@ use super::server::{
     Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
 };
 use super::starting::StartupServer;
-use crate::config::{Config, ConfigError, Finding, Host, Tls};
+use crate::config::{Config, ConfigError, Finding, HostSystemFiles, Tls};
 use crate::disk::HashBehind;
 use crate::enrolment::EnrolmentError;
 use crate::enrolment::home::Home;
 use crate::enrolment::issuer::Issuer;
 use crate::errln;
-use crate::net::activation::{ActivationError, Passed};
-use crate::net::admission::Admission;
+use crate::net::activation::{ActivationError, SystemdListener};
+use crate::net::admission::IpAllowlistFilter;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{Stop, StopSeen};
 use crate::net::{ServeError, activation, bind};
 use crate::node::recording;
 use crate::node::recording::{RecordedCore, end_on_panic};
-use crate::runtime::first_process::EarlySignals;
-use crate::runtime::last_signals::LastSignals;
+use crate::runtime::first_process::Pid1StartupSignals;
+use crate::runtime::last_signals::StopSignalsBeforeExec;
 use crate::runtime::run_loop::Clock;
 use crate::runtime::threads::RaftStore;
 use crate::runtime::{STOP_WITHIN, process_info, systemd, threads};
-use crate::security::{Guard, SecurityError};
+use crate::security::{SecurityError, TransportSecurity};
 use crate::system::disk_error;
 use crate::telemetry::metrics::{self, Exposition};
 use crate::telemetry::monitor::Monitor;
@@ -268,14 +268,16 @@ fn with_remedy(error: StartError, data: &Path) -> NodeError {
     }
 }
 
-pub(super) fn guard(tls: &Tls) -> Result<(Guard, Option<CertificateWatch>), SecurityError> {
+pub(super) fn guard(
+    tls: &Tls,
+) -> Result<(TransportSecurity, Option<CertificateWatch>), SecurityError> {
     let (files, also_plain) = match tls {
-        Tls::Absent | Tls::Unprotected => return Ok((Guard::Plain, None)),
+        Tls::Absent | Tls::Unprotected => return Ok((TransportSecurity::Plain, None)),
         Tls::Both(files) => (files, true),
         Tls::Required(files) => (files, false),
     };
     let (keys, watch) = CertificateWatch::open(files)?;
-    Ok((Guard::Tls { keys, also_plain }, Some(watch)))
+    Ok((TransportSecurity::Tls { keys, also_plain }, Some(watch)))
 }
 
 /// The state that survives when the node restarts within the same process.
@@ -284,8 +286,8 @@ struct ProcessState {
     hung_up: Arc<Notify>,
     /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
     stop: Option<Arc<Stop>>,
-    early_signals: EarlySignals,
-    last_signals: LastSignals,
+    early_signals: Pid1StartupSignals,
+    last_signals: StopSignalsBeforeExec,
     asked_to_stop: StopSeen,
     /// The directory and the verified file, which the next core need not read again.
     kept: Option<(Prepared, Shelf)>,
@@ -294,12 +296,12 @@ struct ProcessState {
 fn run_node(
     mut config: Config,
     process: control::Process,
-    mut passed: Vec<Passed>,
+    mut passed: Vec<SystemdListener>,
     args: &Args,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
-    let early_signals = EarlySignals::end_the_process();
+    let early_signals = Pid1StartupSignals::end_the_process();
     let runtime = runtime()?;
     let hung_up = Arc::new(Notify::new());
     mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
@@ -314,7 +316,7 @@ fn run_node(
         hung_up,
         stop: Some(stop),
         early_signals,
-        last_signals: LastSignals::default(),
+        last_signals: StopSignalsBeforeExec::default(),
         asked_to_stop,
         kept: None,
     };
@@ -351,7 +353,7 @@ fn run_node(
 fn run_core(
     mut config: Config,
     process: control::Process,
-    passed: Vec<Passed>,
+    passed: Vec<SystemdListener>,
     lasting: &mut ProcessState,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
@@ -380,7 +382,7 @@ fn run_core(
     config.limits.clients.clients_max =
         limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
     let limits = Limits::new(&config.limits, log.clone());
-    let admission = Arc::new(Admission::new(&config.listen.allow, log.clone()));
+    let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();
     let (monitor, observer) = {
         let (limits, admission, _inside) = (limits.clone(), admission.clone(), runtime.enter());
@@ -495,8 +497,8 @@ fn run_core(
 }
 
 /// Checks this host for problems before the data file is read, which can take minutes.
-fn check_host(config: &Config, log: &Logger) -> Result<Host, NodeError> {
-    let host = Host::this();
+fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeError> {
+    let host = HostSystemFiles::this();
     for finding in config.findings(&host) {
         match finding {
             Finding::Odd(text) => warn!(log, "{}", text),

@@ -36,10 +36,10 @@ use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::disk::release::drop_behind;
 pub use crate::net::ServeError;
-use crate::net::activation::Passed;
-use crate::net::admission::Admission;
+use crate::net::activation::SystemdListener;
+use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind;
-use crate::net::bind::Bound;
+use crate::net::bind::BoundDurusListener;
 use crate::net::sockets::{Stop, StopSeen};
 use crate::runtime::reactor::{InputSender, Reactor};
 use crate::runtime::readers::Readers;
@@ -48,7 +48,7 @@ use crate::runtime::systemd::Watchdog;
 pub use crate::runtime::threads::RaftStore;
 use crate::runtime::threads::{Jobs, RaftWork, Worker};
 use crate::runtime::{STOP_WITHIN, readers, run_loop, systemd, threads};
-use crate::security::Guard;
+use crate::security::TransportSecurity;
 use crate::telemetry::Reopen;
 use crate::telemetry::observer::Observer;
 
@@ -80,11 +80,11 @@ pub type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
 pub struct Parts {
     pub config: Arc<Config>,
     pub limits: Arc<Limits>,
-    pub admission: Arc<Admission>,
+    pub admission: Arc<IpAllowlistFilter>,
     /// Sockets for Durus clients that replace those of the configuration.
-    pub passed: Vec<Passed>,
+    pub passed: Vec<SystemdListener>,
     pub me: OwnIdentity,
-    pub guard: Guard,
+    pub guard: TransportSecurity,
     pub disk: Arc<dyn Disk>,
     pub raft_log: Box<dyn RaftStore>,
     pub pages: Pages,
@@ -440,7 +440,7 @@ fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
 
 /// All listening sockets of this node.
 struct Bindings {
-    durus: Vec<(Bound, Rules)>,
+    durus: Vec<(BoundDurusListener, Rules)>,
     peer: TcpListener,
     http: HttpPort,
     host: Option<HostListener>,
@@ -448,8 +448,8 @@ struct Bindings {
 
 async fn bind_all(
     config: &Config,
-    passed: Vec<Passed>,
-    admission: &Arc<Admission>,
+    passed: Vec<SystemdListener>,
+    admission: &Arc<IpAllowlistFilter>,
     log: &Logger,
 ) -> Result<Bindings, ServeError> {
     let listen = &config.listen;

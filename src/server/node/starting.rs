@@ -24,13 +24,13 @@ use super::admin::http_port::HttpPort;
 use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::enrolment::home::Home;
-use crate::net::admission::{Admission, Port};
+use crate::net::admission::{IpAllowlistFilter, Port};
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
-use crate::net::strangers::Places;
+use crate::net::strangers::StrangerSlots;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, ServeError, bind};
 use crate::runtime::STOP_WITHIN;
 use crate::runtime::startup::{self, Stage};
-use crate::security::Guard;
+use crate::security::TransportSecurity;
 
 const SHOW_EVERY: Duration = Duration::from_millis(250);
 /// The log gets every fourth report.
@@ -47,17 +47,17 @@ impl StartupServer {
     /// To be called on the thread that reads the data file.
     pub fn begin(
         config: &Config,
-        guard: &Guard,
+        guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<StartupServer, ServeError> {
-        if let (Some(_), Guard::Tls { keys, .. }) = (Home::of_node(config), guard) {
+        if let (Some(_), TransportSecurity::Tls { keys, .. }) = (Home::of_node(config), guard) {
             keys.open_entry();
         }
         startup::preparing();
         milestones::watch_passes(Some(startup::passing));
         let (runtime, quiet) = (super::server::runtime()?, Logger::root(slog::Discard, slog::o!()));
         let (listen, admission) =
-            (&config.listen, Arc::new(Admission::new(&config.listen.allow, log.clone())));
+            (&config.listen, Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone())));
         if let Ok(port) = runtime.block_on(HttpPort::bind(
             &listen.http,
             &config.http,
@@ -145,8 +145,13 @@ async fn report(bar: ProgressBar, has_lines: bool, log: Logger) {
     }
 }
 
-async fn accept(port: TcpListener, admission: Arc<Admission>, guard: Guard, cluster: String) {
-    let mut places = Places::default();
+async fn accept(
+    port: TcpListener,
+    admission: Arc<IpAllowlistFilter>,
+    guard: TransportSecurity,
+    cluster: String,
+) {
+    let mut places = StrangerSlots::default();
     loop {
         match port.accept().await {
             Ok((stream, from)) if admission.admits(Port::Peer, from.ip()) => {
@@ -165,7 +170,7 @@ async fn accept(port: TcpListener, admission: Arc<Admission>, guard: Guard, clus
     }
 }
 
-async fn greet(stream: TcpStream, guard: &Guard, cluster: &str) -> Option<()> {
+async fn greet(stream: TcpStream, guard: &TransportSecurity, cluster: &str) -> Option<()> {
     let socket = guard.accept(stream).await.ok()?;
     if socket.is_entry() {
         let mut frames = FrameReader::new(socket);

@@ -26,12 +26,12 @@ use super::peers::tokens::Tokens;
 use super::server::{Exit, Inlet, Parts, runtime, serve};
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
 use crate::disk::posix::PosixDisk;
-use crate::net::admission::Admission;
+use crate::net::admission::IpAllowlistFilter;
 use crate::net::frame;
 use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine};
 use crate::runtime::threads::RaftStore;
-use crate::security::Guard;
+use crate::security::TransportSecurity;
 use crate::telemetry::testing::Lines;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -176,10 +176,10 @@ impl Node {
         let parts = Parts {
             config: Arc::new(config.clone()),
             limits: Limits::new(&config.limits, Logger::root(slog::Discard, slog::o!())),
-            admission: Arc::new(Admission::new(&config.listen.allow, log.logger())),
+            admission: Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.logger())),
             passed: Vec::new(),
             me: me(number as u64),
-            guard: Guard::Plain,
+            guard: TransportSecurity::Plain,
             disk: Arc::new(PosixDisk::new("/nonexistent")),
             raft_log: Box::new(Forgets),
             pages: Box::new(|_| axum::Router::new()),

@@ -13,12 +13,12 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader};
-use crate::net::route::{Failure, Route};
+use crate::net::route::{Failure, PeerConnector};
 use crate::net::sockets::tune;
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::backoff::Backoff;
-use crate::security::{Guard, Keys, Role, Socket, explain};
+use crate::security::{Keys, Role, Socket, TransportSecurity, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
@@ -26,7 +26,7 @@ const NO_NODE: &str = "no node answers here: check that this is a peer address, 
 
 /// Why there is no link, as a message for the user.
 #[derive(Clone, PartialEq, thiserror::Error, Debug)]
-pub enum NoLink {
+pub enum LinkDownReason {
     /// Nothing accepts the connection or answers in time, or the link has ended.
     #[error("{0}")]
     Unreachable(String),
@@ -39,34 +39,34 @@ pub enum NoLink {
 
 /// Opens and reopens a proxy's links to nodes, and remembers why a link is down.
 pub struct Dialer {
-    guard: Guard,
+    guard: TransportSecurity,
     cluster: String,
     /// Why there is no link, by address.
-    errors: Mutex<HashMap<String, NoLink>>,
+    errors: Mutex<HashMap<String, LinkDownReason>>,
     log: Logger,
 }
 
 impl Dialer {
-    pub fn new(guard: Guard, cluster: String, log: Logger) -> Arc<Dialer> {
+    pub fn new(guard: TransportSecurity, cluster: String, log: Logger) -> Arc<Dialer> {
         Arc::new(Dialer { guard, cluster, errors: Mutex::default(), log })
     }
 
-    pub fn errors(&self) -> MutexGuard<'_, HashMap<String, NoLink>> {
+    pub fn errors(&self) -> MutexGuard<'_, HashMap<String, LinkDownReason>> {
         self.errors.lock().expect("a thread panicked while it held the errors")
     }
 
     pub fn is_refused_by_other_cluster(&self) -> bool {
-        self.errors().values().any(|why| matches!(why, NoLink::OtherCluster(_)))
+        self.errors().values().any(|why| matches!(why, LinkDownReason::OtherCluster(_)))
     }
 
     /// The proxy's TLS keys; None without TLS.
     pub fn keys(&self) -> Option<Arc<Keys>> {
-        let Guard::Tls { keys, .. } = &self.guard else { return None };
+        let TransportSecurity::Tls { keys, .. } = &self.guard else { return None };
         Some(keys.get())
     }
 
     pub async fn keep_link(self: Arc<Self>, address: String, links: ProxyLinks) {
-        let (route, mut retry) = (Route::new(&address), RETRY);
+        let (route, mut retry) = (PeerConnector::new(&address), RETRY);
         loop {
             let began = Instant::now();
             let why = match self.connect(&route).await {
@@ -75,7 +75,7 @@ impl Dialer {
                     self.errors().remove(&address);
                     info!(self.log, "connected to a node"; "address" => &address);
                     let shown = frames.stream().peer_certificate();
-                    NoLink::Unreachable(tokio::select! {
+                    LinkDownReason::Unreachable(tokio::select! {
                         why = links.converse(frames, &address) => why,
                         why = self.guard.until_refused(&shown, true) => why,
                     })
@@ -104,11 +104,11 @@ impl Dialer {
     ) -> Result<(), String> {
         let mut attempts = JoinSet::from_iter(addresses.iter().map(|address| {
             let (dialer, address) = (self.clone(), address.clone());
-            async move { (dialer.connect(&Route::new(&address)).await, address) }
+            async move { (dialer.connect(&PeerConnector::new(&address)).await, address) }
         }));
         let (mut reasons, mut is_down) = (Vec::new(), true);
         while let Some(Ok((outcome, address))) = attempts.join_next().await {
-            is_down &= matches!(outcome, Err(NoLink::Unreachable(_)));
+            is_down &= matches!(outcome, Err(LinkDownReason::Unreachable(_)));
             reasons.push(match outcome {
                 Ok((_, hello)) if origin.is_empty() || format!("{:x}", hello.origin) == origin => {
                     return Ok(());
@@ -122,24 +122,34 @@ impl Dialer {
         if is_down && may_be_down { Ok(()) } else { Err(reasons.join("; ")) }
     }
 
-    async fn connect(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), NoLink> {
+    async fn connect(
+        &self,
+        route: &PeerConnector,
+    ) -> Result<(FrameReader<Socket>, Hello), LinkDownReason> {
         let opened = timeout(HELLO_WITHIN, self.open(route)).await;
-        opened.unwrap_or_else(|_| Err(NoLink::Unreachable("no answer".into())))
+        opened.unwrap_or_else(|_| Err(LinkDownReason::Unreachable("no answer".into())))
     }
 
-    async fn open(&self, route: &Route) -> Result<(FrameReader<Socket>, Hello), NoLink> {
+    async fn open(
+        &self,
+        route: &PeerConnector,
+    ) -> Result<(FrameReader<Socket>, Hello), LinkDownReason> {
         let stream = route.connect().await.map_err(|failure| match failure {
-            Failure::Refused => NoLink::Unreachable("connection refused".to_owned()),
-            Failure::Starting => NoLink::Unreachable(STARTING.to_owned()),
-            Failure::Other(why) => NoLink::Unreachable(why),
+            Failure::Refused => LinkDownReason::Unreachable("connection refused".to_owned()),
+            Failure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
+            Failure::Other(why) => LinkDownReason::Unreachable(why),
             Failure::Reset(why) | Failure::TurnedAway(why) | Failure::Unusable(why) => {
-                NoLink::Refused(why)
+                LinkDownReason::Refused(why)
             }
         })?;
-        tune(&stream).map_err(|error| NoLink::Unreachable(error.to_string()))?;
-        let socket =
-            self.guard.connect(stream).await.map_err(|error| NoLink::Refused(error.to_string()))?;
-        let shown = socket.identity().map_err(|error| NoLink::Refused(error.to_string()))?;
+        tune(&stream).map_err(|error| LinkDownReason::Unreachable(error.to_string()))?;
+        let socket = self
+            .guard
+            .connect(stream)
+            .await
+            .map_err(|error| LinkDownReason::Refused(error.to_string()))?;
+        let shown =
+            socket.identity().map_err(|error| LinkDownReason::Refused(error.to_string()))?;
         if let Some(identity) =
             shown.filter(|identity| identity.role != Role::Node || identity.cluster != self.cluster)
         {
@@ -148,20 +158,20 @@ impl Dialer {
                 self.cluster
             );
             return Err(if identity.role == Role::Node {
-                NoLink::OtherCluster(why)
+                LinkDownReason::OtherCluster(why)
             } else {
-                NoLink::Refused(why)
+                LinkDownReason::Refused(why)
             });
         }
         let mut frames = FrameReader::new(socket);
         let answer = self.greet(&mut frames).await;
         let is_other = |hello: &Hello| !self.cluster.is_empty() && hello.cluster != self.cluster;
         let cause = match &answer {
-            Ok(Some(hello)) if is_other(hello) => NoLink::OtherCluster,
-            _ => NoLink::Refused,
+            Ok(Some(hello)) if is_other(hello) => LinkDownReason::OtherCluster,
+            _ => LinkDownReason::Refused,
         };
         if matches!(&answer, Ok(Some(hello)) if hello.is_starting && !is_other(hello)) {
-            return Err(NoLink::Unreachable(STARTING.to_owned()));
+            return Err(LinkDownReason::Unreachable(STARTING.to_owned()));
         }
         let opened = match answer {
             Ok(Some(hello)) if let Err(why) = versions::negotiate(&hello) => Err(format!("it {why}")),

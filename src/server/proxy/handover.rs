@@ -36,9 +36,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
 
-use super::signals::Signals;
+use super::signals::ReloadSafeSignals;
 use crate::config::ProxyConfig;
-use crate::net::bind::Bound;
+use crate::net::bind::BoundDurusListener;
 use crate::node::clients::connections::DurusPort;
 use crate::node::clients::durus_listener::InheritedClient;
 
@@ -46,7 +46,7 @@ use crate::node::clients::durus_listener::InheritedClient;
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
-/// Passes `Trial` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores this variable.
+/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);
@@ -78,7 +78,7 @@ pub struct Inherited {
 /// What the running proxy passes to the trial run of the new program.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Trial {
+pub struct TrialRunParameters {
     /// The origin of the running proxy's cluster, in hexadecimal.
     #[serde(skip)]
     pub origin: String,
@@ -89,7 +89,7 @@ pub struct Trial {
     asks_for_waits: bool,
 }
 
-impl Trial {
+impl TrialRunParameters {
     /// What the trial prints if it succeeds.
     pub fn answer(&self, config: &ProxyConfig) -> String {
         terms(config) + if self.asks_for_waits { TAKES_WAITS } else { "" }
@@ -97,10 +97,10 @@ impl Trial {
 }
 
 /// The trial, if this process is a trial run that must only check its configuration and print its answer.
-pub fn trial() -> Option<Trial> {
+pub fn trial() -> Option<TrialRunParameters> {
     let origin = std::env::var(VARIABLE).ok()?.strip_prefix(TRY)?.to_owned();
     let told = std::env::var(TRIAL_VARIABLE).ok().and_then(|json| serde_json::from_str(&json).ok());
-    Some(Trial { origin, ..told.unwrap_or_default() })
+    Some(TrialRunParameters { origin, ..told.unwrap_or_default() })
 }
 
 /// What both programs must agree on. A new address could turn out to be in use when the old program is already gone.
@@ -153,10 +153,10 @@ pub fn inherit() -> io::Result<Option<Inherited>> {
 }
 
 /// The old program's side of a handover.
-pub struct Handover {
+pub struct HandoverSender {
     port: Arc<DurusPort>,
     /// Weak references, since the listeners must close when the proxy drains.
-    listeners: Vec<Weak<Bound>>,
+    listeners: Vec<Weak<BoundDurusListener>>,
     /// The terms of this program. None if a listener uses TLS, whose connections cannot be handed over.
     terms: Option<String>,
     /// The program of the last trial can take over commands that are still waiting.
@@ -166,17 +166,17 @@ pub struct Handover {
     failures: Mutex<mpsc::UnboundedReceiver<String>>,
 }
 
-impl Handover {
+impl HandoverSender {
     pub fn new(
         config: &ProxyConfig,
         port: Arc<DurusPort>,
-        listeners: Vec<Weak<Bound>>,
-    ) -> Arc<Handover> {
+        listeners: Vec<Weak<BoundDurusListener>>,
+    ) -> Arc<HandoverSender> {
         let terms =
             config.listeners.iter().all(|listener| listener.tls.is_none()).then(|| terms(config));
         let (failed, failures) = mpsc::unbounded_channel();
         let (takes_waits, failures) = (AtomicBool::new(false), Mutex::new(failures));
-        Arc::new(Handover { port, listeners, terms, takes_waits, failed, failures })
+        Arc::new(HandoverSender { port, listeners, terms, takes_waits, failed, failures })
     }
 
     /// Attempts a handover. Returns only if it has failed, with the reason. Must not be cancelled.
@@ -214,11 +214,11 @@ impl Handover {
         let mut trial = tokio::process::Command::new(&args[0]);
         let learned =
             status.nodes.iter().filter(|node| node.learned).map(|node| node.address.clone());
-        let told = Trial {
+        let told = TrialRunParameters {
             learned: learned.collect(),
             may_be_down: !status.ready,
             asks_for_waits: true,
-            ..Trial::default()
+            ..TrialRunParameters::default()
         };
         trial.args(&args[1..]).env(VARIABLE, format!("{TRY}{}", status.origin));
         trial
@@ -242,7 +242,7 @@ impl Handover {
     }
 
     /// Performs the handover on the core's thread, after `Action::StartAgain`. Returns only if it has failed.
-    pub fn carry_out(&self, proxy: &mut Proxy, signals: &Signals) {
+    pub fn carry_out(&self, proxy: &mut Proxy, signals: &ReloadSafeSignals) {
         let Err(error) = if signals.have_asked_to_stop() {
             Err(io::Error::other(HandoverError::NotServing))
         } else {

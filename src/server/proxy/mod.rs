@@ -18,10 +18,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 pub use self::join::{join, set_up};
-pub use self::status::{LocalProxy, local_proxies};
+pub use self::status::{LocalProxyStatus, local_proxies};
 use crate::config::{ConfigError, OneOrMore, Output, ProxyConfig, RawProxy, RawTls, split_list};
 use crate::enrolment::token;
-use crate::security::Files;
+use crate::security::PemFilePaths;
 use crate::system::fail;
 
 /// Exit status: 0 stopped as requested; 1 could not start, with the reason.
@@ -121,7 +121,9 @@ fn config(args: Args) -> Result<ProxyConfig, ConfigError> {
     if !args.nodes.is_empty() {
         raw.nodes = args.nodes;
     }
-    if let Some(Files { ca, cert, key }) = args.tls.as_deref().map(Files::of_directory) {
+    if let Some(PemFilePaths { ca, cert, key }) =
+        args.tls.as_deref().map(PemFilePaths::of_directory)
+    {
         raw.tls = RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) };
     }
     raw.check()

@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::dial::Dialer;
-use super::handover::Handover;
+use super::handover::HandoverSender;
 use crate::net::{ACCEPT_PAUSE, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::clients::connections::DurusPort;
@@ -51,7 +51,7 @@ pub struct Report {
 }
 
 /// Serves a proxy's status, on its Unix socket and its HTTP port.
-pub struct Monitor {
+pub struct ProxyStatusServer {
     gateway: AdminGateway,
     dialer: Arc<Dialer>,
     port: Arc<DurusPort>,
@@ -59,14 +59,14 @@ pub struct Monitor {
     started_wall_us: u64,
 }
 
-impl Monitor {
+impl ProxyStatusServer {
     pub fn new(
         gateway: AdminGateway,
         dialer: Arc<Dialer>,
         port: Arc<DurusPort>,
         listeners: Vec<String>,
-    ) -> Arc<Monitor> {
-        Arc::new(Monitor { gateway, dialer, port, listeners, started_wall_us: wall_us() })
+    ) -> Arc<ProxyStatusServer> {
+        Arc::new(ProxyStatusServer { gateway, dialer, port, listeners, started_wall_us: wall_us() })
     }
 
     /// Fails if the core does not answer.
@@ -93,7 +93,7 @@ impl Monitor {
 
     /// Opens the status socket. Root and the proxy's user get the report as one line on connecting, and may then ask
     /// for a reload. Other users get nothing.
-    pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<Handover>) -> io::Result<()> {
+    pub fn listen(self: &Arc<Self>, id: BootId, handover: Arc<HandoverSender>) -> io::Result<()> {
         let name = SocketAddr::from_abstract_name(format!("{SOCKET_PREFIX}{:016x}", id.0))?;
         let (listener, monitor) = (bind::unix(UnixListener::bind_addr(&name)?)?, self.clone());
         let allowed = [0, rustix::process::geteuid().as_raw()];
@@ -116,7 +116,7 @@ impl Monitor {
     async fn converse(
         self: Arc<Self>,
         mut stream: UnixStream,
-        handover: Arc<Handover>,
+        handover: Arc<HandoverSender>,
     ) -> io::Result<()> {
         stream.write_all(&[&self.json().await.unwrap_or_default()[..], b"\n"].concat()).await?;
         if stream.read_u8().await? == RELOAD {
@@ -159,15 +159,19 @@ impl Monitor {
     }
 }
 
-async fn ready(State(monitor): State<Arc<Monitor>>) -> Result<&'static str, StatusCode> {
+async fn ready(State(monitor): State<Arc<ProxyStatusServer>>) -> Result<&'static str, StatusCode> {
     monitor.report().await?.status.ready.then_some("ready\n").ok_or(StatusCode::SERVICE_UNAVAILABLE)
 }
 
-async fn status(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
+async fn status(
+    State(monitor): State<Arc<ProxyStatusServer>>,
+) -> Result<impl IntoResponse, StatusCode> {
     Ok(([(CONTENT_TYPE, "application/json")], monitor.json().await?))
 }
 
-async fn metrics(State(monitor): State<Arc<Monitor>>) -> Result<impl IntoResponse, StatusCode> {
+async fn metrics(
+    State(monitor): State<Arc<ProxyStatusServer>>,
+) -> Result<impl IntoResponse, StatusCode> {
     let (Report { status, certificate_days_left, syncs, .. }, mut out) =
         (monitor.report().await?, Exposition::default());
     let usable = status.nodes.iter().filter(|node| node.state == "ready").count();

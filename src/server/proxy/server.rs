@@ -16,16 +16,16 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::dial::Dialer;
-use super::handover::{self, Handover, Inherited, Trial};
+use super::handover::{self, HandoverSender, Inherited, TrialRunParameters};
 use super::members::{self, LearnedMembers, MembersFile};
-use super::monitor::Monitor;
-use super::signals::Signals;
-use crate::config::{ConfigError, Finding, Host, ProxyConfig};
+use super::monitor::ProxyStatusServer;
+use super::signals::ReloadSafeSignals;
+use crate::config::{ConfigError, Finding, HostSystemFiles, ProxyConfig};
 use crate::enrolment::home::Home;
 use crate::enrolment::renewal;
-use crate::net::activation::{ActivationError, Passed};
-use crate::net::admission::Admission;
-use crate::net::bind::Bound;
+use crate::net::activation::{ActivationError, SystemdListener};
+use crate::net::admission::IpAllowlistFilter;
+use crate::net::bind::BoundDurusListener;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{Stop, StopSeen};
 use crate::net::{ServeError, activation, bind};
@@ -46,7 +46,7 @@ use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
-use crate::security::{Callers, Guard, PortTls, Role, SecurityError};
+use crate::security::{Callers, PortTls, Role, SecurityError, TransportSecurity};
 use crate::system::boot_time_us;
 use crate::telemetry::observer::{Observer, PendingMeasures};
 use crate::telemetry::{self, TelemetryError};
@@ -120,9 +120,9 @@ impl Machine for ProxyDriver {
 }
 
 pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyError> {
-    let signals = Signals::block();
+    let signals = ReloadSafeSignals::block();
     let (passed, inherited) = (activation::passed()?, handover::inherit()?);
-    let name = config.name.clone().unwrap_or_else(Host::name);
+    let name = config.name.clone().unwrap_or_else(HostSystemFiles::name);
     let home = config.tls.as_ref().and_then(Home::of);
     let logging = telemetry::log::start_for(&config.log, &name, home.is_some())?;
     let (guard, cluster, watch) = guard(&config)?;
@@ -144,7 +144,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         runtime.spawn(watch.run(hung_up, to_core.clone(), log.clone()));
     }
     let has_console = home.is_some();
-    if let (Some(home), Guard::Tls { keys, .. }) = (home, &guard) {
+    if let (Some(home), TransportSecurity::Tls { keys, .. }) = (home, &guard) {
         let (keys, log) = (keys.clone(), log.clone());
         let keeping = std::thread::Builder::new()
             .name("certificate".into())
@@ -168,7 +168,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
         unreported: unreported.clone(),
         has_local_reads,
     };
-    let wiring = Wiring {
+    let wiring = ProxyResources {
         config,
         dialer,
         members_file,
@@ -183,7 +183,7 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     let (clock, mut observer) = (Clock::start(), Observer::of_proxy(unreported));
     let mut watchdog = Watchdog::start("running; `packmaster proxy status` shows its nodes")
         .map_err(|source| ServeError::Start { what: "a thread", source })?;
-    while let Some(Pause::Handover) = signals.receive_during(|| {
+    while let Some(RunLoopExit::Handover) = signals.receive_during(|| {
         run_loop::run(
             &mut driven,
             clock,
@@ -209,9 +209,9 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
 /// The first step of a reload: fails if this program could not serve the clients of the running proxy.
 fn try_out(
     config: &ProxyConfig,
-    guard: Guard,
+    guard: TransportSecurity,
     cluster: String,
-    trial: &Trial,
+    trial: &TrialRunParameters,
     log: &Logger,
 ) -> Result<(), ProxyError> {
     for files in config.http.iter().flat_map(|http| &http.1.tls) {
@@ -235,7 +235,7 @@ fn core(
     log: &Logger,
 ) -> Result<Proxy, ProxyError> {
     info!(log, "packmaster proxy"; "version" => env!("CARGO_PKG_VERSION"), "name" => &name);
-    for Finding::Odd(text) | Finding::Wrong(text) in config.findings(&Host::this()) {
+    for Finding::Odd(text) | Finding::Wrong(text) in config.findings(&HostSystemFiles::this()) {
         warn!(log, "{}", text);
     }
     let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
@@ -271,7 +271,9 @@ fn core(
 }
 
 /// Loads the TLS settings for links. Also returns the name of the cluster, which is empty if any is accepted.
-fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch>), ProxyError> {
+fn guard(
+    config: &ProxyConfig,
+) -> Result<(TransportSecurity, String, Option<CertificateWatch>), ProxyError> {
     let ProxyConfig { cluster, listeners, http, tls, .. } = config;
     let Some(files) = tls else {
         let mut ports =
@@ -279,7 +281,7 @@ fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch
         if cluster.is_none() && ports.any(|files| files.ca.is_some()) {
             return Err(ProxyError::NoCluster);
         }
-        return Ok((Guard::Plain, cluster.clone().unwrap_or_default(), None));
+        return Ok((TransportSecurity::Plain, cluster.clone().unwrap_or_default(), None));
     };
     let (keys, watch) = CertificateWatch::open(files)?;
     let own = keys.get().identity.clone();
@@ -287,14 +289,14 @@ fn guard(config: &ProxyConfig) -> Result<(Guard, String, Option<CertificateWatch
         return Err(ProxyError::Certificate(HelloError::NotProxy(own).into()));
     }
     Ok((
-        Guard::Tls { keys, also_plain: false },
+        TransportSecurity::Tls { keys, also_plain: false },
         cluster.clone().unwrap_or(own.cluster),
         Some(watch),
     ))
 }
 
 /// What a proxy needs to open its listeners and links.
-struct Wiring {
+struct ProxyResources {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
     members_file: Option<MembersFile>,
@@ -307,13 +309,13 @@ struct Wiring {
     log: Logger,
 }
 
-impl Wiring {
+impl ProxyResources {
     async fn bind(
         &self,
-        passed: Vec<Passed>,
+        passed: Vec<SystemdListener>,
         inherited: &mut Inherited,
-    ) -> Result<Vec<(Arc<Bound>, Rules)>, ProxyError> {
-        let Wiring { config, cluster, log, .. } = self;
+    ) -> Result<Vec<(Arc<BoundDurusListener>, Rules)>, ProxyError> {
+        let ProxyResources { config, cluster, log, .. } = self;
         let mut all = Vec::new();
         for (name, socket) in inherited.listeners.drain(..) {
             let own = config.listeners.iter().find(|listener| listener.address.to_string() == name);
@@ -339,11 +341,11 @@ impl Wiring {
 
     async fn open(
         self,
-        passed: Vec<Passed>,
+        passed: Vec<SystemdListener>,
         mut inherited: Inherited,
-    ) -> Result<Outlets, ProxyError> {
+    ) -> Result<ProxyActionDispatcher, ProxyError> {
         let bound = self.bind(passed, &mut inherited).await?;
-        let Wiring {
+        let ProxyResources {
             config,
             dialer,
             members_file,
@@ -355,7 +357,7 @@ impl Wiring {
             log,
         } = self;
         let limits = Limits::new(&config.limits, log.clone());
-        let admission = Arc::new(Admission::new(&config.allow, log.clone()));
+        let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
         let port = DurusPort::new(
             &config.limits.clients,
@@ -373,8 +375,8 @@ impl Wiring {
             .iter()
             .map(|(listener, _)| (listener.name.clone(), Arc::downgrade(listener)))
             .unzip();
-        let handover = Handover::new(&config, port.clone(), sockets);
-        let monitor = Monitor::new(gateway.clone(), dialer.clone(), port.clone(), names);
+        let handover = HandoverSender::new(&config, port.clone(), sockets);
+        let monitor = ProxyStatusServer::new(gateway.clone(), dialer.clone(), port.clone(), names);
         monitor
             .listen(new_boot()?, handover.clone())
             .map_err(|source| ServeError::Start { what: "to listen for `proxy status`", source })?;
@@ -413,7 +415,7 @@ impl Wiring {
             draining.seen().await;
             to_core.put(Input::Stop);
         });
-        Ok(Outlets {
+        Ok(ProxyActionDispatcher {
             clients,
             links: Outbox::new(links),
             learned,
@@ -426,24 +428,24 @@ impl Wiring {
 }
 
 /// Why the run loop returns.
-enum Pause {
+enum RunLoopExit {
     Handover,
     End,
 }
 
 /// Passes each action of a proxy's core to the client, link or task that carries it out.
-struct Outlets {
+struct ProxyActionDispatcher {
     clients: Replies,
     links: Outbox,
     learned: watch::Sender<LearnedMembers>,
     gateway: AdminGateway,
     listeners: JoinSet<()>,
-    handover: Arc<Handover>,
+    handover: Arc<HandoverSender>,
     log: Logger,
 }
 
-impl Outlet<Pause> for Outlets {
-    fn dispatch(&mut self, action: Action) -> ControlFlow<Pause> {
+impl Outlet<RunLoopExit> for ProxyActionDispatcher {
+    fn dispatch(&mut self, action: Action) -> ControlFlow<RunLoopExit> {
         match action {
             Action::ClientSend { conn, bytes } => self.clients.send(conn, bytes),
             Action::ClientRead { conn, on } => self.clients.read(conn, on),
@@ -460,9 +462,9 @@ impl Outlet<Pause> for Outlets {
             Action::AdminReply { request, reply } => self.gateway.answer(request, reply),
             Action::Exit { reason, .. } => {
                 info!(self.log, "proxy stops"; "why" => reason);
-                return ControlFlow::Break(Pause::End);
+                return ControlFlow::Break(RunLoopExit::End);
             }
-            Action::StartAgain { .. } => return ControlFlow::Break(Pause::Handover),
+            Action::StartAgain { .. } => return ControlFlow::Break(RunLoopExit::Handover),
             _ => unreachable!("a proxy has neither peers nor a disk"),
         }
         ControlFlow::Continue(())

@@ -9,14 +9,14 @@ use nix::sys::signal::SigSet;
 use nix::sys::signal::Signal::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 
 /// The signals that a proxy handles, and whether one of them has asked it to stop.
-pub struct Signals {
+pub struct ReloadSafeSignals {
     handled: SigSet,
     asked_to_stop: Arc<AtomicBool>,
 }
 
-impl Signals {
+impl ReloadSafeSignals {
     /// Blocks the signals. Must be called before other threads start, so that they inherit the signal mask.
-    pub fn block() -> Signals {
+    pub fn block() -> ReloadSafeSignals {
         let handled = SigSet::from_iter([SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2]);
         handled.thread_block().expect("they can be blocked");
         let asked_to_stop = Arc::new(AtomicBool::new(false));
@@ -24,7 +24,7 @@ impl Signals {
             signal_hook::flag::register(signal as i32, asked_to_stop.clone())
                 .expect("it can be handled");
         }
-        Signals { handled, asked_to_stop }
+        ReloadSafeSignals { handled, asked_to_stop }
     }
 
     pub fn receive_during<T>(&self, work: impl FnOnce() -> T) -> T {

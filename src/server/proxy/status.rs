@@ -40,7 +40,7 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
 }
 
 /// A proxy that runs on this host.
-pub struct LocalProxy {
+pub struct LocalProxyStatus {
     pub pid: u32,
     pub is_ready: bool,
     /// What `packmaster proxy status` prints.
@@ -48,8 +48,8 @@ pub struct LocalProxy {
 }
 
 /// Those that answer this user.
-pub fn local_proxies() -> Vec<LocalProxy> {
-    let describe = |(report, _): (Report, _)| LocalProxy {
+pub fn local_proxies() -> Vec<LocalProxyStatus> {
+    let describe = |(report, _): (Report, _)| LocalProxyStatus {
         pid: report.pid,
         is_ready: report.status.ready,
         text: text(&report),

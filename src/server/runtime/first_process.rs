@@ -12,13 +12,13 @@ use signal_hook::flag::register_conditional_shutdown;
 
 /// Lets SIGINT and SIGTERM terminate a node that is process 1, until its core is ready.
 #[derive(Clone)]
-pub(crate) struct EarlySignals {
+pub(crate) struct Pid1StartupSignals {
     are_fatal: Arc<AtomicBool>,
 }
 
-impl EarlySignals {
+impl Pid1StartupSignals {
     /// Makes SIGINT and SIGTERM terminate process 1, with the exit status that a shell reports for these signals.
-    pub(crate) fn end_the_process() -> EarlySignals {
+    pub(crate) fn end_the_process() -> Pid1StartupSignals {
         let are_fatal = Arc::new(AtomicBool::new(true));
         if std::process::id() == 1 {
             for signal in [SIGINT, SIGTERM] {
@@ -26,7 +26,7 @@ impl EarlySignals {
                     .expect("it can be handled");
             }
         }
-        EarlySignals { are_fatal }
+        Pid1StartupSignals { are_fatal }
     }
 
     /// Whether the node is still starting, and has nothing to hand over.

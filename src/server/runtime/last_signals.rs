@@ -10,12 +10,12 @@ use signal_hook::flag;
 
 /// Records SIGINT and SIGTERM, so that a node that was asked to stop does not replace its process.
 #[derive(Default)]
-pub(crate) struct LastSignals {
+pub(crate) struct StopSignalsBeforeExec {
     have_arrived: Arc<AtomicBool>,
     are_fatal: Arc<AtomicBool>,
 }
 
-impl LastSignals {
+impl StopSignalsBeforeExec {
     /// Starts recording the signals. Call only once other handlers are installed: this removes the default action.
     pub(crate) fn watch(&self) {
         for signal in [SIGINT, SIGTERM] {

@@ -71,7 +71,10 @@ fn container() -> Option<Container> {
         Path::new("/.dockerenv").exists().then_some(Manager::Docker)?
     };
     let id = container_id(&read("/proc/self/mountinfo")).filter(|_| manager != Manager::Kubernetes);
-    Some(Container { manager: manager.into(), name: id.unwrap_or_else(crate::config::Host::name) })
+    Some(Container {
+        manager: manager.into(),
+        name: id.unwrap_or_else(crate::config::HostSystemFiles::name),
+    })
 }
 
 /// Docker and Podman mount /etc/hostname from a directory that is named after the container.

@@ -97,7 +97,7 @@ impl InputSender {
     }
 
     /// Starts to read a source, after all inputs that were sent before.
-    pub fn attach(&self, source: Box<dyn Source>) -> Attached {
+    pub fn attach(&self, source: Box<dyn Source>) -> AttachedSourceGuard {
         let id = self.number();
         self.attach_as(id, source)
     }
@@ -107,9 +107,9 @@ impl InputSender {
         SourceId(self.sources.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub fn attach_as(&self, id: SourceId, source: Box<dyn Source>) -> Attached {
+    pub fn attach_as(&self, id: SourceId, source: Box<dyn Source>) -> AttachedSourceGuard {
         self.send(QueueEntry::Attach(id, source));
-        Attached { id, to_core: self.clone() }
+        AttachedSourceGuard { id, to_core: self.clone() }
     }
 
     /// Reads a source again that has returned `ReadStatus::Enough`, since it may have more data.
@@ -131,12 +131,12 @@ impl InputSender {
 }
 
 /// The owner's side of a source. Dropping it stops the reading, before any input that is sent later.
-pub struct Attached {
+pub struct AttachedSourceGuard {
     id: SourceId,
     to_core: InputSender,
 }
 
-impl Drop for Attached {
+impl Drop for AttachedSourceGuard {
     fn drop(&mut self) {
         self.to_core.send(QueueEntry::Detach(self.id));
     }
@@ -343,6 +343,10 @@ pub fn read(fd: BorrowedFd<'_>, buf: &mut [u8]) -> io::Result<Option<usize>> {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::AttachedSourceGuard as Attached;
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -382,7 +386,7 @@ mod tests {
         }
     }
 
-    fn pair(to_core: &InputSender) -> (UnixStream, Attached) {
+    fn pair(to_core: &InputSender) -> (UnixStream, AttachedSourceGuard) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
         (theirs, to_core.attach(Box::new(Lines(ours))))

@@ -35,7 +35,7 @@ const WAIT_MAX: Duration = Duration::from_millis(5);
 const POLL_EVERY: Duration = Duration::from_micros(50);
 
 /// The state of the data disk's syncs, which its thread shares with the readers.
-pub struct Syncs {
+pub struct DiskSyncActivity {
     started: Instant,
     under_way: AtomicBool,
     /// When the last sync ended, in microseconds since `started`; 0: there was none.
@@ -44,9 +44,9 @@ pub struct Syncs {
     reading: Mutex<()>,
 }
 
-impl Default for Syncs {
-    fn default() -> Syncs {
-        Syncs {
+impl Default for DiskSyncActivity {
+    fn default() -> DiskSyncActivity {
+        DiskSyncActivity {
             started: Instant::now(),
             under_way: AtomicBool::new(false),
             ended_us: AtomicU64::new(0),
@@ -55,7 +55,7 @@ impl Default for Syncs {
     }
 }
 
-impl Syncs {
+impl DiskSyncActivity {
     pub fn begin(&self) {
         self.under_way.store(true, Ordering::Relaxed);
     }
@@ -90,7 +90,7 @@ impl Syncs {
 /// The queue of the reading threads. They end when it is dropped.
 pub type Readers = Sender<(ConnId, Prefetch)>;
 
-pub fn start(to_core: &InputSender, syncs: &Arc<Syncs>) -> io::Result<Readers> {
+pub fn start(to_core: &InputSender, syncs: &Arc<DiskSyncActivity>) -> io::Result<Readers> {
     let (queue, queued) = mpsc::channel::<(ConnId, Prefetch)>();
     let queued = Arc::new(Mutex::new(queued));
     let busy = Arc::new(AtomicUsize::new(0));
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_read_waits_for_the_end_of_a_sync_but_not_forever() {
-        let syncs = Arc::new(Syncs::default());
+        let syncs = Arc::new(DiskSyncActivity::default());
         assert_eq!(syncs.wait(), READS_ALONE);
         syncs.begin();
         let began = Instant::now();
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn readers_take_turns_only_beside_commits() {
-        let syncs = Syncs::default();
+        let syncs = DiskSyncActivity::default();
         assert!(syncs.take_turn().is_none());
         syncs.begin();
         let turn = syncs.take_turn();

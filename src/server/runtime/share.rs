@@ -23,19 +23,23 @@ pub enum Priority {
 
 /// The time that has passed, and the processor time that the calling thread has used.
 #[derive(Clone, Copy)]
-pub struct Usage {
+pub struct ThreadCpuSample {
     at: Instant,
     processor: Duration,
 }
 
-impl Usage {
-    pub fn now() -> Usage {
+impl ThreadCpuSample {
+    pub fn now() -> ThreadCpuSample {
         let processor = clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default();
-        Usage { at: Instant::now(), processor }
+        ThreadCpuSample { at: Instant::now(), processor }
     }
 
     /// Whether a job that has run at `priority` since `self` should switch priority. Starts the next window when due.
-    pub fn is_change_due(&mut self, priority: Priority, now: impl FnOnce() -> Usage) -> bool {
+    pub fn is_change_due(
+        &mut self,
+        priority: Priority,
+        now: impl FnOnce() -> ThreadCpuSample,
+    ) -> bool {
         // Reading the processor time takes a system call.
         if priority == Priority::Low && self.at.elapsed() < WINDOW {
             return false;
@@ -57,9 +61,9 @@ mod tests {
     use super::*;
 
     fn changes(priority: Priority, passed_ms: u64, used_ms: u64) -> bool {
-        let now = Usage { at: Instant::now(), processor: Duration::from_millis(used_ms) };
+        let now = ThreadCpuSample { at: Instant::now(), processor: Duration::from_millis(used_ms) };
         let at = now.at - Duration::from_millis(passed_ms);
-        Usage { at, processor: Duration::ZERO }.is_change_due(priority, || now)
+        ThreadCpuSample { at, processor: Duration::ZERO }.is_change_due(priority, || now)
     }
 
     #[test]

@@ -116,10 +116,10 @@ fn tell(states: &[NotifyState<'_>]) {
 
 /// The run loop's end of systemd's watchdog. The default is never due.
 #[derive(Default)]
-pub struct Watchdog(Option<Feeder>);
+pub struct Watchdog(Option<WatchdogPinger>);
 
 /// The schedule and the channel for keepalives to systemd's watchdog.
-struct Feeder {
+struct WatchdogPinger {
     /// The channel to a thread that notifies systemd, since notifying blocks while systemd does not read.
     fed: SyncSender<()>,
     every_us: u64,
@@ -145,7 +145,7 @@ impl Watchdog {
         let (fed, feeds) = sync_channel(1);
         let pass_on = move || feeds.iter().for_each(|()| feed());
         std::thread::Builder::new().name("watchdog".into()).spawn(pass_on)?;
-        Ok(Watchdog(Some(Feeder { fed, every_us: every.as_micros() as u64, due_us: 0 })))
+        Ok(Watchdog(Some(WatchdogPinger { fed, every_us: every.as_micros() as u64, due_us: 0 })))
     }
 
     /// The time at which an idle loop must wake to feed the watchdog, in the time of `Now::mono_us`.

@@ -24,8 +24,8 @@ use slog::{Logger, info, warn};
 
 use super::quantum::Quantum;
 use super::reactor::InputSender;
-use super::readers::Syncs;
-use super::share::{Priority, Usage};
+use super::readers::DiskSyncActivity;
+use super::share::{Priority, ThreadCpuSample};
 
 /// The Raft log as its thread uses it.
 pub trait RaftStore: Send {
@@ -86,7 +86,7 @@ impl<T> Worker<T> {
 pub fn disk(
     disk: Arc<dyn Disk>,
     to_core: InputSender,
-    syncs: Arc<Syncs>,
+    syncs: Arc<DiskSyncActivity>,
 ) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
     let mut performer = Performer::default();
     let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
@@ -169,12 +169,12 @@ pub struct Jobs {
     to_core: InputSender,
     rates: Arc<RwLock<Rates>>,
     running: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
-    nice_policy: Arc<NicePolicy>,
+    nice_policy: Arc<NiceFailureLogger>,
 }
 
 impl Jobs {
     pub fn new(disk: Arc<dyn Disk>, to_core: InputSender, log: Logger) -> Jobs {
-        let nice_policy = Arc::new(NicePolicy { log, said: AtomicBool::new(false) });
+        let nice_policy = Arc::new(NiceFailureLogger { log, said: AtomicBool::new(false) });
         Jobs { disk, to_core, rates: Arc::default(), running: HashMap::new(), nice_policy }
     }
 
@@ -230,12 +230,12 @@ pub(crate) fn stand_back(nice: i32) -> rustix::io::Result<()> {
 }
 
 /// Logs once that jobs cannot run with a lower priority.
-struct NicePolicy {
+struct NiceFailureLogger {
     log: Logger,
     said: AtomicBool,
 }
 
-impl NicePolicy {
+impl NiceFailureLogger {
     /// Logs once if lowering the priority has failed, as in some sandboxes. Jobs then run with normal priority.
     fn note(&self, stood_back: rustix::io::Result<()>) {
         if let Err(error) = stood_back
@@ -265,7 +265,7 @@ struct RunningJob {
 
 impl RunningJob {
     /// Runs the job on a separate thread, since an unprivileged thread cannot raise its priority again.
-    fn run_at_low_priority(&mut self, nice_policy: &NicePolicy) -> ControlFlow<()> {
+    fn run_at_low_priority(&mut self, nice_policy: &NiceFailureLogger) -> ControlFlow<()> {
         let builder = Builder::new().name(format!("job-{}", self.number));
         std::thread::scope(|scope| {
             let thread = builder.spawn_scoped(scope, || {
@@ -283,7 +283,7 @@ impl RunningJob {
     fn run(&mut self, priority: Priority) -> ControlFlow<()> {
         let RunningJob { number, job, disk, to_core, .. } = self;
         let mut quantum = Quantum::after(Duration::ZERO, Instant::now());
-        let mut usage = Usage::now();
+        let mut usage = ThreadCpuSample::now();
         let result = loop {
             if self.cancelled.load(Ordering::Relaxed) {
                 return ControlFlow::Break(());
@@ -294,10 +294,10 @@ impl RunningJob {
             if wait_us > 0 && priority == Priority::Low {
                 // Sleeps in short intervals, since the job may be cancelled or its rate changed.
                 std::thread::sleep(Duration::from_micros(wait_us).min(PROGRESS_EVERY));
-                usage = Usage::now();
+                usage = ThreadCpuSample::now();
                 continue;
             }
-            if wait_us > 0 || usage.is_change_due(priority, Usage::now) {
+            if wait_us > 0 || usage.is_change_due(priority, ThreadCpuSample::now) {
                 return ControlFlow::Continue(());
             }
             match job.step(&**disk) {
@@ -492,7 +492,7 @@ mod tests {
     #[test]
     fn missing_permission_to_lower_the_priority_is_logged_once() {
         let lines = Lines::default();
-        let nice_policy = NicePolicy { log: lines.logger(), said: AtomicBool::new(false) };
+        let nice_policy = NiceFailureLogger { log: lines.logger(), said: AtomicBool::new(false) };
         nice_policy.note(Ok(()));
         assert_eq!(lines.text(), "");
         nice_policy.note(Err(rustix::io::Errno::PERM));

@@ -9,7 +9,7 @@ use packmaster_core::shelf::{MapShape, TxMeta, parse_chain_record};
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::Oid;
 
-use super::proof::{BASE_START, ProvedTransaction, Prover};
+use super::proof::{BASE_START, TransactionVerifier, VerifiedTransaction};
 use super::record::{HEAD_BYTES, Head, is_readable, number};
 
 /// Bytes that are searched at a time.
@@ -17,9 +17,9 @@ const PIECE: u64 = 64 << 10;
 
 /// What was found between two verified transactions.
 #[derive(Default)]
-pub struct Gap {
+pub struct UnverifiedRegion {
     pub range: Range<u64>,
-    pub items: Vec<Item>,
+    pub items: Vec<RecordOrJunk>,
     /// The offset map. Found only if the gap begins at the start of the file.
     pub map: Option<MapShape>,
     /// The number of chain records, the number of their unverified bytes, and the metadata of the last well-formed one.
@@ -27,12 +27,12 @@ pub struct Gap {
     pub chain_bytes: u64,
     pub claimed: Option<TxMeta>,
     /// The transaction after the gap; None at the end of the file.
-    pub next: Option<ProvedTransaction>,
+    pub next: Option<VerifiedTransaction>,
 }
 
 /// A part of a gap: a record, or bytes that may hide one.
-pub enum Item {
-    Record(Record),
+pub enum RecordOrJunk {
+    Record(UnchainedRecord),
     /// Bytes that are not a record, but long enough to hide one. They begin like a record of an object in `guesses`.
     Junk {
         range: Range<u64>,
@@ -41,7 +41,7 @@ pub enum Item {
 }
 
 /// A record in a gap, which no chain verifies. Saved checksums may still verify it.
-pub struct Record {
+pub struct UnchainedRecord {
     pub oid: Oid,
     pub range: Range<u64>,
     /// Whether saved checksums verify the record's head, and whether they verify the whole record.
@@ -54,25 +54,26 @@ pub struct Record {
 }
 
 /// What a search in a gap has found: the head of a record, or of the offset map.
-enum GapItem {
+enum RecordOrMapHead {
     Record(Head),
     Map(MapShape),
 }
 
-impl Gap {
+impl UnverifiedRegion {
     /// Reads from `start` up to a verified transaction for which `follows` holds.
     pub fn read(
-        prover: &mut Prover<'_>,
+        prover: &mut TransactionVerifier<'_>,
         start: u64,
-        follows: &dyn Fn(&ProvedTransaction) -> bool,
-    ) -> Result<Gap, DiskError> {
-        let mut gap = Gap { range: start..prover.source.len(), ..Gap::default() };
+        follows: &dyn Fn(&VerifiedTransaction) -> bool,
+    ) -> Result<UnverifiedRegion, DiskError> {
+        let mut gap =
+            UnverifiedRegion { range: start..prover.source.len(), ..UnverifiedRegion::default() };
         // Everything before `at` is accounted for. `search` is ahead of `at` inside a record whose length is suspect.
         let mut at = start.max(BASE_START);
         let (mut search, mut after_chain) = (at, None);
         while let Some((place, found)) = gap.find(prover, search)? {
             let tx = place - 8;
-            let may_begin = tx >= at && tx > start && matches!(found, GapItem::Record(_));
+            let may_begin = tx >= at && tx > start && matches!(found, RecordOrMapHead::Record(_));
             if may_begin
                 && (after_chain == Some(tx) || prover.announced_chained(tx)?.is_some())
                 && let Some(next) = prover.transaction(tx, None)?.filter(follows)
@@ -82,18 +83,18 @@ impl Gap {
             }
             gap.pass(prover, at..place)?;
             let end = match found {
-                GapItem::Map(shape) => gap.map.insert(shape).end(),
-                GapItem::Record(head) if head.oid == Oid::CHAIN => {
+                RecordOrMapHead::Map(shape) => gap.map.insert(shape).end(),
+                RecordOrMapHead::Record(head) if head.oid == Oid::CHAIN => {
                     gap.add_chain_record(prover, place..place + head.len)?;
                     *after_chain.insert(place + head.len)
                 }
-                GapItem::Record(head) => {
-                    let record = Record::read(prover, place, head, place - at == 8)?;
+                RecordOrMapHead::Record(head) => {
+                    let record = UnchainedRecord::read(prover, place, head, place - at == 8)?;
                     if !record.is_head_proved && !record.is_readable {
                         (at, search) = (place, place + HEAD_BYTES);
                         continue;
                     }
-                    gap.items.push(Item::Record(record));
+                    gap.items.push(RecordOrJunk::Record(record));
                     place + head.len
                 }
             };
@@ -106,9 +107,9 @@ impl Gap {
     /// Finds the first head of a record or of the offset map at or after `from`.
     fn find(
         &self,
-        prover: &mut Prover<'_>,
+        prover: &mut TransactionVerifier<'_>,
         from: u64,
-    ) -> Result<Option<(u64, GapItem)>, DiskError> {
+    ) -> Result<Option<(u64, RecordOrMapHead)>, DiskError> {
         let len = prover.source.len();
         let lacks_map = self.range.start == 0 && self.map.is_none() && self.chain_records == 0;
         for start in (from..len).step_by(PIECE as usize) {
@@ -119,10 +120,10 @@ impl Gap {
                     continue;
                 }
                 if lacks_map && let Some(shape) = map_at(at, bytes).filter(|map| map.end() <= len) {
-                    return Ok(Some((at, GapItem::Map(shape))));
+                    return Ok(Some((at, RecordOrMapHead::Map(shape))));
                 }
                 if let Some(head) = Head::parse(bytes, len - at).filter(Head::has_data) {
-                    return Ok(Some((at, GapItem::Record(head))));
+                    return Ok(Some((at, RecordOrMapHead::Record(head))));
                 }
             }
         }
@@ -131,7 +132,7 @@ impl Gap {
 
     fn add_chain_record(
         &mut self,
-        prover: &mut Prover<'_>,
+        prover: &mut TransactionVerifier<'_>,
         range: Range<u64>,
     ) -> Result<(), DiskError> {
         let parsed = parse_chain_record(prover.bytes(range.start, range.end - range.start)?);
@@ -142,7 +143,11 @@ impl Gap {
     }
 
     /// Notes bytes in which no record was found.
-    fn pass(&mut self, prover: &mut Prover<'_>, mut range: Range<u64>) -> Result<(), DiskError> {
+    fn pass(
+        &mut self,
+        prover: &mut TransactionVerifier<'_>,
+        mut range: Range<u64>,
+    ) -> Result<(), DiskError> {
         if range.end.saturating_sub(range.start) < HEAD_BYTES {
             return Ok(());
         }
@@ -160,29 +165,37 @@ impl Gap {
         // junk were the content of an object whose head is damaged.
         let next_head = range.start..range.end.min(range.start + 8 + HEAD_BYTES);
         if prover.source.unproved_bytes(next_head)? == 0
-            && let Some(nth) = self.items.iter().rposition(|item| matches!(item, Item::Junk { .. }))
-            && let Some(Item::Junk { range: earlier, guesses: theirs }) =
+            && let Some(nth) =
+                self.items.iter().rposition(|item| matches!(item, RecordOrJunk::Junk { .. }))
+            && let Some(RecordOrJunk::Junk { range: earlier, guesses: theirs }) =
                 self.items.drain(nth..).next()
         {
             (range.start, guesses) = (earlier.start, theirs);
         }
-        self.items.push(Item::Junk { range, guesses });
+        self.items.push(RecordOrJunk::Junk { range, guesses });
         Ok(())
     }
 }
 
-impl Record {
+impl UnchainedRecord {
     fn read(
-        prover: &mut Prover<'_>,
+        prover: &mut TransactionVerifier<'_>,
         at: u64,
         head: Head,
         is_first: bool,
-    ) -> Result<Record, DiskError> {
+    ) -> Result<UnchainedRecord, DiskError> {
         let range = at..at + head.len;
         let is_head_proved = prover.source.unproved_bytes(at..at + HEAD_BYTES)? == 0;
         let is_proved = is_head_proved && prover.source.unproved_bytes(range.clone())? == 0;
         let is_readable = !is_proved && is_readable(prover.bytes(at + 16, head.len - 16)?);
-        Ok(Record { oid: head.oid, range, is_head_proved, is_proved, is_readable, is_first })
+        Ok(UnchainedRecord {
+            oid: head.oid,
+            range,
+            is_head_proved,
+            is_proved,
+            is_readable,
+            is_first,
+        })
     }
 }
 

@@ -24,7 +24,7 @@ mod write;
 
 pub use plan::Plan;
 pub use report::{Damage, Loss, Report};
-pub use source::Source;
+pub use source::DamagedFileReader;
 
 #[cfg(test)]
 mod tests;

@@ -17,9 +17,9 @@ use packmaster_core::types::Oid;
 use roaring::RoaringTreemap;
 
 use super::record::{classes_of_references, number};
-use super::report::{AffectedObject, Loss, ObjectOutcome, Report, Version};
-use super::source::Source;
-use super::survey::Survey;
+use super::report::{AffectedObject, Loss, Report, SalvagedVersionKind, Version};
+use super::source::DamagedFileReader;
+use super::survey::DamageScanFindings;
 
 /// An unverified oid counts as damaged if it is this far above the others: the offset map needs a slot per lower oid.
 const OIDS_AHEAD_MAX: u64 = 1 << 21;
@@ -28,8 +28,8 @@ const REFERRERS_MAX: usize = 10;
 
 /// The content of the new file.
 pub struct Plan {
-    pub(super) source: Arc<Source>,
-    pub(super) survey: Survey,
+    pub(super) source: Arc<DamagedFileReader>,
+    pub(super) survey: DamageScanFindings,
     /// The records to copy.
     pub(super) kept: OidMap,
     /// Referenced objects without a usable version, each with the class that the references name.
@@ -42,9 +42,9 @@ pub struct Plan {
 
 impl Plan {
     /// Builds the plan, reading the whole source.
-    pub fn of(source: Source) -> Result<Plan, ShelfError> {
+    pub fn of(source: DamagedFileReader) -> Result<Plan, ShelfError> {
         let source = Arc::new(source);
-        let survey = Survey::of(&source)?;
+        let survey = DamageScanFindings::of(&source)?;
         let has_nothing = survey.sound.is_empty() && survey.named.is_empty();
         if source.len() == 0 || (survey.is_plain && has_nothing && !survey.damage.is_empty()) {
             let what =
@@ -88,7 +88,7 @@ impl Plan {
 
     fn find_affected(&mut self, oid_limit: u64) -> Result<(), DiskError> {
         let existing = self.kept.oids();
-        let Survey { named, sound, hidden_to, .. } = &self.survey;
+        let DamageScanFindings { named, sound, hidden_to, .. } = &self.survey;
         let older = sound.iter().filter(|(_, offset)| offset < hidden_to).map(|(oid, _)| oid.0);
         let affected = (named & &existing) | (&self.reached - &existing);
         let doubted = older.collect::<RoaringTreemap>() - &affected;
@@ -170,12 +170,12 @@ impl Plan {
     fn describe(&self, oid: Oid, referrers: Vec<u64>) -> Result<AffectedObject, DiskError> {
         let sound = self.survey.sound.get(oid);
         let (fate, class) = match self.kept.get(oid) {
-            None => (ObjectOutcome::Emptied, self.emptied.get(&oid).cloned().flatten()),
+            None => (SalvagedVersionKind::Emptied, self.emptied.get(&oid).cloned().flatten()),
             Some(offset) => {
                 let fate = match sound {
-                    None => ObjectOutcome::Unverified,
-                    Some(_) if self.affected.contains(oid.0) => ObjectOutcome::Older,
-                    Some(_) => ObjectOutcome::MayBeOlder,
+                    None => SalvagedVersionKind::Unverified,
+                    Some(_) if self.affected.contains(oid.0) => SalvagedVersionKind::Older,
+                    Some(_) => SalvagedVersionKind::MayBeOlder,
                 };
                 (fate, class_of(&self.record(offset)?))
             }
@@ -191,7 +191,7 @@ impl Plan {
     }
 
     fn version(&self, offset: u64) -> Version {
-        let Survey { stamps, damage, .. } = &self.survey;
+        let DamageScanFindings { stamps, damage, .. } = &self.survey;
         let is_in_gap =
             damage.iter().any(|gap| !gap.is_restored && (gap.from..gap.to).contains(&offset));
         let stamp =

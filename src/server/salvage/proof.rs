@@ -15,7 +15,7 @@ use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
 use super::record::{HEAD_BYTES, Head, number};
-use super::source::Source;
+use super::source::DamagedFileReader;
 
 /// Length of the shortest chained transaction.
 pub const SHORTEST: u64 = 8 + CHAIN_RECORD_LEN as u64;
@@ -34,7 +34,7 @@ const SEARCHED_BYTES_MAX: u64 = 16 << 10;
 const PIECE: u64 = 1 << 20;
 
 /// A transaction whose bytes are verified.
-pub struct ProvedTransaction {
+pub struct VerifiedTransaction {
     pub at: u64,
     pub tx: ParsedTx,
     /// Some of its bytes are wrong in the file, and were reconstructed.
@@ -42,15 +42,19 @@ pub struct ProvedTransaction {
 }
 
 /// Reads a damaged file from front to back, and verifies its transactions by their chain.
-pub struct Prover<'a> {
-    pub source: &'a Source,
+pub struct TransactionVerifier<'a> {
+    pub source: &'a DamagedFileReader,
     reader: Reader,
     searches: u32,
 }
 
-impl<'a> Prover<'a> {
-    pub fn new(source: &'a std::sync::Arc<Source>) -> Prover<'a> {
-        Prover { source, reader: Reader::new(source.as_file(), source.len()), searches: 0 }
+impl<'a> TransactionVerifier<'a> {
+    pub fn new(source: &'a std::sync::Arc<DamagedFileReader>) -> TransactionVerifier<'a> {
+        TransactionVerifier {
+            source,
+            reader: Reader::new(source.as_file(), source.len()),
+            searches: 0,
+        }
     }
 
     /// Up to `len` bytes; fewer at the end of the file.
@@ -100,7 +104,7 @@ impl<'a> Prover<'a> {
         &mut self,
         at: u64,
         before: Option<Chain>,
-    ) -> Result<Option<ProvedTransaction>, DiskError> {
+    ) -> Result<Option<VerifiedTransaction>, DiskError> {
         let Some(chain_at) = at.checked_sub(Chain::LEN as u64) else { return Ok(None) };
         let stored = Chain::from_slice(self.bytes(chain_at, Chain::LEN as u64)?);
         let Some(before) = before.or(stored) else { return Ok(None) };
@@ -115,7 +119,7 @@ impl<'a> Prover<'a> {
             let is_proved = self.restore_chain(&before, &mut bytes, at + len)?
                 || (Some(len) == announced && self.restore_bit(at, &before, &mut bytes));
             if let Some(tx) = shelf::parse(&bytes).ok().filter(|_| is_proved) {
-                return Ok(Some(ProvedTransaction { at, tx, is_restored: bytes != stored }));
+                return Ok(Some(VerifiedTransaction { at, tx, is_restored: bytes != stored }));
             }
         }
         Ok(None)

@@ -50,7 +50,7 @@ pub struct Damage {
 pub struct AffectedObject {
     pub oid: u64,
     pub class: Option<String>,
-    pub fate: ObjectOutcome,
+    pub fate: SalvagedVersionKind,
     pub last_sound: Option<Version>,
     /// Some of the kept objects that refer to this object.
     pub referrers: Vec<u64>,
@@ -61,7 +61,7 @@ pub struct AffectedObject {
 /// Which version of an object the new file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ObjectOutcome {
+pub enum SalvagedVersionKind {
     /// The last sound version, although a later record names the object.
     Older,
     /// The last sound version. The damage may hide a later one.
@@ -154,7 +154,7 @@ impl Report {
         table.load_preset(comfy_table::presets::NOTHING);
         table.set_header(["OID", "CLASS", "REFERRED TO BY", "NEWEST VERSION", "A SALVAGE KEEPS"]);
         let (doubted, affected): (Vec<_>, Vec<_>) =
-            self.objects.iter().partition(|object| object.fate == ObjectOutcome::MayBeOlder);
+            self.objects.iter().partition(|object| object.fate == SalvagedVersionKind::MayBeOlder);
         let shown = affected.iter().take(AFFECTED_SHOWN).chain(doubted.iter().take(DOUBTED_SHOWN));
         let rows: Vec<[String; 5]> = shown.map(|object| object.row()).collect();
         let hidden = (self.affected + self.may_be_affected).saturating_sub(rows.len() as u64);
@@ -192,12 +192,12 @@ impl AffectedObject {
             None => String::new(),
         };
         let (newest, kept) = match self.fate {
-            ObjectOutcome::Older => ("damaged", sound()),
-            ObjectOutcome::MayBeOlder => ("may be hidden", sound()),
-            ObjectOutcome::Unverified => {
+            SalvagedVersionKind::Older => ("damaged", sound()),
+            SalvagedVersionKind::MayBeOlder => ("may be hidden", sound()),
+            SalvagedVersionKind::Unverified => {
                 ("may be damaged", "an unverified version: none is intact".to_owned())
             }
-            ObjectOutcome::Emptied => {
+            SalvagedVersionKind::Emptied => {
                 ("damaged", "an empty object: no version is intact".to_owned())
             }
         };

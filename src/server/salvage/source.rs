@@ -17,10 +17,10 @@ const SECTOR: usize = 512;
 
 /// A damaged file. Unreadable sectors read as zeros. A block must read the same each time, so that what was verified is
 /// what is copied.
-pub struct Source {
+pub struct DamagedFileReader {
     name: String,
     /// The pieces in ascending order. Each piece is used from the end of the previous piece on.
-    pieces: Vec<Piece>,
+    pieces: Vec<FileSegment>,
     len: u64,
     /// By block: the checksum from the table beside the file, and that of the first read.
     saved: Vec<Option<u32>>,
@@ -34,20 +34,20 @@ pub struct Source {
 }
 
 /// A file that holds this range of the source's bytes.
-struct Piece {
+struct FileSegment {
     file: Arc<dyn DiskFile>,
     range: Range<u64>,
 }
 
-impl Source {
+impl DamagedFileReader {
     /// Opens any Durus file. If there is a table of checksums beside the file, it is used.
-    pub fn file(disk: &dyn Disk, name: &str) -> Result<Source, DiskError> {
+    pub fn file(disk: &dyn Disk, name: &str) -> Result<DamagedFileReader, DiskError> {
         let file = disk.open(name)?;
         let len = file.len()?;
         let target = disk.read_link(name)?.filter(|target| !target.contains('/'));
-        Ok(Source {
+        Ok(DamagedFileReader {
             name: name.to_owned(),
-            pieces: vec![Piece { file, range: 0..len }],
+            pieces: vec![FileSegment { file, range: 0..len }],
             len,
             saved: table_file::sums(disk, target.as_deref().unwrap_or(name))?,
             seen: Mutex::default(),
@@ -59,11 +59,11 @@ impl Source {
 
     /// Opens the data of a node. A start that has found damage may have moved the file, or its end, into `orphans/`,
     /// together with the earlier checksums.
-    pub fn of_node(disk: &dyn Disk) -> Result<Source, DiskError> {
+    pub fn of_node(disk: &dyn Disk) -> Result<DamagedFileReader, DiskError> {
         let current = disk.read_link(CURRENT)?.unwrap_or_else(|| CURRENT.to_owned());
         let names = disk.list()?;
         let is_recovering = disk.exists(RECOVERING)?;
-        let is_blank = Source::is_blank(disk, &current)?;
+        let is_blank = DamagedFileReader::is_blank(disk, &current)?;
         let aside = if is_blank && (is_recovering || disk.exists(REJOINING)?) {
             names.iter().filter_map(|name| kept_whole(name)).max()
         } else {
@@ -71,7 +71,7 @@ impl Source {
         };
         let (name, own_name) =
             aside.map_or((current.as_str(), current.as_str()), |(_, name, own)| (name, own));
-        let mut source = Source::file(disk, name)?;
+        let mut source = DamagedFileReader::file(disk, name)?;
         source.is_aside = aside.is_some();
         let mut synced = match generation_of(own_name) {
             Some(generation) => synced::noted(disk, generation)?,
@@ -120,7 +120,7 @@ impl Source {
             let range = start..start.saturating_add(file.len()?);
             if start == self.len || (is_recovering && nth == 0 && range.contains(&self.len)) {
                 self.len = range.end;
-                self.pieces.push(Piece { file, range });
+                self.pieces.push(FileSegment { file, range });
             }
         }
         Ok(())
@@ -140,8 +140,8 @@ impl Source {
     }
 
     /// The same bytes as a file, for the readers of `shelf`.
-    pub(super) fn as_file(self: &Arc<Source>) -> Arc<dyn DiskFile> {
-        Arc::new(ReadOnly(Shared(self.clone())))
+    pub(super) fn as_file(self: &Arc<DamagedFileReader>) -> Arc<dyn DiskFile> {
+        Arc::new(ReadOnly(DamagedFileView(self.clone())))
     }
 
     pub(super) fn patch(&self, offset: u64, bytes: Vec<u8>) {
@@ -230,7 +230,7 @@ impl Source {
     }
 }
 
-impl Piece {
+impl FileSegment {
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), DiskError> {
         if self.file.read_unchecked(offset, bytes).is_ok() {
             return Ok(());
@@ -255,10 +255,10 @@ fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
     Some((time.parse().ok()?, name, own))
 }
 
-/// A `Source` as a read-only file.
-struct Shared(Arc<Source>);
+/// A `DamagedFileReader` as a read-only file.
+struct DamagedFileView(Arc<DamagedFileReader>);
 
-impl View for Shared {
+impl View for DamagedFileView {
     fn name(&self) -> &str {
         &self.0.name
     }

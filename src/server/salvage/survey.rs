@@ -9,18 +9,18 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
 use roaring::RoaringTreemap;
 
-use super::gap::{Gap, Item, Record};
-use super::proof::{ProvedTransaction, Prover, SHORTEST};
+use super::gap::{RecordOrJunk, UnchainedRecord, UnverifiedRegion};
+use super::proof::{SHORTEST, TransactionVerifier, VerifiedTransaction};
 use super::record::Head;
 use super::report::Damage;
-use super::source::Source;
+use super::source::DamagedFileReader;
 
 /// An epoch or seq this large in an unverified chain record counts as damaged.
 const CLAIMED_MAX: u64 = 1 << 40;
 
 /// What a pass over a file has found. Versions are identified by the offsets of their records.
 #[derive(Default)]
-pub struct Survey {
+pub struct DamageScanFindings {
     /// The newest sound version of each object.
     pub sound: OidMap,
     /// Objects of which a later record is damaged or unverified.
@@ -33,7 +33,7 @@ pub struct Survey {
     pub has_doubts: bool,
     pub damage: Vec<Damage>,
     /// The verified transactions, in the order of the file.
-    pub stamps: Vec<Stamp>,
+    pub stamps: Vec<VerifiedTxPosition>,
     /// The chain of the last verified transaction.
     chain: Chain,
     /// The epoch and seq at the end of the file, according to its chain records.
@@ -46,7 +46,7 @@ pub struct Survey {
 
 /// The end offset, epoch, seq and time of a verified transaction.
 #[derive(Clone, Copy)]
-pub struct Stamp {
+pub struct VerifiedTxPosition {
     /// The offset after the transaction.
     pub end: u64,
     pub epoch: Epoch,
@@ -54,13 +54,13 @@ pub struct Stamp {
     pub time_us: u64,
 }
 
-impl Survey {
-    pub fn of(source: &Arc<Source>) -> Result<Survey, ShelfError> {
-        let (mut survey, mut end) = Survey::scan(source)?;
+impl DamageScanFindings {
+    pub fn of(source: &Arc<DamagedFileReader>) -> Result<DamageScanFindings, ShelfError> {
+        let (mut survey, mut end) = DamageScanFindings::scan(source)?;
         if survey.stamps.is_empty()
-            && let Some(to) = Prover::new(source).restore_base()?
+            && let Some(to) = TransactionVerifier::new(source).restore_base()?
         {
-            (survey, end) = Survey::scan(source)?;
+            (survey, end) = DamageScanFindings::scan(source)?;
             survey.damage.push(Damage { from: 0, to, is_restored: true });
         }
         let torn = end.as_ref().and_then(|end| end.torn.as_ref()).map(|torn| torn.offset);
@@ -69,14 +69,15 @@ impl Survey {
             (Some(_), Some(End { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
             (Some(last), _) => last.end,
         };
-        let mut prover = Prover::new(source);
+        let mut prover = TransactionVerifier::new(source);
         while at < source.len() {
             let is_next = survey.stamps.last().is_some_and(|last| last.end == at);
             let next = if is_next { prover.transaction(at, Some(survey.chain))? } else { None };
             at = match next.filter(|next| survey.follows(next)) {
                 Some(next) => survey.add_proved(&next),
                 None => {
-                    let gap = Gap::read(&mut prover, at, &|next| survey.follows(next))?;
+                    let gap =
+                        UnverifiedRegion::read(&mut prover, at, &|next| survey.follows(next))?;
                     survey.add_gap(&gap, &mut prover, torn)?;
                     gap.next.map_or(source.len(), |next| survey.add_proved(&next))
                 }
@@ -95,8 +96,10 @@ impl Survey {
     }
 
     /// Collects what an ordinary scan verifies. Also returns how the file ends, unless it is corrupt.
-    fn scan(source: &Arc<Source>) -> Result<(Survey, Option<End>), ShelfError> {
-        let mut survey = Survey::default();
+    fn scan(
+        source: &Arc<DamagedFileReader>,
+    ) -> Result<(DamageScanFindings, Option<End>), ShelfError> {
+        let mut survey = DamageScanFindings::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
         let mut foreign: Vec<(u64, Vec<RecordAt>)> = Vec::new();
         let scanned = Scan::new(source.as_file(), None)?.finish(&mut |found| match found {
@@ -123,7 +126,7 @@ impl Survey {
             Err(error) => return Err(error),
         };
         if survey.stamps.is_empty() {
-            return Ok((Survey::default(), end));
+            return Ok((DamageScanFindings::default(), end));
         }
         if end.as_ref().is_some_and(|end| end.foreign.is_some()) {
             foreign.iter().for_each(|(offset, records)| survey.add_records(*offset, records));
@@ -133,7 +136,7 @@ impl Survey {
 
     /// Whether a verified transaction belongs at its offset. A disk may have written it to the wrong place, or it may
     /// be the content of an object.
-    fn follows(&self, next: &ProvedTransaction) -> bool {
+    fn follows(&self, next: &VerifiedTransaction) -> bool {
         let meta = &next.tx.meta;
         self.stamps.last().is_none_or(|last| {
             let between = meta.seq.0.checked_sub(last.seq.0.saturating_add(1));
@@ -144,7 +147,10 @@ impl Survey {
     }
 
     /// Adds a verified transaction, and returns its end offset.
-    fn add_proved(&mut self, ProvedTransaction { at, tx, is_restored }: &ProvedTransaction) -> u64 {
+    fn add_proved(
+        &mut self,
+        VerifiedTransaction { at, tx, is_restored }: &VerifiedTransaction,
+    ) -> u64 {
         let end = at + tx.len;
         self.add_records(*at, &tx.records);
         self.add_stamp(&tx.meta, end, tx.chain);
@@ -158,7 +164,12 @@ impl Survey {
         if let Kind::Seal(seal) = meta.kind {
             self.generation = seal.generation;
         }
-        self.stamps.push(Stamp { end, epoch: meta.epoch, seq: meta.seq, time_us: meta.time_us });
+        self.stamps.push(VerifiedTxPosition {
+            end,
+            epoch: meta.epoch,
+            seq: meta.seq,
+            time_us: meta.time_us,
+        });
         (self.chain, self.end) = (chain, (meta.epoch, meta.seq));
     }
 
@@ -176,8 +187,8 @@ impl Survey {
     /// Adds the records and the damage of a gap. `torn` is where an ordinary scan finds an incomplete transaction.
     fn add_gap(
         &mut self,
-        gap: &Gap,
-        prover: &mut Prover<'_>,
+        gap: &UnverifiedRegion,
+        prover: &mut TransactionVerifier<'_>,
         torn: Option<u64>,
     ) -> Result<(), DiskError> {
         let (source, start) = (prover.source, gap.range.start);
@@ -195,7 +206,7 @@ impl Survey {
             && gap
                 .items
                 .iter()
-                .all(|item| matches!(item, Item::Record(record) if record.is_readable));
+                .all(|item| matches!(item, RecordOrJunk::Record(record) if record.is_readable));
         let believed_to = if self.is_plain || is_foreign { complete_to(gap, torn) } else { 0 };
         // The base has each object once, so nothing in it hides a newer version of another of its records.
         let base_end = gap.map.map_or(0, |map| map.start);
@@ -203,18 +214,20 @@ impl Survey {
         let mut has_doubts = false;
         for item in &gap.items {
             let (range, hides) = match item {
-                Item::Record(record) if record.is_proved || record.range.end <= believed_to => {
+                RecordOrJunk::Record(record)
+                    if record.is_proved || record.range.end <= believed_to =>
+                {
                     self.add_sound(record.oid, record.range.start);
                     continue;
                 }
-                Item::Record(record) => {
+                RecordOrJunk::Record(record) => {
                     self.named.insert(record.oid.0);
                     if record.is_readable && !is_culprit(record, suspect_bytes, source)? {
                         self.unproved.insert(record.oid, record.range.start);
                     }
                     (&record.range, !record.is_head_proved)
                 }
-                Item::Junk { range, guesses } => {
+                RecordOrJunk::Junk { range, guesses } => {
                     self.named
                         .extend(guesses.iter().filter(|oid| **oid != Oid::CHAIN).map(|oid| oid.0));
                     (range, !(self.is_plain && is_one_record(range, prover)?))
@@ -250,36 +263,43 @@ impl Survey {
 
 /// The offset up to which the stock Durus transactions in a gap are complete. A transaction that looks torn but is
 /// followed by others only has a wrong length.
-fn complete_to(gap: &Gap, torn: Option<u64>) -> u64 {
+fn complete_to(gap: &UnverifiedRegion, torn: Option<u64>) -> u64 {
     let is_last = |torn: &u64| {
         !gap.items.iter().any(|item| {
-            matches!(item, Item::Record(record) if record.is_first && record.range.start > torn + 8)
+            matches!(item, RecordOrJunk::Record(record) if record.is_first && record.range.start > torn + 8)
         })
     };
     torn.filter(is_last).unwrap_or(gap.range.end)
 }
 
 /// Whether the gap ends with an object's record, where a chain record should follow.
-fn ends_in_record(gap: &Gap) -> bool {
-    let is_last = |record: &Record| gap.range.end - record.range.end < SHORTEST - 8;
-    matches!(gap.items.last(), Some(Item::Record(record)) if is_last(record))
+fn ends_in_record(gap: &UnverifiedRegion) -> bool {
+    let is_last = |record: &UnchainedRecord| gap.range.end - record.range.end < SHORTEST - 8;
+    matches!(gap.items.last(), Some(RecordOrJunk::Record(record)) if is_last(record))
 }
 
 /// Whether the damage is probably in this record: it has a bad block, or more than half of the suspect bytes.
-fn is_culprit(record: &Record, suspect_bytes: u64, source: &Source) -> Result<bool, DiskError> {
+fn is_culprit(
+    record: &UnchainedRecord,
+    suspect_bytes: u64,
+    source: &DamagedFileReader,
+) -> Result<bool, DiskError> {
     Ok(2 * source.unproved_bytes(record.range.clone())? > suspect_bytes
         || source.has_bad_block(record.range.clone())?)
 }
 
 /// Whether junk is exactly one record with a valid head, perhaps followed by the length of the next transaction.
-fn is_one_record(range: &std::ops::Range<u64>, prover: &mut Prover<'_>) -> Result<bool, DiskError> {
+fn is_one_record(
+    range: &std::ops::Range<u64>,
+    prover: &mut TransactionVerifier<'_>,
+) -> Result<bool, DiskError> {
     let fills = |head: Head| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
     Ok(prover.head(range.start)?.is_some_and(fills))
 }
 
 /// Whether the offset map names exactly the records of the base.
-fn has_right_map(source: &Arc<Source>) -> Result<bool, DiskError> {
-    let (start, base) = Prover::new(source).base_records()?;
+fn has_right_map(source: &Arc<DamagedFileReader>) -> Result<bool, DiskError> {
+    let (start, base) = TransactionVerifier::new(source).base_records()?;
     let Some(map) = OffsetMap::open(&source.as_file(), start)? else { return Ok(false) };
     let places = map.places()?;
     Ok(places.len() as u64 == base.len()

@@ -13,8 +13,8 @@ use packmaster_core::storage::task::{CURRENT, RECOVERING};
 use packmaster_core::storage::{Disk, synced, table_file};
 use packmaster_core::types::Generation;
 
-use super::report::ObjectOutcome;
-use super::{Loss, Plan, Report, Source, record};
+use super::report::SalvagedVersionKind;
+use super::{DamagedFileReader, Loss, Plan, Report, record};
 
 const NAME: &str = "g00000001.durus";
 
@@ -96,18 +96,18 @@ impl History {
         if let Some(table) = &self.table {
             put(&disk, &table_file::name_of(NAME), table);
         }
-        let report = self.check(&disk, Source::file(&disk, NAME).unwrap(), case);
+        let report = self.check(&disk, DamagedFileReader::file(&disk, NAME).unwrap(), case);
         assert!(get(&disk, NAME) == bytes, "{case}: the original is changed");
         report
     }
 
     /// What must hold after any damage.
-    fn check(&self, disk: &MemDisk, source: Source, case: &str) -> Report {
+    fn check(&self, disk: &MemDisk, source: DamagedFileReader, case: &str) -> Report {
         let plan = Plan::of(source).unwrap_or_else(|error| panic!("{case}: {error}"));
         let report = plan.report(usize::MAX).unwrap();
         plan.write(disk, "new", Generation(2)).unwrap();
         let new = objects(disk, "new");
-        let fates: BTreeMap<u64, ObjectOutcome> =
+        let fates: BTreeMap<u64, SalvagedVersionKind> =
             report.objects.iter().map(|object| (object.oid, object.fate)).collect();
         assert_eq!(report.has_loss(), !fates.is_empty(), "{case}: {report:#?}");
         for (oid, record) in &new {
@@ -116,10 +116,10 @@ impl History {
                 None => {
                     assert!(Some(record) == versions.last(), "{case}: {oid} differs: {report:#?}")
                 }
-                Some(ObjectOutcome::Older | ObjectOutcome::MayBeOlder) => {
+                Some(SalvagedVersionKind::Older | SalvagedVersionKind::MayBeOlder) => {
                     assert!(versions.contains(record), "{case}: {oid} never was like that");
                 }
-                Some(ObjectOutcome::Unverified | ObjectOutcome::Emptied) => {
+                Some(SalvagedVersionKind::Unverified | SalvagedVersionKind::Emptied) => {
                     assert!(record::is_readable(record), "{case}")
                 }
             }
@@ -150,8 +150,9 @@ fn objects(disk: &MemDisk, name: &str) -> BTreeMap<u64, Vec<u8>> {
 }
 
 /// The objects that are certainly affected.
-fn affected(report: &Report) -> Vec<(u64, ObjectOutcome)> {
-    let certain = report.objects.iter().filter(|object| object.fate != ObjectOutcome::MayBeOlder);
+fn affected(report: &Report) -> Vec<(u64, SalvagedVersionKind)> {
+    let certain =
+        report.objects.iter().filter(|object| object.fate != SalvagedVersionKind::MayBeOlder);
     certain.map(|object| (object.oid, object.fate)).collect()
 }
 
@@ -215,14 +216,14 @@ fn saved_checksums_name_exactly_the_object_whose_data_is_damaged() {
     let object = &report.objects[0];
     assert_eq!(
         (object.oid, object.fate, &object.referrers[..]),
-        (1, ObjectOutcome::Older, &[0][..])
+        (1, SalvagedVersionKind::Older, &[0][..])
     );
     assert_eq!(object.class.as_deref(), Some("app.Page"));
     for (text, oid) in [(&b"only"[..], 4), (b"three", 3)] {
         let report = history.inverted(middle(text));
         assert_eq!(
             (affected(&report), &*report.accept_loss),
-            (vec![(oid, ObjectOutcome::Emptied)], "1")
+            (vec![(oid, SalvagedVersionKind::Emptied)], "1")
         );
         assert_eq!(report.objects[0].class.as_deref(), Some("app.Page"), "as the root names it");
     }
@@ -241,15 +242,15 @@ fn an_older_version_does_not_pass_for_one_whose_oid_is_damaged() {
             report
                 .objects
                 .iter()
-                .any(|object| (object.oid, object.fate) == (1, ObjectOutcome::MayBeOlder))
+                .any(|object| (object.oid, object.fate) == (1, SalvagedVersionKind::MayBeOlder))
         );
         assert_eq!(
             affected(&history.inverted(record + 8..record + 16)),
-            [(1, ObjectOutcome::Older)]
+            [(1, SalvagedVersionKind::Older)]
         );
         assert_eq!(
             affected(&history.inverted(record..record + 8)),
-            [(1, ObjectOutcome::Older)],
+            [(1, SalvagedVersionKind::Older)],
             "its length"
         );
     }
@@ -284,10 +285,10 @@ fn transactions_after_the_damage_are_kept() {
     let listed: Vec<u64> = report.objects.iter().map(|object| object.oid).collect();
     assert_eq!(listed, [4, 1, 3], "pages 0 and 2 are stored later");
     let last = history.inverted(history.after(b"last") - 4..history.after(b"last"));
-    assert_eq!(affected(&last), [(0, ObjectOutcome::Older)]);
+    assert_eq!(affected(&last), [(0, SalvagedVersionKind::Older)]);
     assert_eq!((last.objects[0].last_sound.as_ref().unwrap().seq, last.seq), (Some(3), 5));
     let cut = history.salvage("cut short", |bytes| bytes.truncate(history.commits[4].end - 131));
-    assert_eq!(affected(&cut), [(0, ObjectOutcome::Older)]);
+    assert_eq!(affected(&cut), [(0, SalvagedVersionKind::Older)]);
 }
 
 #[test]
@@ -296,7 +297,7 @@ fn a_damaged_base_without_checksums_is_kept_as_unverified() {
     let report = history.inverted(history.after(b"one")..history.after(b"one") + 9);
     assert_eq!(
         (affected(&report), &*report.accept_loss),
-        (vec![(3, ObjectOutcome::Unverified)], "1")
+        (vec![(3, SalvagedVersionKind::Unverified)], "1")
     );
 }
 
@@ -322,7 +323,10 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
     assert!(whole.is_plain && whole.damage.is_empty(), "{whole:#?}");
     let end = history.after(b"newest");
     let report = history.inverted(end..end + 2);
-    assert_eq!((affected(&report), &*report.accept_loss), (vec![(1, ObjectOutcome::Older)], "1"));
+    assert_eq!(
+        (affected(&report), &*report.accept_loss),
+        (vec![(1, SalvagedVersionKind::Older)], "1")
+    );
     let tx = history.after(b"newest") - 6 - 23 - 28 - 8;
     for range in [tx..tx + 8, tx - 4..tx - 1, 8..16] {
         let report = history.inverted(range.clone());
@@ -331,10 +335,10 @@ fn a_plain_file_keeps_what_agrees_with_itself() {
     let half = history.salvage("half a base", |bytes| bytes.truncate(history.after(b"one") + 9));
     assert_eq!(
         (affected(&half), &*half.accept_loss),
-        (vec![(2, ObjectOutcome::Emptied)], "1-or-more")
+        (vec![(2, SalvagedVersionKind::Emptied)], "1-or-more")
     );
     let torn = history.salvage("torn", |bytes| bytes.truncate(history.after(b"last")));
-    assert_eq!(affected(&torn), [(0, ObjectOutcome::Older), (2, ObjectOutcome::Older)]);
+    assert_eq!(affected(&torn), [(0, SalvagedVersionKind::Older), (2, SalvagedVersionKind::Older)]);
 }
 
 #[test]
@@ -354,8 +358,8 @@ fn the_pieces_of_a_node_are_read_as_one_file() {
         put(&disk, &format!("orphans/{NAME}-torn-at-{cut}-9"), b"of an earlier crash");
         put(&disk, RECOVERING, b"");
         disk.set_link(CURRENT, NAME).unwrap();
-        let report = history.check(&disk, Source::of_node(&disk).unwrap(), &kept);
-        assert_eq!((affected(&report), report.seq), (vec![(1, ObjectOutcome::Older)], 5));
+        let report = history.check(&disk, DamagedFileReader::of_node(&disk).unwrap(), &kept);
+        assert_eq!((affected(&report), report.seq), (vec![(1, SalvagedVersionKind::Older)], 5));
     }
 }
 
@@ -371,7 +375,7 @@ fn a_node_may_end_inside_a_transaction_that_is_not_synced() {
     disk.set_link(CURRENT, NAME).unwrap();
     for (synced, has_loss) in [(end, false), (end + 1, true), (end + 1000, true)] {
         synced::begin(&disk, Generation(1), synced).unwrap();
-        let report = history.check(&disk, Source::of_node(&disk).unwrap(), "torn");
+        let report = history.check(&disk, DamagedFileReader::of_node(&disk).unwrap(), "torn");
         assert_eq!(report.has_loss(), has_loss, "{report:#?}");
     }
 }

@@ -39,7 +39,7 @@ impl Plan {
         file: Arc<dyn DiskFile>,
         generation: Generation,
     ) -> Result<Chain, DiskError> {
-        let mut out = Output { file, at: 0, bytes: [&PREFIX[..], &[0; 8]].concat() };
+        let mut out = SequentialFileWriter { file, at: 0, bytes: [&PREFIX[..], &[0; 8]].concat() };
         let mut places = OidMap::new();
         let kept = self.kept.iter().map(|(oid, offset)| (oid, self.record(offset)));
         let emptied = self
@@ -97,14 +97,14 @@ impl Plan {
 }
 
 /// A file that is written from its beginning to its end.
-struct Output {
+struct SequentialFileWriter {
     file: Arc<dyn DiskFile>,
     /// The offset of the first of `bytes`.
     at: u64,
     bytes: Vec<u8>,
 }
 
-impl Output {
+impl SequentialFileWriter {
     fn end(&self) -> u64 {
         self.at + self.bytes.len() as u64
     }

@@ -19,7 +19,7 @@ use super::identity::{authority_uri, check_name, cluster_of_authority};
 use super::lists::LISTS;
 use super::pem::certificates;
 use super::revoke::ISSUED;
-use super::{Files, Identity, Role, SecurityError};
+use super::{Identity, PemFilePaths, Role, SecurityError};
 
 pub const DAY: Duration = Duration::from_secs(86_400);
 /// The validity of a CA, which lives about as long as its cluster.
@@ -174,8 +174,8 @@ impl Authority {
 }
 
 /// The files that a CA in `directory` creates for this member or administrator.
-pub fn certificate_of(directory: &Path, role: Role, name: &str) -> Files {
-    Files::of_directory(&directory.join(directory_name(role, name)))
+pub fn certificate_of(directory: &Path, role: Role, name: &str) -> PemFilePaths {
+    PemFilePaths::of_directory(&directory.join(directory_name(role, name)))
 }
 
 fn directory_name(role: Role, name: &str) -> String {

@@ -8,8 +8,8 @@ use packmaster_core::admin::shell::quoted;
 use time::OffsetDateTime;
 
 use super::lists::LISTS;
-use super::revoke::{Owner, is_kept_by_node, made, serials_of};
-use super::{Authority, DAY, Files, NewCertificate, Role, SecurityError, certificate_of};
+use super::revoke::{CertificateSubject, is_kept_by_node, made, serials_of};
+use super::{Authority, DAY, NewCertificate, PemFilePaths, Role, SecurityError, certificate_of};
 use crate::system::fail;
 use crate::terminal::EscapingWriter;
 
@@ -186,7 +186,7 @@ fn told(
 }
 
 fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityError> {
-    let (authority, owner) = (Authority::open(dir)?, Owner::find(dir, of)?);
+    let (authority, owner) = (Authority::open(dir)?, CertificateSubject::find(dir, of)?);
     let identity = &owner.identity;
     if identity.cluster != authority.cluster() {
         return Err(SecurityError::Name(format!(
@@ -207,7 +207,7 @@ fn renew(dir: &Path, of: &str, days: Option<u32>) -> Result<String, SecurityErro
 /// have been issued by another node.
 fn revoke_in_node(dir: &Path, of: &str) -> Result<String, SecurityError> {
     let (authority, serials) = (Authority::open(dir)?, serials_of(dir, of));
-    match Owner::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
+    match CertificateSubject::find(dir, of).and_then(|owner| authority.revoke(&owner)) {
         Err(error) if serials.is_empty() => return Err(error),
         _ => authority.revoke_serials(&serials)?,
     };
@@ -222,7 +222,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
     if is_kept_by_node(dir) {
         return revoke_in_node(dir, of);
     }
-    let owner = Owner::find(dir, of)?;
+    let owner = CertificateSubject::find(dir, of)?;
     let count = Authority::open(dir)?.revoke(&owner)?;
     let (identity, option, list) = (&owner.identity, option(dir), dir.join(LISTS));
     let all = match count {
@@ -239,7 +239,7 @@ fn revoke(dir: &Path, of: &str) -> Result<String, SecurityError> {
 }
 
 fn show(path: &Path) -> Result<String, SecurityError> {
-    let files = Files::of_directory(path);
+    let files = PemFilePaths::of_directory(path);
     if !files.key.exists()
         && let Ok(issued) = super::issuing::CertificateFields::read(&files.cert)
         && issued.renews_itself

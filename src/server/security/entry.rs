@@ -13,7 +13,7 @@ use rustls::{
 };
 
 pub use super::guard::any_name;
-use super::verify::{self, NodesOf, TrustStore, provider, wrong_name};
+use super::verify::{self, ClusterNodeVerifier, TrustStore, provider, wrong_name};
 use super::{Identity, Keys};
 
 /// The ALPN protocol name with which a caller on the peer port chooses the enrolment endpoint.
@@ -47,7 +47,7 @@ pub fn certified(keys: &Keys) -> Arc<ClientConfig> {
 /// The client configuration for a node whose certificate the others refuse. It shows none, but still checks theirs.
 pub(crate) fn anonymous(keys: &Keys) -> Result<Arc<ClientConfig>, Error> {
     let (cluster, trust) = (keys.identity.cluster.clone(), keys.trust.clone());
-    without_certificate(Arc::new(NodesOf { cluster, trust }))
+    without_certificate(Arc::new(ClusterNodeVerifier { cluster, trust }))
 }
 
 /// The client configuration for an invited caller. Accepts only `node`, certified by the CA with this fingerprint.
@@ -95,8 +95,10 @@ impl ServerCertVerifier for PinnedVerifier {
             .ok_or_else(|| wrong_name("it does not have the CA that the token names".to_owned()))?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone())?;
-        let nodes =
-            NodesOf { cluster: self.cluster.clone(), trust: TrustStore::new(roots, Vec::new())? };
+        let nodes = ClusterNodeVerifier {
+            cluster: self.cluster.clone(),
+            trust: TrustStore::new(roots, Vec::new())?,
+        };
         let verified = nodes.verify_server_cert(certificate, &[], name, ocsp, now)?;
         match Identity::of(certificate) {
             Ok(shown) if shown.name == self.node => Ok(verified),

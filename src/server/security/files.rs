@@ -23,7 +23,7 @@ use crate::system::wall_us;
 
 /// The paths of the PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Files {
+pub struct PemFilePaths {
     /// The certificates of all trusted CAs.
     pub ca: PathBuf,
     /// The owner's certificate, followed by intermediate ones if there are any.
@@ -54,11 +54,11 @@ pub struct Keys {
     pub(super) entry: Option<Arc<ServerConfig>>,
 }
 
-impl Files {
+impl PemFilePaths {
     /// The files as `packmaster cert` names them.
-    pub fn of_directory(directory: &Path) -> Files {
+    pub fn of_directory(directory: &Path) -> PemFilePaths {
         let file = |name| directory.join(name);
-        Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
+        PemFilePaths { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") }
     }
 
     /// The revocation lists of the trusted CAs, beside their certificates. Most clusters have none.
@@ -260,7 +260,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         Authority::create(home.path(), "shop").unwrap();
         let made = Authority::open(home.path()).unwrap().certify(Role::Node, "n1", DAY).unwrap();
-        let files = Files::of_directory(&made.directory);
+        let files = PemFilePaths::of_directory(&made.directory);
         set_dumpable_behavior(DumpableBehavior::Dumpable).unwrap();
         files.load().unwrap();
         assert_eq!(rustix::process::dumpable_behavior(), Ok(DumpableBehavior::NotDumpable));

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use super::{Identity, KeysInUse, Records, SecurityError, entry, words};
+use super::{Identity, KeysInUse, SecurityError, TlsRecordCodec, entry, words};
 
 /// The first byte of every TLS connection. A frame begins with 0, the highest byte of its length.
 const TLS_BEGINS_WITH: u8 = 0x16;
@@ -22,7 +22,7 @@ const NOT_TLS: [u8; 8] = [0; 8];
 
 /// How a node protects its connections.
 #[derive(Clone, Default)]
-pub enum Guard {
+pub enum TransportSecurity {
     /// Without TLS.
     #[default]
     Plain,
@@ -57,22 +57,24 @@ impl HandshakeError {
     }
 }
 
-impl Guard {
+impl TransportSecurity {
     /// Whether connections without TLS are refused.
     pub fn is_strict(&self) -> bool {
-        matches!(self, Guard::Tls { also_plain: false, .. })
+        matches!(self, TransportSecurity::Tls { also_plain: false, .. })
     }
 
     /// The same certificate, but connections without TLS are accepted as well.
-    pub(crate) fn lenient(&self) -> Guard {
+    pub(crate) fn lenient(&self) -> TransportSecurity {
         match self {
-            Guard::Plain => Guard::Plain,
-            Guard::Tls { keys, .. } => Guard::Tls { keys: keys.clone(), also_plain: true },
+            TransportSecurity::Plain => TransportSecurity::Plain,
+            TransportSecurity::Tls { keys, .. } => {
+                TransportSecurity::Tls { keys: keys.clone(), also_plain: true }
+            }
         }
     }
 
     pub fn uses_tls(&self) -> bool {
-        matches!(self, Guard::Tls { .. })
+        matches!(self, TransportSecurity::Tls { .. })
     }
 
     /// Accepts a connection, with the TLS handshake if the other side starts one. The caller limits the time.
@@ -80,13 +82,13 @@ impl Guard {
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_BEGINS_WITH;
         match self {
-            Guard::Plain if is_tls => {
+            TransportSecurity::Plain if is_tls => {
                 // Unread data would turn the end of the connection into an error, which hides the answer.
                 let _ = stream.read(&mut [0; 4096]).await;
                 stream.write_all(&NOT_TLS).await?;
                 Err(HandshakeError::Unexpected)
             }
-            Guard::Tls { keys, .. } if is_tls => {
+            TransportSecurity::Tls { keys, .. } if is_tls => {
                 let begun = LazyConfigAcceptor::new(Acceptor::default(), stream)
                     .await
                     .map_err(HandshakeError::of)?;
@@ -109,7 +111,7 @@ impl Guard {
 
     /// Protects a connection to another node. The caller limits the time.
     pub async fn connect(&self, stream: TcpStream) -> Result<Socket, HandshakeError> {
-        let Guard::Tls { keys, .. } = self else { return Ok(Socket::Plain(stream)) };
+        let TransportSecurity::Tls { keys, .. } = self else { return Ok(Socket::Plain(stream)) };
         let connector = TlsConnector::from(keys.get().client.clone());
         let connected = connector.connect(any_name(), stream).await;
         Ok(Socket::Tls(Box::new(connected.map_err(HandshakeError::of)?.into())))
@@ -119,7 +121,7 @@ impl Guard {
     /// (see `in_use`).
     pub async fn until_refused(&self, shown: &PeerCertificate, is_member: bool) -> String {
         match self {
-            Guard::Tls { keys, .. } if !shown.0.is_empty() => {
+            TransportSecurity::Tls { keys, .. } if !shown.0.is_empty() => {
                 keys.until_refused(&shown.0, is_member).await
             }
             _ => std::future::pending().await,
@@ -170,24 +172,27 @@ impl Socket {
     }
 
     /// Splits into the TCP stream and TLS state for reading. Data that is already decrypted is appended to `begun`.
-    pub fn into_reader(self, begun: &mut BytesMut) -> io::Result<(TcpStream, Option<Records>)> {
+    pub fn into_reader(
+        self,
+        begun: &mut BytesMut,
+    ) -> io::Result<(TcpStream, Option<TlsRecordCodec>)> {
         let (stream, mut records) = self.into_writer();
         records.as_mut().map_or(Ok(()), |tls| tls.take(begun))?;
         Ok((stream, records))
     }
 
     /// Splits into the TCP stream and TLS state, for a side that only writes from now on.
-    pub fn into_writer(self) -> (TcpStream, Option<Records>) {
+    pub fn into_writer(self) -> (TcpStream, Option<TlsRecordCodec>) {
         match self {
             Socket::Plain(stream) => (stream, None),
             Socket::Tls(stream) => match *stream {
                 TlsStream::Client(stream) => {
                     let (stream, connection) = stream.into_inner();
-                    (stream, Some(Records::new(connection)))
+                    (stream, Some(TlsRecordCodec::new(connection)))
                 }
                 TlsStream::Server(stream) => {
                     let (stream, connection) = stream.into_inner();
-                    (stream, Some(Records::new(connection)))
+                    (stream, Some(TlsRecordCodec::new(connection)))
                 }
             },
         }

@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::time::sleep;
 
 use super::identity::{Identity, expires};
-use super::{Files, Keys, SecurityError, words};
+use super::{Keys, PemFilePaths, SecurityError, words};
 
 /// How often an open connection is checked. This plus the time in which changed files are noticed must be less than the
 /// minute that deploy/guides/security.md promises.
@@ -26,7 +26,7 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The current keys for a node's handshakes. A reload never changes whose certificate it is.
 #[derive(Debug)]
 pub struct KeysInUse {
-    files: Files,
+    files: PemFilePaths,
     keys: RwLock<Arc<Keys>>,
     /// Whether the node accepts enrolment connections. They arrive on the peer port like all others, and the caller
     /// chooses the enrolment endpoint by ALPN (`entry::PROTOCOL`).
@@ -35,25 +35,25 @@ pub struct KeysInUse {
 
 /// The file system metadata of a certificate's files. It differs after each change.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Stamp(Vec<Option<(u64, u64, i64, i64)>>);
+pub struct CertFilesStamp(Vec<Option<(u64, u64, i64, i64)>>);
 
-impl Stamp {
-    pub fn of(files: &Files) -> Stamp {
-        Stamp::of_paths([&files.ca, &files.cert, &files.key, &files.lists()])
+impl CertFilesStamp {
+    pub fn of(files: &PemFilePaths) -> CertFilesStamp {
+        CertFilesStamp::of_paths([&files.ca, &files.cert, &files.key, &files.lists()])
     }
 
-    pub(super) fn of_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Stamp {
+    pub(super) fn of_paths<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> CertFilesStamp {
         // The time of the last change of the inode also shows new permissions.
         let of = |path: &PathBuf| {
             let metadata = fs::metadata(path).ok()?;
             Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))
         };
-        Stamp(paths.into_iter().map(of).collect())
+        CertFilesStamp(paths.into_iter().map(of).collect())
     }
 }
 
 impl KeysInUse {
-    pub fn open(files: Files) -> Result<KeysInUse, SecurityError> {
+    pub fn open(files: PemFilePaths) -> Result<KeysInUse, SecurityError> {
         let keys = RwLock::new(Arc::new(files.load()?));
         Ok(KeysInUse { files, keys, has_entry: AtomicBool::new(false) })
     }
@@ -63,7 +63,7 @@ impl KeysInUse {
         self.has_entry.store(true, Ordering::Relaxed);
     }
 
-    pub fn files(&self) -> &Files {
+    pub fn files(&self) -> &PemFilePaths {
         &self.files
     }
 

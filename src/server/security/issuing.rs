@@ -18,7 +18,7 @@ use super::files::{days_until, no_key, private_key};
 pub(crate) use super::identity::check_name;
 use super::identity::{hosts, parse};
 use super::revoke::{ISSUED, NAMES};
-use super::{Files, Identity, Keys, Role, SecurityError, pem, words};
+use super::{Identity, Keys, PemFilePaths, Role, SecurityError, pem, words};
 
 /// How long a certificate lasts.
 const VALID_DAYS: u32 = 365;
@@ -92,14 +92,14 @@ impl CertificateFields {
         checked.map(|()| issued).map_err(|error| SecurityError::Name(words::of_own(&error)))
     }
 
-    pub fn is_from(&self, root: &Root) -> bool {
+    pub fn is_from(&self, root: &CaCertificate) -> bool {
         self.issuer == root.subject
     }
 }
 
 /// The certificate of a CA.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Root {
+pub(crate) struct CaCertificate {
     /// The beginning of its validity, in seconds since 1970.
     pub since: i64,
     pub fingerprint: Vec<u8>,
@@ -109,41 +109,41 @@ pub(crate) struct Root {
 
 /// The contents of `ca.pem` and `crl.pem`.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Bundle {
+pub(crate) struct TrustBundle {
     /// The trusted CAs, newest first. There is at least one.
-    roots: Vec<Root>,
+    roots: Vec<CaCertificate>,
     /// One revocation list for each CA that has revoked something.
-    lists: Vec<List>,
+    lists: Vec<RevocationList>,
 }
 
 /// The certificate revocation list of one CA.
 #[derive(Clone, Debug, PartialEq)]
-struct List {
+struct RevocationList {
     issuer: Vec<u8>,
     serials: BTreeSet<Vec<u8>>,
     der: Vec<u8>,
 }
 
-impl Bundle {
-    pub fn read(directory: &Path) -> Result<Bundle, SecurityError> {
-        let files = Files::of_directory(directory);
-        Bundle::of(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
+impl TrustBundle {
+    pub fn read(directory: &Path) -> Result<TrustBundle, SecurityError> {
+        let files = PemFilePaths::of_directory(directory);
+        TrustBundle::of(pem::certificates(&files.ca)?, super::lists::all(&files.lists())?)
     }
 
-    pub fn parse(authorities: &str, lists: &str) -> Result<Bundle, SecurityError> {
-        Bundle::of(blocks(authorities)?, blocks(lists)?)
+    pub fn parse(authorities: &str, lists: &str) -> Result<TrustBundle, SecurityError> {
+        TrustBundle::of(blocks(authorities)?, blocks(lists)?)
     }
 
     fn of(
         authorities: Vec<CertificateDer<'_>>,
         lists: Vec<CertificateRevocationListDer<'_>>,
-    ) -> Result<Bundle, SecurityError> {
-        let mut bundle = Bundle { roots: Vec::new(), lists: Vec::new() };
+    ) -> Result<TrustBundle, SecurityError> {
+        let mut bundle = TrustBundle { roots: Vec::new(), lists: Vec::new() };
         for der in authorities {
             let parsed = parse(&der)?;
             let (since, subject) =
                 (parsed.validity().not_before.timestamp(), parsed.subject().as_raw().to_vec());
-            bundle.roots.push(Root {
+            bundle.roots.push(CaCertificate {
                 since,
                 fingerprint: sha256(&der),
                 subject,
@@ -156,7 +156,7 @@ impl Bundle {
                 .iter_revoked_certificates()
                 .map(|revoked| revoked.raw_serial().to_vec())
                 .collect();
-            bundle.lists.push(List {
+            bundle.lists.push(RevocationList {
                 issuer: list.issuer().as_raw().to_vec(),
                 serials,
                 der: der.to_vec(),
@@ -166,12 +166,12 @@ impl Bundle {
     }
 
     /// Sorts the CAs, and keeps only the newest list of each. Lists only grow, so the newest list is the longest.
-    fn tidied(mut self) -> Bundle {
+    fn tidied(mut self) -> TrustBundle {
         self.roots.sort_by(|one, other| {
             (other.since, &other.fingerprint).cmp(&(one.since, &one.fingerprint))
         });
         self.roots.dedup();
-        let longest = |root: &Root| {
+        let longest = |root: &CaCertificate| {
             let own = self.lists.iter().filter(|list| list.issuer == root.subject);
             own.max_by_key(|list| (list.serials.len(), &list.der)).cloned()
         };
@@ -179,7 +179,7 @@ impl Bundle {
         self
     }
 
-    pub fn newest(&self) -> &Root {
+    pub fn newest(&self) -> &CaCertificate {
         &self.roots[0]
     }
 
@@ -187,7 +187,7 @@ impl Bundle {
         self.roots.iter().any(|root| root.fingerprint[..] == *fingerprint)
     }
 
-    pub fn shares_root(&self, other: &Bundle) -> bool {
+    pub fn shares_root(&self, other: &TrustBundle) -> bool {
         self.roots.iter().any(|root| other.roots.contains(root))
     }
 
@@ -195,12 +195,12 @@ impl Bundle {
         self.roots.len() > 1
     }
 
-    pub fn without_older(mut self) -> Bundle {
+    pub fn without_older(mut self) -> TrustBundle {
         self.roots.truncate(1);
         self.tidied()
     }
 
-    pub fn joined(mut self, other: Bundle) -> Bundle {
+    pub fn joined(mut self, other: TrustBundle) -> TrustBundle {
         self.roots.extend(other.roots);
         self.lists.extend(other.lists);
         self.tidied()
@@ -208,7 +208,7 @@ impl Bundle {
 
     /// This bundle, updated with the bundle `told` by a holder of the CA key, which may itself be out of date: a newer
     /// CA is adopted, but a dropped CA never returns, and no revocation is forgotten.
-    pub fn updated(mut self, told: Bundle) -> Bundle {
+    pub fn updated(mut self, told: TrustBundle) -> TrustBundle {
         if told.newest().since > self.newest().since {
             self.roots = told.roots;
         } else if told.newest() == self.newest() {
@@ -219,7 +219,7 @@ impl Bundle {
     }
 
     pub fn has_revoked(&self, issued: &CertificateFields) -> bool {
-        let has = |list: &List| {
+        let has = |list: &RevocationList| {
             list.serials.iter().any(|serial| HEXLOWER.encode(serial) == issued.serial)
         };
         self.lists.iter().any(|list| list.issuer == issued.issuer && has(list))
@@ -227,7 +227,7 @@ impl Bundle {
 
     /// The serial numbers, in hexadecimal, that the newest CA has revoked according to these lists.
     pub fn revoked_in(&self, lists: &str) -> Result<Vec<String>, SecurityError> {
-        let theirs = Bundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
+        let theirs = TrustBundle::of(vec![self.newest().der.clone().into()], blocks(lists)?)?;
         Ok(theirs
             .lists
             .iter()
@@ -245,7 +245,7 @@ impl Bundle {
     }
 
     pub fn write(&self, directory: &Path) -> Result<(), SecurityError> {
-        let files = Files::of_directory(directory);
+        let files = PemFilePaths::of_directory(directory);
         replace(&files.ca, &self.authorities(), 0o644)?;
         if !self.lists.is_empty() {
             return replace(&files.lists(), &self.lists(), 0o644);
@@ -338,7 +338,7 @@ impl Authority {
     /// Fills a new directory with the newest CA of `trusted` and its key.
     pub(crate) fn restore(
         directory: &Path,
-        trusted: Bundle,
+        trusted: TrustBundle,
         key: &str,
     ) -> Result<(), SecurityError> {
         let trusted = trusted.without_older();
@@ -354,8 +354,11 @@ impl Authority {
 
     /// Revokes certificates by their serial numbers in hexadecimal. Writes nothing if all are revoked already.
     pub(crate) fn revoke_all(&self, serials: &[String]) -> Result<(), SecurityError> {
-        let known =
-            Bundle::read(&self.directory)?.lists.pop().map(|list| list.serials).unwrap_or_default();
+        let known = TrustBundle::read(&self.directory)?
+            .lists
+            .pop()
+            .map(|list| list.serials)
+            .unwrap_or_default();
         let serials = BTreeSet::from_iter(
             serials.iter().filter_map(|serial| HEXLOWER.decode(serial.as_bytes()).ok()),
         );
@@ -365,7 +368,7 @@ impl Authority {
 
 /// The public key of `key.pem` in this directory, as SubjectPublicKeyInfo. Creates directory and key if missing.
 pub(crate) fn own_key(directory: &Path) -> Result<Vec<u8>, SecurityError> {
-    let path = Files::of_directory(directory).key;
+    let path = PemFilePaths::of_directory(directory).key;
     if !path.exists() {
         make_directory(directory)?;
         replace(&path, &new_key()?.serialize_pem(), 0o600)?;

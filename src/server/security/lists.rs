@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER_DISTRIBUTION_POINT;
 
 use super::identity::parse;
-use super::{Files, SecurityError, pem};
+use super::{PemFilePaths, SecurityError, pem};
 
 /// The name of the file with revocation lists, in the directory of the CA certificates.
 pub const LISTS: &str = "crl.pem";
@@ -16,7 +16,7 @@ pub const LISTS: &str = "crl.pem";
 type List = CertificateRevocationListDer<'static>;
 
 /// The revocation lists that were chosen from a file, and warnings about those that may have no effect.
-pub struct Lists {
+pub struct SelectedRevocationLists {
     pub used: Vec<List>,
     /// A sentence for each list that has no effect, or may have none.
     pub unused: Vec<String>,
@@ -34,7 +34,10 @@ pub fn all(path: &Path) -> Result<Vec<List>, SecurityError> {
 }
 
 /// The newest list of each CA. `authorities` are the CAs that this side knows.
-pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, SecurityError> {
+pub fn newest(
+    path: &Path,
+    authorities: &[CertificateDer<'_>],
+) -> Result<SelectedRevocationLists, SecurityError> {
     let (mut by_scope, mut unused, file) =
         (BTreeMap::<_, Vec<_>>::new(), Vec::new(), path.display());
     for list in all(path)? {
@@ -78,11 +81,11 @@ pub fn newest(path: &Path, authorities: &[CertificateDer<'_>]) -> Result<Lists, 
                 .map(|(_, name, _)| format!("{name} is not used, since there is a newer one")),
         );
     }
-    Ok(Lists { used, unused })
+    Ok(SelectedRevocationLists { used, unused })
 }
 
 /// A sentence for each file that looks like a revocation list, and is in a place or has a name that is not read.
-pub fn misplaced(files: &Files) -> Vec<String> {
+pub fn misplaced(files: &PemFilePaths) -> Vec<String> {
     let used = files.lists();
     let beside = |file: &PathBuf| {
         fs::read_dir(file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")))

@@ -1,7 +1,7 @@
 //! Who may connect to the peer port: TLS 1.3 with certificates on both sides.
 //!
 //! A certificate names a cluster, a role and a member or person (`identity`). One CA has signed all certificates
-//! of a cluster, and everybody has the PEM files of [`Files`]. `guard` does the handshakes of a node, `records` then
+//! of a cluster, and everybody has the PEM files of [`PemFilePaths`]. `guard` does the handshakes of a node, `records` then
 //! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
 //! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
 //! `authority` issues and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is TLS for
@@ -34,14 +34,14 @@ use std::path::{Path, PathBuf};
 
 pub use authority::{Authority, DAY, NewCertificate, certificate_of};
 pub use command::{Args, run};
-pub use files::{Files, Keys};
-pub use guard::{Guard, HandshakeError, PeerCertificate, Socket};
+pub use files::{Keys, PemFilePaths};
+pub use guard::{HandshakeError, PeerCertificate, Socket, TransportSecurity};
 pub use identity::{Identity, Role};
-pub use in_use::{KeysInUse, Stamp};
+pub use in_use::{CertFilesStamp, KeysInUse};
 pub use permissions::Principal;
-pub use playground::{Published, published};
+pub use playground::{AdminCertSymlinks, published};
 pub use port::{Callers, PortFiles, PortTls};
-pub use records::Records;
+pub use records::TlsRecordCodec;
 pub use revoke::revoke_removed;
 pub use tool::{Credentials, Stream, TlsOption};
 pub use words::explain;
@@ -74,3 +74,10 @@ impl SecurityError {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{NewCertificate as Made, Principal as Shown};
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    AdminCertSymlinks as Published, CertFilesStamp as Stamp, PemFilePaths as Files,
+    TlsRecordCodec as Records, TransportSecurity as Guard,
+};

@@ -28,11 +28,11 @@ pub fn published(address: &str) -> Option<PathBuf> {
 }
 
 /// Links that are removed when this is dropped.
-pub struct Published(Vec<PathBuf>);
+pub struct AdminCertSymlinks(Vec<PathBuf>);
 
-impl Published {
+impl AdminCertSymlinks {
     /// Replaces what earlier playgrounds have left for these addresses. Without a `directory`, there is no TLS.
-    pub fn new(addresses: &[&str], directory: Option<&Path>) -> io::Result<Published> {
+    pub fn new(addresses: &[&str], directory: Option<&Path>) -> io::Result<AdminCertSymlinks> {
         let place = place();
         let links: Vec<PathBuf> = addresses.iter().map(|address| place.join(address)).collect();
         if place.exists() && !is_ours(&place) {
@@ -41,13 +41,13 @@ impl Published {
                     "{} belongs to another user, or others may write into it: remove it",
                     place.display()
                 ))),
-                None => Ok(Published(Vec::new())),
+                None => Ok(AdminCertSymlinks(Vec::new())),
             };
         }
         links.iter().for_each(|link| _ = fs::remove_file(link));
-        let Some(directory) = directory else { return Ok(Published(Vec::new())) };
+        let Some(directory) = directory else { return Ok(AdminCertSymlinks(Vec::new())) };
         DirBuilder::new().recursive(true).mode(0o700).create(&place)?;
-        let published = Published(links);
+        let published = AdminCertSymlinks(links);
         for link in &published.0 {
             symlink(directory, link)?;
         }
@@ -55,7 +55,7 @@ impl Published {
     }
 }
 
-impl Drop for Published {
+impl Drop for AdminCertSymlinks {
     fn drop(&mut self) {
         self.0.iter().for_each(|link| _ = fs::remove_file(link));
         // Fails while another playground uses the directory.

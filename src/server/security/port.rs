@@ -20,7 +20,9 @@ use super::in_use::CHECK_EVERY;
 use super::lists::LISTS;
 use super::pem;
 use super::verify::{self, TrustStore};
-use super::{HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, Stamp, words};
+use super::{
+    CertFilesStamp, HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, words,
+};
 
 /// The PEM files of a port, as the configuration names them.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
@@ -58,13 +60,13 @@ struct LoadedConfig {
     /// When the port's certificate chain expires, in seconds since 1970.
     expires: i64,
     unused_lists: Vec<String>,
-    stamp: Stamp,
+    stamp: CertFilesStamp,
 }
 
 impl PortFiles {
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> CertFilesStamp {
         let lists = self.ca.as_ref().map(|ca| ca.with_file_name(LISTS));
-        Stamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
+        CertFilesStamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
 
     fn load(&self, callers: Callers) -> Result<Arc<LoadedConfig>, SecurityError> {
@@ -107,7 +109,7 @@ impl PortTls {
     }
 
     /// The state of the files that are in use.
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> CertFilesStamp {
         self.loaded().stamp.clone()
     }
 

@@ -10,14 +10,14 @@ use bytes::{BufMut, BytesMut};
 use rustls::Connection;
 
 /// Encrypts and decrypts the data of one connection.
-pub struct Records(Connection);
+pub struct TlsRecordCodec(Connection);
 
-impl Records {
-    pub fn new(connection: impl Into<Connection>) -> Records {
+impl TlsRecordCodec {
+    pub fn new(connection: impl Into<Connection>) -> TlsRecordCodec {
         let mut connection = connection.into();
         // No limit is needed, since encrypted data is taken out at once.
         connection.set_buffer_limit(None);
-        Records(connection)
+        TlsRecordCodec(connection)
     }
 
     /// Encrypts `plain`, and appends the result to `sealed`. Those bytes must be sent completely and in order.

@@ -39,7 +39,7 @@ pub(super) fn serials_of(authority: &Path, name: &str) -> BTreeSet<Vec<u8>> {
 }
 
 /// Whose certificate a command is about.
-pub struct Owner {
+pub struct CertificateSubject {
     pub identity: Identity,
     /// The certificate, if a file was given. None if a name was given, which means all certificates of this owner.
     certificate: Option<CertificateDer<'static>>,
@@ -48,10 +48,10 @@ pub struct Owner {
     pub hosts: Vec<String>,
 }
 
-impl Owner {
+impl CertificateSubject {
     /// `text` is the name of a member or administrator with a certificate in `authority`, or a certificate's file, or
     /// the directory that contains it.
-    pub fn find(authority: &Path, text: &str) -> Result<Owner, SecurityError> {
+    pub fn find(authority: &Path, text: &str) -> Result<CertificateSubject, SecurityError> {
         let of_name = |kind| authority.join(format!("{kind}-{text}")).join("cert.pem");
         let mut named = Vec::from(["node", "admin", "proxy", "client"].map(of_name));
         named.retain(|path| !text.contains('/') && path.exists());
@@ -79,14 +79,19 @@ impl Owner {
         let valid_s = validity.not_after.timestamp() - validity.not_before.timestamp();
         let identity = Identity::of(&certificate)?;
         let hosts = hosts(&parse(&certificate)?);
-        Ok(Owner { identity, certificate: Some(certificate).filter(|_| is_file), valid_s, hosts })
+        Ok(CertificateSubject {
+            identity,
+            certificate: Some(certificate).filter(|_| is_file),
+            valid_s,
+            hosts,
+        })
     }
 }
 
 impl Authority {
     /// Adds the owner's certificates to the revocation list, and writes the list to the CA's directory and to the
     /// directories of all certificates. Returns how many certificates were added.
-    pub fn revoke(&self, owner: &Owner) -> Result<usize, SecurityError> {
+    pub fn revoke(&self, owner: &CertificateSubject) -> Result<usize, SecurityError> {
         self.revoke_serials(&self.serials(owner)?)
     }
 
@@ -141,7 +146,7 @@ impl Authority {
         Ok(revoked)
     }
 
-    fn serials(&self, owner: &Owner) -> Result<BTreeSet<Vec<u8>>, SecurityError> {
+    fn serials(&self, owner: &CertificateSubject) -> Result<BTreeSet<Vec<u8>>, SecurityError> {
         let all = match &owner.certificate {
             Some(certificate) => vec![certificate.clone()],
             None => {
@@ -198,7 +203,10 @@ pub fn revoke_removed(
         return Ok(None);
     }
     let file = super::certificate_of(directory, super::Role::Node, member).cert;
-    let owner = Owner { certificate: None, ..Owner::find(directory, &file.to_string_lossy())? };
+    let owner = CertificateSubject {
+        certificate: None,
+        ..CertificateSubject::find(directory, &file.to_string_lossy())?
+    };
     Authority::open(directory)?.revoke(&owner)?;
     Ok(Some(directory.join(LISTS)))
 }

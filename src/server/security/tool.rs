@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::guard::any_name;
-use super::{Files, Keys, SecurityError, published};
+use super::{Keys, PemFilePaths, SecurityError, published};
 
 /// For tools that connect to nodes.
 #[derive(Debug, clap::Args)]
@@ -51,7 +51,8 @@ impl Credentials {
     /// `directory` contains ca.pem, cert.pem and key.pem. Without a directory, connections to a playground on this
     /// machine use the playground's certificate, and other connections use none.
     pub fn load(directory: Option<&Path>) -> Result<Credentials, SecurityError> {
-        let keys = directory.map(|directory| Files::of_directory(directory).load()).transpose()?;
+        let keys =
+            directory.map(|directory| PemFilePaths::of_directory(directory).load()).transpose()?;
         Ok(Credentials(keys.map(Arc::new)))
     }
 
@@ -59,7 +60,8 @@ impl Credentials {
         if self.0.is_some() {
             return Ok(self.0.clone());
         }
-        let keys = published(address).map(|directory| Files::of_directory(&directory).load());
+        let keys =
+            published(address).map(|directory| PemFilePaths::of_directory(&directory).load());
         Ok(keys.transpose().map_err(io::Error::other)?.map(Arc::new))
     }
 

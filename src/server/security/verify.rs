@@ -123,7 +123,7 @@ pub fn client(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let nodes = NodesOf { cluster: cluster.to_owned(), trust: trust.clone() };
+    let nodes = ClusterNodeVerifier { cluster: cluster.to_owned(), trust: trust.clone() };
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
         .dangerous()
@@ -136,7 +136,7 @@ pub fn client(
 
 /// Accepts the nodes of one cluster.
 #[derive(Debug)]
-pub(super) struct NodesOf {
+pub(super) struct ClusterNodeVerifier {
     pub cluster: String,
     pub trust: TrustStore,
 }
@@ -150,7 +150,7 @@ pub(super) fn wrong_name(why: String) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(WrongName(why)))))
 }
 
-impl ServerCertVerifier for NodesOf {
+impl ServerCertVerifier for ClusterNodeVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

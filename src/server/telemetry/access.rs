@@ -29,7 +29,7 @@ const FORBIDDEN: &str = "This page is for administrators. Add your address to ht
 
 /// What the connection establishes about an HTTP client. No header of a request changes it.
 #[derive(Clone, Copy)]
-pub struct Reader {
+pub struct HttpClientPrivilege {
     pub is_administrator: bool,
 }
 
@@ -40,7 +40,7 @@ pub fn protect(pages: Router, open: &[String]) -> Router {
 
 async fn answer(
     State(open): State<Arc<[String]>>,
-    ConnectInfo(reader): ConnectInfo<Reader>,
+    ConnectInfo(reader): ConnectInfo<HttpClientPrivilege>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -59,3 +59,7 @@ async fn answer(
     }
     response
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::HttpClientPrivilege as Reader;

@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::monitor::Monitor;
-use super::page::{self as html, Page};
+use super::page::{self as html, StatusPageContent};
 
 /// Load balancers ask often and give up early, so a core that needs longer counts as failed.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -177,7 +177,7 @@ async fn front_page(ask: impl RequestFn, monitor: Arc<Monitor>, minutes: Option<
     match tokio::try_join!(status(&ask), history, settings) {
         Ok((status, history, settings)) => {
             let (samples, wall_us) = (super::lock(&monitor.timeline).samples(), super::wall_us());
-            Html(Page { status, history, settings, samples, wall_us, minutes }.html())
+            Html(StatusPageContent { status, history, settings, samples, wall_us, minutes }.html())
                 .into_response()
         }
         Err(why) => {

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 pub use line::Line;
 use packmaster_core::admin::{data_reply, done_reply, refusal};
 use packmaster_proto::admin::{AdminReply, ReadLog, SetLogLevel};
-use rate::Rates;
+use rate::LogRateLimiter;
 use rooms::{Levels, level_name, parse_level, parse_room};
 pub use seldom::LogThrottle;
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record};
@@ -50,22 +50,22 @@ pub enum TelemetryError {
 pub struct Logging {
     pub log: Logger,
     pub reopen: Reopen,
-    pub control: Arc<Control>,
+    pub control: Arc<SharedLogState>,
     _writer: slog_async::AsyncGuard,
 }
 
 /// The part of the log's state that can be read and changed while the node runs.
-pub struct Control {
+pub struct SharedLogState {
     node: String,
     levels: Levels,
-    rates: Mutex<Rates>,
+    rates: Mutex<LogRateLimiter>,
     tail: Mutex<Tail>,
 }
 
-impl Control {
-    pub fn new(node: &str, level: Level) -> Arc<Control> {
+impl SharedLogState {
+    pub fn new(node: &str, level: Level) -> Arc<SharedLogState> {
         let (levels, tail) = (Levels::new(level), Mutex::new(Tail::new(super::wall_us())));
-        Arc::new(Control { node: node.to_owned(), levels, rates: Mutex::default(), tail })
+        Arc::new(SharedLogState { node: node.to_owned(), levels, rates: Mutex::default(), tail })
     }
 
     /// Whether any component may log at debug level. Takes no lock.
@@ -154,7 +154,7 @@ pub(crate) fn start_for(
         config.file.is_none() && config.format == LogFormat::Text && config.level == Level::Info;
     let is_brief = has_console && is_default && io::stderr().is_terminal();
     let reopen = Reopen::default();
-    let control = Control::new(node, config.level);
+    let control = SharedLogState::new(node, config.level);
     let (log, writer) = open(config, is_brief, &reopen, &control)?;
     // After a reset, a library that logs while the process ends would panic.
     slog_scope::set_global_logger(log.new(slog::o!("from" => "library"))).cancel_reset();
@@ -166,7 +166,7 @@ fn open(
     config: &Log,
     is_brief: bool,
     reopen: &Reopen,
-    control: &Arc<Control>,
+    control: &Arc<SharedLogState>,
 ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
     let plain = config.file.is_some();
     let out: Box<dyn Write + Send> = match &config.file {
@@ -208,7 +208,7 @@ fn text(decorator: impl slog_term::Decorator + Send + 'static) -> Format {
 /// Applies levels and rate limits, on the thread that creates the record.
 struct Filter {
     queue: slog::IgnoreResult<slog_async::Async>,
-    control: Arc<Control>,
+    control: Arc<SharedLogState>,
 }
 
 impl Drain for Filter {
@@ -216,7 +216,7 @@ impl Drain for Filter {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        let (Control { levels, rates, .. }, level) = (&*self.control, record.level());
+        let (SharedLogState { levels, rates, .. }, level) = (&*self.control, record.level());
         if !levels.may_pass(level) {
             return Ok(());
         }
@@ -245,7 +245,7 @@ impl Drain for Filter {
 /// Formats and writes records, on the log's own thread.
 struct Writer {
     format: Format,
-    control: Arc<Control>,
+    control: Arc<SharedLogState>,
 }
 
 impl Drain for Writer {
@@ -285,6 +285,10 @@ impl Drain for Writer {
 #[doc(hidden)]
 pub use self::LogThrottle as Seldom;
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SharedLogState as Control;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,7 +297,7 @@ mod tests {
         config: &Log,
         reopen: &Reopen,
     ) -> Result<(Logger, slog_async::AsyncGuard), TelemetryError> {
-        super::open(config, false, reopen, &Control::new("n7", config.level))
+        super::open(config, false, reopen, &SharedLogState::new("n7", config.level))
     }
 
     #[test]
@@ -305,7 +309,7 @@ mod tests {
             file: Some(file.path().into()),
             otlp: None,
         };
-        let control = Control::new("n1", config.level);
+        let control = SharedLogState::new("n1", config.level);
         let (log, guard) = super::open(&config, false, &Reopen::default(), &control).unwrap();
         let mut sent = 0;
         while control.suppressed() < 50 {

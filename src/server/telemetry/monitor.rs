@@ -9,9 +9,9 @@ use packmaster_proto::admin::{AdminReply, AdminRequest};
 use slog::{Logger, info};
 use tokio::sync::oneshot;
 
-use super::log::{Control, Logging, TelemetryError};
+use super::log::{Logging, SharedLogState, TelemetryError};
 use super::metrics::{self, Exposition, Measures};
-use super::observer::{Observer, Outputs};
+use super::observer::{Observer, TelemetrySinks};
 use super::otlp::Exporter;
 use super::timeline::{SAMPLE_EVERY, Timeline};
 use super::{http, lock, wall_us};
@@ -24,7 +24,7 @@ type ExtraMetrics = Box<dyn Fn(&mut Exposition) + Send + Sync>;
 pub struct Monitor {
     pub(super) measures: Arc<Measures>,
     pub(super) timeline: Mutex<Timeline>,
-    control: Arc<Control>,
+    control: Arc<SharedLogState>,
     log: Logger,
     more: ExtraMetrics,
 }
@@ -51,10 +51,14 @@ impl Monitor {
             )
         };
         let traces = config.log.otlp.as_ref().map(export).transpose()?;
-        Ok((monitor, Observer::new(node, Outputs { measures, log, control, traces })))
+        Ok((monitor, Observer::new(node, TelemetrySinks { measures, log, control, traces })))
     }
 
-    pub(super) fn new(control: Arc<Control>, log: Logger, more: ExtraMetrics) -> Arc<Monitor> {
+    pub(super) fn new(
+        control: Arc<SharedLogState>,
+        log: Logger,
+        more: ExtraMetrics,
+    ) -> Arc<Monitor> {
         Arc::new(Monitor {
             measures: Arc::default(),
             timeline: Mutex::default(),

@@ -9,8 +9,8 @@ mod proxied;
 
 use std::sync::Arc;
 
-use commits::Commits;
-use decisions::Decisions;
+use commits::CommitTracer;
+use decisions::DecisionLogger;
 use packmaster_core::control::DecisionKind;
 use packmaster_core::milestones;
 use packmaster_core::milestones::{Command, Milestone};
@@ -19,26 +19,26 @@ use prometheus_client::metrics::histogram::Histogram;
 pub use proxied::PendingMeasures;
 use slog::{Level, Logger};
 
-use super::log::Control;
+use super::log::SharedLogState;
 use super::metrics::Measures;
 use super::otlp::Exporter;
 
 /// Turns the core's steps and milestones into metrics, log lines and spans.
 pub struct Observer {
-    to: Outputs,
+    to: TelemetrySinks,
     /// The histogram for each kind of input, cached so that a step need not look it up in the shared family.
     steps: Vec<(&'static str, Histogram)>,
-    commits: Commits,
-    decisions: Decisions,
+    commits: CommitTracer,
+    decisions: DecisionLogger,
     /// On a proxy, the milestones go here instead.
     unreported: Option<PendingMeasures>,
 }
 
 /// Where observations go.
-pub(super) struct Outputs {
+pub(super) struct TelemetrySinks {
     pub measures: Arc<Measures>,
     pub log: Logger,
-    pub control: Arc<Control>,
+    pub control: Arc<SharedLogState>,
     pub traces: Option<Exporter>,
 }
 
@@ -46,15 +46,21 @@ pub(super) struct Outputs {
 impl Default for Observer {
     fn default() -> Observer {
         let (log, control) =
-            (Logger::root(slog::Discard, slog::o!()), Control::new("", Level::Info));
-        Observer::new("", Outputs { measures: Arc::default(), log, control, traces: None })
+            (Logger::root(slog::Discard, slog::o!()), SharedLogState::new("", Level::Info));
+        Observer::new("", TelemetrySinks { measures: Arc::default(), log, control, traces: None })
     }
 }
 
 impl Observer {
-    pub(super) fn new(node: &str, to: Outputs) -> Observer {
-        let decisions = Decisions::new(node, to.measures.started_wall_us);
-        Observer { to, steps: Vec::new(), commits: Commits::default(), decisions, unreported: None }
+    pub(super) fn new(node: &str, to: TelemetrySinks) -> Observer {
+        let decisions = DecisionLogger::new(node, to.measures.started_wall_us);
+        Observer {
+            to,
+            steps: Vec::new(),
+            commits: CommitTracer::default(),
+            decisions,
+            unreported: None,
+        }
     }
 
     pub fn of_proxy(unreported: PendingMeasures) -> Observer {

@@ -67,7 +67,7 @@ impl Exporter {
             // The host may have no root certificates.
             client = client.tls_certs_only([]);
         }
-        let sender = Sender {
+        let sender = OtlpHttpClient {
             client: client.build().map_err(TelemetryError::Otlp)?,
             endpoint: config.endpoint.clone(),
             cluster: cluster.to_owned(),
@@ -103,14 +103,14 @@ enum ExportError {
 }
 
 /// Posts the queued spans to the collector.
-struct Sender {
+struct OtlpHttpClient {
     client: reqwest::Client,
     endpoint: reqwest::Url,
     cluster: String,
     node: String,
 }
 
-impl Sender {
+impl OtlpHttpClient {
     async fn run(self, mut queued: mpsc::Receiver<Span>, dropped: Counter, log: Logger) {
         let (mut batch, mut worked) = (Vec::new(), true);
         while queued.recv_many(&mut batch, BATCH_MAX).await > 0 {

@@ -19,7 +19,7 @@ use packmaster_core::replication::quorum::Durability;
 use super::timeline::Sample;
 
 /// Everything that the page shows.
-pub struct Page {
+pub struct StatusPageContent {
     pub status: Status,
     pub history: History,
     pub settings: ConfigListing,
@@ -29,7 +29,7 @@ pub struct Page {
     pub minutes: Option<u64>,
 }
 
-impl Page {
+impl StatusPageContent {
     pub fn html(&self) -> String {
         let status = &self.status;
         let events = events::of(&self.history);

@@ -10,7 +10,7 @@ use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
 use slog::{Drain, Logger};
 
-use super::log::Control;
+use super::log::SharedLogState;
 use super::metrics::{Exposition, process};
 use super::monitor::Monitor;
 
@@ -27,7 +27,11 @@ pub fn monitor() -> Arc<Monitor> {
         process::limits(&[("clients_max", 4096.0, 3)], out);
         process::denied(&[("peer", 0)], out);
     };
-    Monitor::new(Control::new("n2", slog::Level::Info), Lines::default().logger(), Box::new(more))
+    Monitor::new(
+        SharedLogState::new("n2", slog::Level::Info),
+        Lines::default().logger(),
+        Box::new(more),
+    )
 }
 
 /// The lines written so far.

@@ -11,14 +11,14 @@ pub const KEPT_US: u64 = 3_600_000_000;
 
 /// The summed and the greatest latency of a number of commits.
 #[derive(Clone, Copy, Default)]
-pub struct Latency {
+pub struct CommitLatencyTotals {
     pub commits: u64,
     pub sum_us: u64,
     pub slowest_us: u64,
 }
 
-impl Latency {
-    pub fn add(&mut self, more: Latency) {
+impl CommitLatencyTotals {
+    pub fn add(&mut self, more: CommitLatencyTotals) {
         self.commits += more.commits;
         self.sum_us += more.sum_us;
         self.slowest_us = self.slowest_us.max(more.slowest_us);
@@ -31,7 +31,7 @@ pub struct Sample {
     pub wall_us: u64,
     pub verdict: Verdict,
     /// Latency since the previous sample: on the master of all commits, on a slave of those of its clients and proxies.
-    pub latency: Latency,
+    pub latency: CommitLatencyTotals,
     /// The lag, in transactions, of the node that is furthest behind.
     pub lag: u64,
     /// Commits of the whole cluster since the sample before, and the time between the two; 0 for the first sample.
@@ -54,7 +54,7 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    pub fn push(&mut self, wall_us: u64, status: &Status, latency: Latency) {
+    pub fn push(&mut self, wall_us: u64, status: &Status, latency: CommitLatencyTotals) {
         // The clock may have been set back.
         while self.samples.pop_back_if(|sample| sample.wall_us >= wall_us).is_some() {}
         while self.samples.pop_front_if(|sample| sample.wall_us + KEPT_US <= wall_us).is_some() {}

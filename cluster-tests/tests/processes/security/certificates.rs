@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
 use cluster_tests::proxy::Proxy;
-use packmaster::security::{DAY, Files, Role};
+use packmaster::security::{DAY, PemFilePaths, Role};
 
 use crate::advice::line;
 
@@ -69,7 +69,7 @@ fn files_of_other_tools_are_taken_or_refused_in_words() {
         "#,
     );
     let load = |name| {
-        Files::of_directory(&dir.path().join(name)).load().map_err(|error| error.to_string())
+        PemFilePaths::of_directory(&dir.path().join(name)).load().map_err(|error| error.to_string())
     };
     for name in ["reversed", "marked", "glued"] {
         assert_eq!(load(name).unwrap().identity.name, "n1");
@@ -106,7 +106,7 @@ fn the_newest_revocation_list_counts_and_the_others_are_named() {
     let [_, bob] = ["amy", "bob"].map(|name| authority.issue(Role::Admin, name));
     let (list, own) = (
         cluster.dir().join("certs/crl.pem"),
-        Files::of_directory(&cluster.dir().join("certs/node-n1")),
+        PemFilePaths::of_directory(&cluster.dir().join("certs/node-n1")),
     );
     let [old, new] = ["amy", "bob"].map(|name| {
         cluster.type_line(&format!("{cert} revoke {name}")).done();

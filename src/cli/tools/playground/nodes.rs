@@ -13,7 +13,9 @@ use packmaster_core::node::REMOVED;
 use packmaster_server::config::{RawConfig, RawMember, RawTls};
 use packmaster_server::errln;
 use packmaster_server::runtime::process_info::{IN_PLAYGROUND, PLAYGROUND_RESTARTS};
-use packmaster_server::security::{Authority, DAY, Files, Role, SecurityError, certificate_of};
+use packmaster_server::security::{
+    Authority, DAY, PemFilePaths, Role, SecurityError, certificate_of,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::home::create_dirs;
@@ -148,7 +150,8 @@ impl PlaygroundPlan {
             data: node.data.clone(),
             import: self.import.clone(),
             tls: self.authority.as_deref().map_or_else(RawTls::default, |authority| {
-                let Files { ca, cert, key } = certificate_of(authority, Role::Node, &node.name);
+                let PemFilePaths { ca, cert, key } =
+                    certificate_of(authority, Role::Node, &node.name);
                 RawTls { mode: None, ca: Some(ca), cert: Some(cert), key: Some(key) }
             }),
             member: self.nodes.iter().map(member).collect(),

@@ -9,7 +9,7 @@ use packmaster_core::storage::task::CURRENT;
 use packmaster_server::disk::last::Last;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::Home;
-use packmaster_server::enrolment::original::Original;
+use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::errln;
 use packmaster_server::node::datadir::import_mark::{EarlierImport, earlier_imports};
 use packmaster_server::node::datadir::prepare::FIRST;
@@ -82,10 +82,10 @@ pub(super) fn check_not_a_node(file: &Path, home: &Home, names_directory: bool) 
 }
 
 /// Whether `file` is the one that was imported into `home`. The two may have been moved or copied together.
-pub(super) fn is_original(original: &Original, file: &Path, home: &Home) -> bool {
+pub(super) fn is_original(original: &ImportedFileStamp, file: &Path, home: &Home) -> bool {
     let is_other_file =
         original.path.canonicalize().is_ok_and(|then| file.canonicalize().ok() != Some(then))
-            && Original::of(file).is_none_or(|now| !now.is_same_version(original));
+            && ImportedFileStamp::of(file).is_none_or(|now| !now.is_same_version(original));
     original.path.file_name() == file.file_name()
         && (!is_other_file || file.with_extension("packmaster") == home.path())
 }
@@ -93,7 +93,7 @@ pub(super) fn is_original(original: &Original, file: &Path, home: &Home) -> bool
 /// Refuses a stale copy: a first start failed after its import, and stock Durus has changed the file since.
 pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
     let note = home.note()?;
-    let now = Original::of(file);
+    let now = ImportedFileStamp::of(file);
     let has_changed = note.original.zip(now).is_some_and(|(then, now)| !then.is_same_version(&now));
     ensure!(
         !(note.is_private && has_changed && has_never_served(home)?),

@@ -8,11 +8,11 @@ use packmaster_core::control::ARCHIVE_URL;
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::parse;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_server::config::single::{self, Single};
+use packmaster_server::config::single::{self, SingleNodeArgs};
 use packmaster_server::config::{OneOrMore, RawConfig, host_and_port};
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::Home;
-use packmaster_server::enrolment::original::Original;
+use packmaster_server::enrolment::original::ImportedFileStamp;
 use packmaster_server::enrolment::{address, issuer};
 use packmaster_server::node::admin::archiver::TAKES_OVER;
 use packmaster_server::node::datadir::prepare::{FIRST, check_import};
@@ -48,7 +48,7 @@ Examples: packmaster serve --file site.durus --port 2972
 )]
 pub struct Args {
     #[command(flatten)]
-    single: Single,
+    single: SingleNodeArgs,
     /// The name or address at which other hosts reach this one [default: chosen at the first `packmaster invite`]
     #[arg(long, value_name = "HOST", value_parser = address::advertised_host,
         conflicts_with_all = ["readonly", "stop"])]
@@ -164,7 +164,9 @@ fn start(args: &Args, file: &Path) -> Result<()> {
     let imports = is_new && raw.join.is_none();
     home.change_note(|note| {
         if imports || note.original.is_none() {
-            note.original = Some(Original::of(&file).unwrap_or_else(|| Original::missing(&file)));
+            note.original = Some(
+                ImportedFileStamp::of(&file).unwrap_or_else(|| ImportedFileStamp::missing(&file)),
+            );
         }
         note.pack_bytes = args.gcbytes;
         note.is_private &= args.advertise.is_none();
@@ -195,7 +197,7 @@ fn start(args: &Args, file: &Path) -> Result<()> {
 
 /// Chooses free ports for `ctl` and the status pages, since another server on this host may have the default ones. A
 /// node keeps the ports that it has chosen, so that a script does not reach the other database after a restart.
-fn choose_ports(single: &Single, given: &mut RawConfig, home: &Home, is_running: bool) {
+fn choose_ports(single: &SingleNodeArgs, given: &mut RawConfig, home: &Home, is_running: bool) {
     let Some(member) = given.member.first_mut() else { return };
     let before = home.read_node().ok().and_then(|raw| raw.member.into_iter().next());
     let before = before.filter(|before| before.durus == member.durus).unwrap_or_default();
@@ -271,7 +273,7 @@ fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     Ok(raw)
 }
 
-fn stop(single: &Single) -> Result<()> {
+fn stop(single: &SingleNodeArgs) -> Result<()> {
     let directory = match &single.file {
         Some(_) => Some(single::raw(single)?.data),
         None => single.data.clone(),
@@ -301,7 +303,7 @@ fn stop(single: &Single) -> Result<()> {
     Ok(())
 }
 
-fn serve_read_only(single: &Single, file: &Path) -> Result<()> {
+fn serve_read_only(single: &SingleNodeArgs, file: &Path) -> Result<()> {
     // After an import, the file itself is stale.
     let home = Home::new(&single::raw(single)?.data)?;
     let current = home.path().join(CURRENT);

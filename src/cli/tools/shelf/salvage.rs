@@ -9,7 +9,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::salvage::{Plan, Source};
+use packmaster_server::salvage::{DamagedFileReader, Plan};
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
@@ -43,8 +43,11 @@ pub fn salvage(args: &Args) -> Result<()> {
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
     let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
-    let plan =
-        Plan::of(if is_of_node { Source::of_node(&disk)? } else { Source::file(&disk, name)? })?;
+    let plan = Plan::of(if is_of_node {
+        DamagedFileReader::of_node(&disk)?
+    } else {
+        DamagedFileReader::file(&disk, name)?
+    })?;
     let report = plan.report(usize::MAX)?;
     let shown = |path: &Path| quoted(&path.to_string_lossy());
     let mut command = format!("packmaster shelf salvage {} {}", shown(&args.file), shown(&dest));

@@ -139,9 +139,9 @@ fn a_batch_of_appends_is_written_in_order_and_a_failure_ends_it() {
 }
 
 /// Called at each point where a test can interrupt a thread.
-pub(super) type Hook = Box<dyn Fn(Moment, &Path) + Send + Sync>;
+pub(super) type Hook = Box<dyn Fn(TestHookPoint, &Path) + Send + Sync>;
 
-fn hook(disk: &PosixDisk, hook: impl Fn(Moment, &Path) + Send + Sync + 'static) {
+fn hook(disk: &PosixDisk, hook: impl Fn(TestHookPoint, &Path) + Send + Sync + 'static) {
     assert!(disk.shared.hook.set(Box::new(hook)).is_ok(), "one hook for each disk");
 }
 
@@ -151,7 +151,10 @@ fn only_a_large_file_without_a_name_is_closed_on_another_thread() {
     let behind = Arc::new(AtomicUsize::new(0));
     let count = behind.clone();
     hook(&disk, move |moment, _| {
-        count.fetch_add(usize::from(matches!(moment, Moment::ClosingBehind)), Ordering::Relaxed);
+        count.fetch_add(
+            usize::from(matches!(moment, TestHookPoint::ClosingBehind)),
+            Ordering::Relaxed,
+        );
     });
     let closed = || behind.swap(0, Ordering::Relaxed);
     for (name, len) in [("small", LARGE_BYTES - 1), ("shut", LARGE_BYTES), ("open", LARGE_BYTES)] {
@@ -204,12 +207,12 @@ fn a_sync_by_another_thread_does_not_miss_new_names() {
         let orphans = dir.path().join("orphans");
         let (weak, watch, name) = (Arc::downgrade(&disk), kept.clone(), orphans.join("one"));
         hook(&disk, move |moment, path| match moment {
-            Moment::Changed => {
+            TestHookPoint::Changed => {
                 let disk = weak.upgrade().unwrap();
                 thread::spawn(move || disk.sync_dir().unwrap()).join().unwrap();
             }
-            Moment::Syncing => watch.note(path, &name),
-            Moment::Closing | Moment::ClosingBehind => {}
+            TestHookPoint::Syncing => watch.note(path, &name),
+            TestHookPoint::Closing | TestHookPoint::ClosingBehind => {}
         });
         // A sync before the change must not matter.
         disk.sync_dir().unwrap();
@@ -229,7 +232,7 @@ fn sync_dir_waits_for_the_sync_of_another_thread() {
     let goes_on = Mutex::new(goes_on);
     let orphans = dir.path().join("orphans");
     hook(&disk, move |moment, path| {
-        if matches!(moment, Moment::Syncing) && path == orphans {
+        if matches!(moment, TestHookPoint::Syncing) && path == orphans {
             at_sync.send(()).unwrap();
             goes_on.lock().unwrap().recv().unwrap();
         }
@@ -256,7 +259,7 @@ fn a_file_that_is_being_closed_can_be_opened_again() {
     let (go_on, goes_on) = mpsc::channel::<()>();
     let (goes_on, closes) = (Mutex::new(goes_on), AtomicUsize::new(0));
     hook(&disk, move |moment, _| {
-        if matches!(moment, Moment::Closing) && closes.fetch_add(1, Ordering::Relaxed) == 0 {
+        if matches!(moment, TestHookPoint::Closing) && closes.fetch_add(1, Ordering::Relaxed) == 0 {
             at_close.send(()).unwrap();
             goes_on.lock().unwrap().recv().unwrap();
         }

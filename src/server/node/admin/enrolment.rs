@@ -33,7 +33,7 @@ use crate::config::{Config, HostSocket};
 use crate::enrolment::home::Home;
 use crate::enrolment::issuer::Issuer;
 use crate::enrolment::{EnrolmentError, Result};
-use crate::security::{Guard, KeysInUse};
+use crate::security::{KeysInUse, TransportSecurity};
 use crate::system::lock;
 use crate::telemetry::parse_status;
 
@@ -70,10 +70,11 @@ impl Enrolment {
     /// Sets up enrolment for this node; None if the node was configured by hand.
     pub(in crate::node) fn of(
         config: &Config,
-        guard: &Guard,
+        guard: &TransportSecurity,
         log: &Logger,
     ) -> Result<Option<Arc<Enrolment>>> {
-        let (Some(home), Guard::Tls { keys, .. }) = (Home::of_node(config), guard) else {
+        let (Some(home), TransportSecurity::Tls { keys, .. }) = (Home::of_node(config), guard)
+        else {
             return Ok(None);
         };
         let is_on_loopback =

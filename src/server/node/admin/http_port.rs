@@ -21,23 +21,23 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::config::Http;
-use crate::net::admission::{Admission, Port};
-use crate::net::strangers::{PLACES, Places};
+use crate::net::admission::{IpAllowlistFilter, Port};
+use crate::net::strangers::{PLACES, StrangerSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{Callers, PortTls, Socket};
-use crate::telemetry::access::{self, Reader};
+use crate::telemetry::access::{self, HttpClientPrivilege};
 
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
 const IDLE: Duration = Duration::from_secs(120);
 
-/// The HTTP port, which accepts connections according to `Places`.
+/// The HTTP port, which accepts connections according to `StrangerSlots`.
 pub struct HttpPort {
     listener: TcpListener,
-    places: Places,
+    places: StrangerSlots,
     rules: Http,
     tls: Option<Arc<PortTls>>,
     handshakes: JoinSet<Option<(HttpStream, SocketAddr)>>,
-    admission: Arc<Admission>,
+    admission: Arc<IpAllowlistFilter>,
     log: Logger,
 }
 
@@ -46,13 +46,13 @@ impl HttpPort {
         address: &str,
         rules: &Http,
         cluster: &str,
-        admission: Arc<Admission>,
+        admission: Arc<IpAllowlistFilter>,
         log: &Logger,
     ) -> Result<HttpPort, ServeError> {
         let rules = rules.clone();
         Ok(HttpPort {
             listener: bind::tcp("listen.http", address).await?,
-            places: Places::default(),
+            places: StrangerSlots::default(),
             tls: tls_port::open(rules.tls.as_ref(), Callers::Administrators, cluster, log)?,
             rules,
             handshakes: JoinSet::new(),
@@ -68,7 +68,7 @@ impl HttpPort {
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<()> {
         let pages = access::protect(pages, &self.rules.open);
-        axum::serve(self, pages.into_make_service_with_connect_info::<Reader>())
+        axum::serve(self, pages.into_make_service_with_connect_info::<HttpClientPrivilege>())
             .with_graceful_shutdown(stop)
             .await
     }
@@ -136,9 +136,9 @@ impl axum::serve::Listener for HttpPort {
     }
 }
 
-impl Connected<IncomingStream<'_, HttpPort>> for Reader {
-    fn connect_info(stream: IncomingStream<'_, HttpPort>) -> Reader {
-        Reader { is_administrator: stream.io().is_administrator }
+impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
+    fn connect_info(stream: IncomingStream<'_, HttpPort>) -> HttpClientPrivilege {
+        HttpClientPrivilege { is_administrator: stream.io().is_administrator }
     }
 }
 

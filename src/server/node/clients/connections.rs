@@ -25,7 +25,7 @@ use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::limits::{self, Limits, Quota};
-use crate::net::admission::Admission;
+use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::Stream;
 use crate::net::sockets::StopSeen;
 use crate::runtime::reactor;
@@ -258,7 +258,7 @@ pub struct DurusPort {
     /// Listeners accept only while they hold this for reading. `interrupt` makes them release it.
     pub(in crate::node) accepting: RwLock<()>,
     pub(in crate::node) interrupt: Notify,
-    pub admission: Arc<Admission>,
+    pub admission: Arc<IpAllowlistFilter>,
 }
 
 impl DurusPort {
@@ -266,7 +266,7 @@ impl DurusPort {
         taken: &packmaster_core::durus::Limits,
         names: super::client_names::ClientNames,
         limits: Arc<Limits>,
-        admission: Arc<Admission>,
+        admission: Arc<IpAllowlistFilter>,
         to_core: &InputSender,
         stop: &StopSeen,
         log: &Logger,

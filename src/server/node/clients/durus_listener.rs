@@ -24,12 +24,12 @@ use tokio::time::{sleep, timeout};
 use super::connections as clients;
 use super::connections::DurusPort;
 use super::limits::{self, Quota};
-use crate::config::{DurusAddress, Listener, Networks, UnixSockets};
-use crate::net::activation::Passed;
+use crate::config::{DurusAddress, Listener, Networks, UnixSocketPermissions};
+use crate::net::activation::SystemdListener;
 use crate::net::admission::Port;
-use crate::net::bind::{Accepted, Bound, Stream};
+use crate::net::bind::{Accepted, BoundDurusListener, Stream};
 use crate::net::sockets::StopSeen;
-use crate::net::strangers::{Place, Places};
+use crate::net::strangers::{Place, StrangerSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
 use crate::security::{Callers, PortTls};
 
@@ -61,11 +61,11 @@ impl Rules {
 /// Binds all Durus listeners. Sockets that systemd has `passed` replace the `plain` addresses.
 pub async fn bind_all(
     (plain, listeners): (&[DurusAddress], &[Listener]),
-    passed: Vec<Passed>,
-    unix: &UnixSockets,
+    passed: Vec<SystemdListener>,
+    unix: &UnixSocketPermissions,
     cluster: &str,
     log: &Logger,
-) -> Result<Vec<(Bound, Rules)>, ServeError> {
+) -> Result<Vec<(BoundDurusListener, Rules)>, ServeError> {
     let mut durus = Vec::new();
     if !passed.is_empty() {
         info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
@@ -98,14 +98,14 @@ pub struct InheritedClient {
 /// Accepts connections `until` a signal. Closes them when the port stops, and waits for them to end.
 pub async fn accept(
     port: Arc<DurusPort>,
-    listener: Arc<Bound>,
+    listener: Arc<BoundDurusListener>,
     rules: Rules,
     inherited: Vec<InheritedClient>,
     until: StopSeen,
 ) {
     let gate = Arc::new(Gate { port: port.clone(), name: listener.name.as_str().into(), rules });
     let mut connections = JoinSet::new();
-    let mut handshakes = Places::new(HANDSHAKES_MAX);
+    let mut handshakes = StrangerSlots::new(HANDSHAKES_MAX);
     for InheritedClient { conn, from, socket } in inherited {
         // A lower limit applies to new clients only.
         let own = gate.rules.quota.iter().filter_map(Quota::take);

@@ -26,10 +26,10 @@ use tokio::time::sleep;
 
 use crate::net::bind::{Accepted, Stream};
 use crate::net::frame;
-use crate::net::frame::{FrameError, FrameReader, Taken};
+use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source};
-use crate::security::{Records, Socket};
+use crate::security::{Socket, TlsRecordCodec};
 use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
@@ -53,7 +53,7 @@ pub struct ProxyLinks {
 struct Link {
     stream: Stream,
     /// The TLS state; None without TLS. The core's thread decrypts while the task encrypts.
-    records: Option<Mutex<Records>>,
+    records: Option<Mutex<TlsRecordCodec>>,
     unsent_bytes: AtomicUsize,
     /// The queue of the writing task. Locked while a message is sent.
     unsent: Mutex<UnboundedSender<QueuedBytes>>,
@@ -240,7 +240,7 @@ impl ReadHalf {
             None => self.begun.extend_from_slice(bytes),
             Some(records) => lock(records).open(bytes, &mut self.begun)?,
         }
-        while let Taken::Frame(frame) =
+        while let FrameParseOutcome::Frame(frame) =
             frame::take(&mut self.begun, frame::bytes_max(Lane::Requests))?
         {
             // Otherwise the link would keep the memory of its longest message.

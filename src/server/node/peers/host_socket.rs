@@ -20,12 +20,12 @@ use super::hello::{HelloError, PeerKind};
 use super::listener::{PeerPort, ProtocolError, answer_admin};
 use super::loopback_user;
 use super::relay::{self, Route};
-use crate::config::{Config, Host, HostSocket, UnixSockets};
+use crate::config::{Config, HostSocket, HostSystemFiles, UnixSocketPermissions};
 use crate::enrolment::findable;
 use crate::enrolment::home::Home;
 use crate::net::bind::{BindError, unix};
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
-use crate::net::strangers::{Place, Places};
+use crate::net::strangers::{Place, StrangerSlots};
 use crate::net::unix_socket::SocketFile;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, frame, unix_socket};
 use crate::security::{Identity, Principal, Role};
@@ -67,7 +67,7 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
     let path = path(config);
     // A user who is allowed to connect still needs a role.
     let umask = if rules.roles.is_empty() { 0o177 } else { 0o111 };
-    let as_ = UnixSockets { umask: Some(umask), ..UnixSockets::default() };
+    let as_ = UnixSocketPermissions { umask: Some(umask), ..UnixSocketPermissions::default() };
     let name = path.display().to_string();
     let failed = |source| BindError::Socket { key: KEY, name: name.clone(), source };
     let (mut sockets, mut file) = (Vec::new(), None);
@@ -98,7 +98,7 @@ pub fn bind(config: &Config, log: &Logger) -> Result<Option<HostListener>, BindE
 /// Accepts until the node stops.
 pub async fn accept(port: Arc<PeerPort>, listener: HostListener) {
     let mut connections = JoinSet::new();
-    let mut places = Places::default();
+    let mut places = StrangerSlots::default();
     let rules = Arc::new(listener.rules.clone());
     loop {
         let accepted = tokio::select! {
@@ -229,7 +229,7 @@ fn identify(user: u32, rules: &HostSocket, cluster: &str) -> Result<Identity, Ac
     } else {
         known.and_then(|account| of_groups(&account, rules))
     };
-    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", Host::name()));
+    let (cluster, at) = (cluster.to_owned(), format!("{name}@{}", HostSystemFiles::name()));
     role.map(|role| Identity { cluster, role, name: at }).ok_or(AccessError::NoRole(name))
 }
 

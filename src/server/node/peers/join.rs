@@ -38,7 +38,7 @@ use crate::node::datadir::identity;
 use crate::node::datadir::identity::IdentityError;
 use crate::node::datadir::prepare::{PrepareError, make_private};
 use crate::runtime::startup;
-use crate::security::{Guard, HandshakeError, SecurityError, explain};
+use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain};
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the
 /// node's name.
@@ -73,7 +73,7 @@ enum NoAnswer {
 pub async fn complete(
     config: &mut Config,
     mut new_disk: [u8; 16],
-    guard: &Guard,
+    guard: &TransportSecurity,
     log: &Logger,
 ) -> Result<[u8; 16], PrepareError> {
     let disk = PosixDisk::read_only(&config.data);
@@ -162,7 +162,7 @@ async fn wait_for_members(
     former: &[control::Member],
     disk: [u8; 16],
     has_id: bool,
-    guard: &Guard,
+    guard: &TransportSecurity,
     log: &Logger,
 ) -> Result<Vec<control::Member>, IdentityError> {
     let (me, mut members, mut logged) = (newcomer(config, disk)?, former.to_vec(), String::new());
@@ -219,7 +219,7 @@ async fn wait_for_members(
 /// A member of the cluster that runs at the addresses in `join`; None if none answers.
 pub async fn find_cluster(
     config: &Config,
-    guard: &Guard,
+    guard: &TransportSecurity,
 ) -> Result<Option<control::Member>, IdentityError> {
     let me = newcomer(config, identity::new_uuid()?)?;
     let members = ask_all(config.join.iter().flatten(), &me, guard).await;
@@ -236,7 +236,7 @@ fn newcomer(config: &Config, disk: [u8; 16]) -> Result<OwnIdentity, IdentityErro
 async fn ask_all(
     addresses: impl Iterator<Item = &String>,
     me: &OwnIdentity,
-    guard: &Guard,
+    guard: &TransportSecurity,
 ) -> Result<Vec<control::Member>, Vec<String>> {
     let mut asked = JoinSet::new();
     for address in
@@ -273,7 +273,11 @@ async fn ask_all(
         .collect())
 }
 
-async fn ask(address: &str, me: &OwnIdentity, guard: &Guard) -> Result<Hello, NoAnswer> {
+async fn ask(
+    address: &str,
+    me: &OwnIdentity,
+    guard: &TransportSecurity,
+) -> Result<Hello, NoAnswer> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     // A refusal of our certificate becomes visible only at this read.

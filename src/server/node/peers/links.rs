@@ -45,12 +45,12 @@ use super::hello::OwnIdentity;
 use crate::config::Member;
 use crate::net::connection::{Connection, UnsentBytes};
 use crate::net::frame;
-use crate::net::route::{Failure, Route};
+use crate::net::route::{Failure, PeerConnector};
 use crate::net::sockets::StopSeen;
 use crate::node::clients::limits;
 use crate::node::clients::limits::Limits;
 use crate::runtime::reactor::InputSender;
-use crate::security::Guard;
+use crate::security::TransportSecurity;
 use crate::system::lock;
 
 mod dial;
@@ -84,7 +84,7 @@ struct Lanes {
 /// What every link needs.
 pub struct Wiring {
     pub me: OwnIdentity,
-    pub guard: Guard,
+    pub guard: TransportSecurity,
     pub to_core: InputSender,
     pub limits: Arc<Limits>,
     /// Limit for the data that waits on one link, in bytes.
@@ -375,7 +375,7 @@ impl Gate {
 struct Dialler {
     book: AddressBook,
     me: OwnIdentity,
-    guard: Guard,
+    guard: TransportSecurity,
     /// While the cluster changes to TLS: this peer does not use TLS yet.
     is_plain: AtomicBool,
     peer: Member,
@@ -493,7 +493,7 @@ async fn overflow(gate: &Gate) {
 }
 
 /// Checks the peer's port on each request, and returns once the port refuses connections.
-async fn refused(gate: &Gate, route: &Route) {
+async fn refused(gate: &Gate, route: &PeerConnector) {
     loop {
         gate.verify.notified().await;
         if matches!(route.connect().await, Err(Failure::Refused)) {

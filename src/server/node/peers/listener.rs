@@ -35,11 +35,11 @@ use super::links::PeerSignals;
 use super::relay;
 use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
-use crate::net::admission::{Admission, Port};
+use crate::net::admission::{IpAllowlistFilter, Port};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
-use crate::net::handshakes::Handshakes;
+use crate::net::handshakes::TlsHandshakeScheduler;
 use crate::net::sockets::{StopSeen, tune};
-use crate::net::strangers::{Place, Places};
+use crate::net::strangers::{Place, StrangerSlots};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
@@ -47,7 +47,7 @@ use crate::node::clients::durus_listener::serve_administrator;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
-use crate::security::{Guard, HandshakeError, Identity, Principal, Role, Socket};
+use crate::security::{HandshakeError, Identity, Principal, Role, Socket, TransportSecurity};
 use crate::system::lock;
 use crate::telemetry::log::LogThrottle;
 
@@ -59,7 +59,7 @@ const TOOL_IDLE: Duration = Duration::from_secs(120);
 pub struct PeerPort {
     pub book: AddressBook,
     pub me: OwnIdentity,
-    pub guard: Guard,
+    pub guard: TransportSecurity,
     pub to_core: InputSender,
     pub gateway: AdminGateway,
     pub bells: PeerSignals,
@@ -67,8 +67,8 @@ pub struct PeerPort {
     pub stop: StopSeen,
     pub current: LatestConnections,
     pub refusals: Refusals,
-    pub handshakes: Handshakes,
-    pub admission: Arc<Admission>,
+    pub handshakes: TlsHandshakeScheduler,
+    pub admission: Arc<IpAllowlistFilter>,
     pub proxies: ProxyLinks,
     /// The quota of Durus clients. A proxy counts as one client.
     pub quota: Quota,
@@ -76,7 +76,7 @@ pub struct PeerPort {
 
 impl PeerPort {
     /// The rules for connections that are accepted now.
-    fn accepting(&self) -> Guard {
+    fn accepting(&self) -> TransportSecurity {
         if self.gateway.enrolment().is_some_and(|enrolment| enrolment.is_private()) {
             self.guard.lenient()
         } else {
@@ -169,7 +169,7 @@ pub(in crate::node) enum ProtocolError {
 /// Accepts connections until the node stops. Each connection notices the stop by itself.
 pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
     let mut connections = JoinSet::new();
-    let mut places = Places::default();
+    let mut places = StrangerSlots::default();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -433,7 +433,7 @@ async fn greet(
 /// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
 /// refused, and whether that is for the lack of TLS.
 pub(in crate::node) fn identify(
-    guard: &Guard,
+    guard: &TransportSecurity,
     cluster: &str,
     socket: &Socket,
 ) -> Result<Option<Identity>, (String, bool)> {

@@ -1,7 +1,7 @@
 use std::fs;
 
 use super::*;
-use crate::security::revoke::Owner;
+use crate::security::revoke::CertificateSubject;
 use crate::security::{Authority, DAY, Role};
 
 struct Fixture {
@@ -21,16 +21,18 @@ impl Fixture {
         Authority::open(&self.dir).unwrap()
     }
 
-    fn certify(&self, role: Role, name: &str) -> Files {
-        Files::of_directory(&self.authority().certify(role, name, DAY * 10).unwrap().directory)
+    fn certify(&self, role: Role, name: &str) -> PemFilePaths {
+        PemFilePaths::of_directory(
+            &self.authority().certify(role, name, DAY * 10).unwrap().directory,
+        )
     }
 
     fn revoke(&self, whose: &str) -> usize {
-        self.authority().revoke(&Owner::find(&self.dir, whose).unwrap()).unwrap()
+        self.authority().revoke(&CertificateSubject::find(&self.dir, whose).unwrap()).unwrap()
     }
 }
 
-fn chain(files: &Files) -> Vec<CertificateDer<'static>> {
+fn chain(files: &PemFilePaths) -> Vec<CertificateDer<'static>> {
     crate::security::pem::certificates(&files.cert).unwrap()
 }
 
@@ -104,11 +106,14 @@ fn an_invalid_revocation_list_is_named() {
 fn an_authority_revokes_only_its_own_certificates() {
     let (ours, theirs) = (Fixture::new(), Fixture::new());
     let other = theirs.certify(Role::Node, "n1").cert;
-    let owner = Owner::find(&ours.dir, other.to_str().unwrap()).unwrap();
+    let owner = CertificateSubject::find(&ours.dir, other.to_str().unwrap()).unwrap();
     let error = ours.authority().revoke(&owner).unwrap_err().to_string();
     assert!(error.contains("this certificate was issued by CN=shop authority"), "{error}");
     for name in ["n1", "no/such/file"] {
-        assert!(Owner::find(&ours.dir, name).is_err_and(|why| why.to_string().contains("no file")));
+        assert!(
+            CertificateSubject::find(&ours.dir, name)
+                .is_err_and(|why| why.to_string().contains("no file"))
+        );
     }
 }
 

@@ -16,13 +16,13 @@ type Kind = (&'static str, u32);
 
 /// Limits the rate of lines from each logging statement, and counts the dropped lines.
 #[derive(Default)]
-pub(super) struct Rates {
+pub(super) struct LogRateLimiter {
     /// For each kind: the time up to which its rate is used up, and how many lines were dropped since the last one.
     kinds: HashMap<Kind, (Instant, u64)>,
     pub suppressed: u64,
 }
 
-impl Rates {
+impl LogRateLimiter {
     /// None if the line must be dropped; otherwise how many of its kind were dropped before it.
     pub fn admit(&mut self, kind: Kind, level: Level, now: Instant) -> Option<u64> {
         let (used, dropped) = self.kinds.entry(kind).or_insert((now, 0));
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_burst_passes_and_the_next_line_counts_the_rest() {
-        let (mut rates, start) = (Rates::default(), Instant::now());
+        let (mut rates, start) = (LogRateLimiter::default(), Instant::now());
         let mut flood = |seconds| -> Vec<u64> {
             let now = start + Duration::from_secs(seconds);
             (0..1000).filter_map(|_| rates.admit(("a.rs", 1), Level::Warning, now)).collect()

@@ -47,7 +47,7 @@ const ROOMS: [(&str, &[&str]); 11] = [
 
 /// The error for an unknown name of a component or a level.
 #[derive(Debug, thiserror::Error)]
-pub enum Unknown {
+pub enum UnknownLogNameError {
     #[error("there is no log component {0:?}; the components are {all}", all = Vec::from_iter(names()).join(", "))]
     Room(String),
     #[error("there is no level {0:?}; the levels are {all}", all = LEVELS.join(", "))]
@@ -66,13 +66,14 @@ pub(super) fn of(module: &str) -> &'static str {
     module.rsplit("::").find_map(room).map_or(NODE, |(room, _)| room)
 }
 
-pub(super) fn parse_room(text: &str) -> Result<&'static str, Unknown> {
-    names().find(|name| *name == text).ok_or_else(|| Unknown::Room(text.to_owned()))
+pub(super) fn parse_room(text: &str) -> Result<&'static str, UnknownLogNameError> {
+    names().find(|name| *name == text).ok_or_else(|| UnknownLogNameError::Room(text.to_owned()))
 }
 
-pub(super) fn parse_level(text: &str) -> Result<Level, Unknown> {
+pub(super) fn parse_level(text: &str) -> Result<Level, UnknownLogNameError> {
     let at = LEVELS.iter().position(|name| *name == text);
-    at.and_then(|at| Level::from_usize(at + 1)).ok_or_else(|| Unknown::Level(text.to_owned()))
+    at.and_then(|at| Level::from_usize(at + 1))
+        .ok_or_else(|| UnknownLogNameError::Level(text.to_owned()))
 }
 
 pub(super) fn level_name(level: Level) -> &'static str {
@@ -150,6 +151,10 @@ impl Levels {
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::RaisedLevel as Raised;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::UnknownLogNameError as Unknown;
 
 #[cfg(test)]
 mod tests {

@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use crate::telemetry::timeline::Latency;
+use crate::telemetry::timeline::CommitLatencyTotals;
 use crate::telemetry::{lock, wall_us};
 
 /// Upper bounds of buckets, in seconds.
@@ -73,7 +73,7 @@ pub struct Measures {
     packs: Labelled<Counter>,
     elections: Family<[(&'static str, String); 1], Counter>,
     /// The latency of commits since the last sample of the timeline.
-    latency: Mutex<Latency>,
+    latency: Mutex<CommitLatencyTotals>,
 }
 
 impl Default for Measures {
@@ -139,18 +139,19 @@ impl Measures {
     }
 
     pub fn note_latency(&self, us: u64) {
-        lock(&self.latency).add(Latency { commits: 1, sum_us: us, slowest_us: us });
+        lock(&self.latency).add(CommitLatencyTotals { commits: 1, sum_us: us, slowest_us: us });
     }
 
     pub fn note_latencies(&self, commits: u64, sum_us: u64) {
-        lock(&self.latency).add(Latency { commits, sum_us, slowest_us: 0 });
+        lock(&self.latency).add(CommitLatencyTotals { commits, sum_us, slowest_us: 0 });
     }
 
     pub fn note_slowest(&self, us: u64) {
-        lock(&self.latency).add(Latency { slowest_us: us, ..Latency::default() });
+        lock(&self.latency)
+            .add(CommitLatencyTotals { slowest_us: us, ..CommitLatencyTotals::default() });
     }
 
-    pub(in crate::telemetry) fn take_latency(&self) -> Latency {
+    pub(in crate::telemetry) fn take_latency(&self) -> CommitLatencyTotals {
         std::mem::take(&mut lock(&self.latency))
     }
 

@@ -6,7 +6,7 @@ use packmaster_core::milestones::Conflict;
 use packmaster_core::types::{CommitId, Now, Seq};
 use slog::debug;
 
-use super::{Outputs, micros, seconds};
+use super::{TelemetrySinks, micros, seconds};
 use crate::telemetry::otlp::Span;
 
 /// Greatest length of each list. Some commits never reach their next milestone, for example those that are refused.
@@ -14,7 +14,7 @@ const FOLLOWED_MAX: usize = 16_384;
 
 /// Follows the commits in progress, to measure, log and trace their phases.
 #[derive(Default)]
-pub(super) struct Commits {
+pub(super) struct CommitTracer {
     /// On the master: commits that are not appended yet.
     arrived: BTreeMap<CommitId, Now>,
     /// On the master: commits that are not acknowledged yet, in the order of the file.
@@ -33,9 +33,9 @@ struct CommitTrace {
     durable: Option<Now>,
 }
 
-impl Commits {
+impl CommitTracer {
     pub fn on_fenced(&mut self) {
-        *self = Commits::default();
+        *self = CommitTracer::default();
     }
 
     pub fn on_arrived(&mut self, id: CommitId, now: Now) {
@@ -46,12 +46,12 @@ impl Commits {
         self.is_master = true;
     }
 
-    pub fn on_conflict(&mut self, id: CommitId, why: Conflict, to: &Outputs) {
+    pub fn on_conflict(&mut self, id: CommitId, why: Conflict, to: &TelemetrySinks) {
         self.arrived.remove(&id);
         to.measures.conflict(why).inc();
     }
 
-    pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, to: &Outputs) {
+    pub fn on_appended(&mut self, id: CommitId, seq: Seq, now: Now, to: &TelemetrySinks) {
         let is_wanted =
             || to.control.may_debug() || to.traces.as_ref().is_some_and(|traces| traces.wants(id));
         match self.arrived.remove(&id) {
@@ -63,7 +63,7 @@ impl Commits {
         }
     }
 
-    pub fn on_durable(&mut self, upto: Seq, now: Now, to: &Outputs) {
+    pub fn on_durable(&mut self, upto: Seq, now: Now, to: &TelemetrySinks) {
         let from = self.open.partition_point(|open| open.durable.is_some());
         for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
             open.durable = Some(now);
@@ -74,7 +74,7 @@ impl Commits {
         }
     }
 
-    pub fn on_acknowledged(&mut self, seq: Seq, now: Now, to: &Outputs) {
+    pub fn on_acknowledged(&mut self, seq: Seq, now: Now, to: &TelemetrySinks) {
         let at = self.open.binary_search_by_key(&seq, |open| open.seq).ok();
         let Some(CommitTrace { id, arrived, appended, durable, .. }) =
             at.and_then(|at| self.open.remove(at))
@@ -101,7 +101,7 @@ impl Commits {
         id: CommitId,
         seq: Option<Seq>,
         (since, now): (Now, Now),
-        to: &Outputs,
+        to: &TelemetrySinks,
     ) {
         if seq.is_some() {
             to.measures.commits.inc();
@@ -133,7 +133,7 @@ fn span(
     seq: Option<Seq>,
     name: &'static str,
     (from, until): (Now, Now),
-    to: &Outputs,
+    to: &TelemetrySinks,
 ) {
     let Some(traces) = to.traces.as_ref().filter(|traces| traces.wants(id)) else { return };
     let attribute = match seq {

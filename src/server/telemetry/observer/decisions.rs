@@ -4,21 +4,21 @@ use packmaster_core::control::{DecisionKind, Reason};
 use packmaster_core::milestones::Decided;
 use packmaster_core::types::Now;
 
-use super::Outputs;
+use super::TelemetrySinks;
 use crate::telemetry::metrics::reason_name;
 use crate::telemetry::otlp::Span;
 
 /// Logs the cluster's decisions, and follows the election in progress.
-pub(super) struct Decisions {
+pub(super) struct DecisionLogger {
     node: String,
     /// The time at which this process started. The process applies older decisions again, which an earlier process has
     /// logged and counted.
     started_wall_us: u64,
-    election: Option<Election>,
+    election: Option<ElectionTrace>,
 }
 
 /// What is known of the election in progress, for its trace.
-struct Election {
+struct ElectionTrace {
     trace: u128,
     reason: Reason,
     fence: Decided,
@@ -27,15 +27,15 @@ struct Election {
     elected_us: u64,
 }
 
-impl Decisions {
-    pub fn new(node: &str, started_wall_us: u64) -> Decisions {
-        Decisions { node: node.to_owned(), started_wall_us, election: None }
+impl DecisionLogger {
+    pub fn new(node: &str, started_wall_us: u64) -> DecisionLogger {
+        DecisionLogger { node: node.to_owned(), started_wall_us, election: None }
     }
 
-    pub fn on_decided(&mut self, decided: &Decided, now: Now, to: &Outputs) {
+    pub fn on_decided(&mut self, decided: &Decided, now: Now, to: &TelemetrySinks) {
         let kind = DecisionKind::of(&decided.what);
         if kind == DecisionKind::Fence {
-            self.election = Some(Election {
+            self.election = Some(ElectionTrace {
                 trace: u128::from(decided.wall_us) << 64 | u128::from(decided.epoch.0),
                 reason: decided.reason.unwrap_or_default(),
                 fence: decided.clone(),
@@ -62,7 +62,7 @@ impl Decisions {
                 self.election = None;
             }
             // The first generation comes from no pack.
-            (DecisionKind::Generation, Some(Election { reason: Reason::Bootstrap, .. })) => {}
+            (DecisionKind::Generation, Some(ElectionTrace { reason: Reason::Bootstrap, .. })) => {}
             (DecisionKind::Generation, _) => _ = to.measures.pack("done").inc(),
             (DecisionKind::PackCancel, _) => _ = to.measures.pack("cancelled").inc(),
             (DecisionKind::PackInterrupted, _) => _ = to.measures.pack("interrupted").inc(),
@@ -78,9 +78,9 @@ impl Decisions {
     }
 }
 
-fn log(decided: &Decided, election: Option<&Election>, to: &Outputs) {
+fn log(decided: &Decided, election: Option<&ElectionTrace>, to: &TelemetrySinks) {
     let mut log = to.log.clone();
-    if let Some(Election { trace, reason, .. }) = election {
+    if let Some(ElectionTrace { trace, reason, .. }) = election {
         log =
             log.new(slog::o!("reason" => reason_name(*reason), "trace" => format!("{trace:032x}")));
     }
@@ -95,8 +95,8 @@ fn log(decided: &Decided, election: Option<&Election>, to: &Outputs) {
         "asked_by" => &decided.asked_by);
 }
 
-impl Election {
-    fn export(&self, opened: &Decided, is_master: bool, now: Now, to: &Outputs) {
+impl ElectionTrace {
+    fn export(&self, opened: &Decided, is_master: bool, now: Now, to: &TelemetrySinks) {
         let Some(traces) = &to.traces else { return };
         let put = |name, wall_us| {
             let attributes = vec![

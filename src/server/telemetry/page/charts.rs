@@ -7,8 +7,8 @@ use packmaster_core::admin::model::Verdict;
 use packmaster_core::admin::render::check_code;
 
 use super::events::Event;
-use super::{Page, clock, count, percent};
-use crate::telemetry::timeline::{Latency, SAMPLE_EVERY, Sample};
+use super::{StatusPageContent, clock, count, percent};
+use crate::telemetry::timeline::{CommitLatencyTotals, SAMPLE_EVERY, Sample};
 
 const MINUTES: [u64; 4] = [1, 5, 15, 60];
 const MINUTE_US: u64 = 60_000_000;
@@ -18,7 +18,7 @@ const POINTS: u64 = 180;
 const LABEL_DISTANCE: f64 = 0.07;
 
 /// The time axis that all charts share, with the samples and events on it.
-struct Axis<'a> {
+struct TimeAxis<'a> {
     from_us: u64,
     length_us: u64,
     /// The time between two points. If two are much further apart, the node was not sampled in between.
@@ -30,12 +30,12 @@ struct Axis<'a> {
 /// A curve's class in the style sheet, and the function that gives its value at a point.
 type Curve = (&'static str, fn(&Sample) -> Option<f64>);
 
-pub fn section(page: &Page, events: &[Event]) -> Markup {
+pub fn section(page: &StatusPageContent, events: &[Event]) -> Markup {
     let known_us =
         page.samples.first().map_or(0, |first| page.wall_us.saturating_sub(first.wall_us));
     let fitting = MINUTES.into_iter().find(|minutes| minutes * MINUTE_US >= known_us);
     let minutes = page.minutes.filter(|chosen| MINUTES.contains(chosen)).or(fitting).unwrap_or(60);
-    let axis = Axis::new(page, events, minutes);
+    let axis = TimeAxis::new(page, events, minutes);
     let lag = axis.points.iter().map(|point| point.lag).max().unwrap_or(0);
     html! {
         section.card.charts aria-labelledby="charts" {
@@ -60,7 +60,7 @@ pub fn section(page: &Page, events: &[Event]) -> Markup {
     }
 }
 
-fn rate(axis: &Axis<'_>) -> Markup {
+fn rate(axis: &TimeAxis<'_>) -> Markup {
     let rates = || axis.points.iter().filter_map(Sample::commits_per_s);
     let (newest, most) = (rates().next_back().unwrap_or(0.0), rates().fold(0.0, f64::max));
     let label = format!("Commits a second over time, at most {most:.1}");
@@ -74,17 +74,17 @@ fn rate(axis: &Axis<'_>) -> Markup {
     }
 }
 
-fn latency(axis: &Axis<'_>) -> Markup {
-    fn mean(of: Latency) -> Option<f64> {
+fn latency(axis: &TimeAxis<'_>) -> Markup {
+    fn mean(of: CommitLatencyTotals) -> Option<f64> {
         (of.commits > 0).then(|| of.sum_us as f64 / of.commits as f64 / 1000.0)
     }
-    fn slowest(of: Latency) -> Option<f64> {
+    fn slowest(of: CommitLatencyTotals) -> Option<f64> {
         (of.commits > 0).then(|| of.slowest_us as f64 / 1000.0)
     }
-    let mut all = Latency::default();
+    let mut all = CommitLatencyTotals::default();
     axis.points.iter().for_each(|point| all.add(point.latency));
     let least = axis.points.iter().filter_map(|point| mean(point.latency)).reduce(f64::min);
-    let scale = Scale::milliseconds(least.unwrap_or(1.0), slowest(all).unwrap_or(1.0));
+    let scale = VerticalScale::milliseconds(least.unwrap_or(1.0), slowest(all).unwrap_or(1.0));
     let curves: [Curve; 2] =
         [("slowest", |it| slowest(it.latency)), ("mean", |it| mean(it.latency))];
     html! {
@@ -101,8 +101,8 @@ fn latency(axis: &Axis<'_>) -> Markup {
     }
 }
 
-impl<'a> Axis<'a> {
-    fn new(page: &Page, events: &'a [Event], minutes: u64) -> Axis<'a> {
+impl<'a> TimeAxis<'a> {
+    fn new(page: &StatusPageContent, events: &'a [Event], minutes: u64) -> TimeAxis<'a> {
         let length_us = minutes * MINUTE_US;
         let from_us = page.wall_us.saturating_sub(length_us);
         let step_us = (length_us / POINTS).max(SAMPLE_EVERY.as_micros() as u64);
@@ -112,7 +112,7 @@ impl<'a> Axis<'a> {
             shown.chunk_by(|a, b| a.wall_us / step_us == b.wall_us / step_us).map(merge).collect();
         let events =
             events.iter().filter(|event| event.ended_us.is_none_or(|end| end >= from_us)).collect();
-        Axis { from_us, length_us, step_us, points, events }
+        TimeAxis { from_us, length_us, step_us, points, events }
     }
 
     /// The horizontal position of a time, from 0 to 1.
@@ -124,7 +124,7 @@ impl<'a> Axis<'a> {
         b.wall_us - a.wall_us <= 2 * self.step_us
     }
 
-    fn plot(&self, label: &str, curves: &[Curve], scale: Scale) -> Markup {
+    fn plot(&self, label: &str, curves: &[Curve], scale: VerticalScale) -> Markup {
         html! {
             svg.plot role="img" aria-label=(label) {
                 @for (value, text) in scale.ticks() {
@@ -145,7 +145,7 @@ impl<'a> Axis<'a> {
     }
 
     /// Draws a curve, with gaps where nothing is known.
-    fn curve(&self, (class, value): Curve, scale: Scale) -> Markup {
+    fn curve(&self, (class, value): Curve, scale: VerticalScale) -> Markup {
         let known =
             Vec::from_iter(self.points.iter().filter_map(|point| Some((point, value(point)?))));
         let (mut line, mut area) = (String::new(), String::new());
@@ -240,18 +240,18 @@ fn merge(samples: &[Sample]) -> Sample {
 
 /// A vertical axis.
 #[derive(Clone, Copy)]
-enum Scale {
+enum VerticalScale {
     /// From 0 to this number, whose half is round as well.
     Count(f64),
     /// Between these powers of ten. On a linear axis, one failover would flatten the whole hour.
     Milliseconds(i32, i32),
 }
 
-impl Scale {
-    fn count(most: u64) -> Scale {
+impl VerticalScale {
+    fn count(most: u64) -> VerticalScale {
         let most = most.max(10) as f64;
         let unit = 10f64.powf(most.log10().floor());
-        Scale::Count(
+        VerticalScale::Count(
             [1.0, 2.0, 3.0, 4.0, 6.0, 8.0]
                 .into_iter()
                 .find(|factor| factor * unit >= most)
@@ -260,16 +260,16 @@ impl Scale {
         )
     }
 
-    fn milliseconds(least: f64, most: f64) -> Scale {
+    fn milliseconds(least: f64, most: f64) -> VerticalScale {
         let low = (least.log10().floor() as i32).max(-1);
-        Scale::Milliseconds(low, (most.log10().ceil() as i32).max(low + 2))
+        VerticalScale::Milliseconds(low, (most.log10().ceil() as i32).max(low + 2))
     }
 
     /// The vertical position of a value, from 0 at the bottom to 1 at the top.
     fn share(self, value: f64) -> f64 {
         match self {
-            Scale::Count(top) => value / top,
-            Scale::Milliseconds(low, high) => {
+            VerticalScale::Count(top) => value / top,
+            VerticalScale::Milliseconds(low, high) => {
                 ((value.log10() - f64::from(low)) / f64::from(high - low)).max(0.0)
             }
         }
@@ -277,15 +277,17 @@ impl Scale {
 
     fn ticks(self) -> Vec<(f64, String)> {
         let values = match self {
-            Scale::Count(top) => vec![0.0, top / 2.0, top],
-            Scale::Milliseconds(low, high) => (low..=high).map(|power| 10f64.powi(power)).collect(),
+            VerticalScale::Count(top) => vec![0.0, top / 2.0, top],
+            VerticalScale::Milliseconds(low, high) => {
+                (low..=high).map(|power| 10f64.powi(power)).collect()
+            }
         };
         let text = |value: f64| match (self, value) {
-            (Scale::Count(_), 1e6..) => format!("{}M", value / 1e6),
-            (Scale::Count(_), 1e3..) => format!("{}k", value / 1e3),
-            (Scale::Count(_), _) => value.to_string(),
-            (Scale::Milliseconds(..), 1e3..) => format!("{} s", value / 1e3),
-            (Scale::Milliseconds(..), _) => format!("{value} ms"),
+            (VerticalScale::Count(_), 1e6..) => format!("{}M", value / 1e6),
+            (VerticalScale::Count(_), 1e3..) => format!("{}k", value / 1e3),
+            (VerticalScale::Count(_), _) => value.to_string(),
+            (VerticalScale::Milliseconds(..), 1e3..) => format!("{} s", value / 1e3),
+            (VerticalScale::Milliseconds(..), _) => format!("{value} ms"),
         };
         values.into_iter().map(|value| (value, text(value))).collect()
     }

@@ -4,9 +4,9 @@ use maud::{Markup, html};
 use packmaster_core::admin::model::{DiskStatus, PackStatus};
 use packmaster_core::admin::render::bytes;
 
-use super::{Page, percent, span};
+use super::{StatusPageContent, percent, span};
 
-pub fn section(page: &Page) -> Markup {
+pub fn section(page: &StatusPageContent) -> Markup {
     let status = &page.status;
     let master = status.master.as_ref().and_then(|name| status.node(name));
     let DiskStatus { file_bytes, garbage_bytes, .. } =
@@ -61,12 +61,12 @@ fn progress(pack: &PackStatus) -> Markup {
 }
 
 /// The value of a setting; None if the setting is switched off.
-fn setting<'a>(page: &'a Page, name: &str) -> Option<&'a str> {
+fn setting<'a>(page: &'a StatusPageContent, name: &str) -> Option<&'a str> {
     let found = page.settings.settings.iter().find(|setting| setting.name == name)?;
     Some(found.value.as_str()).filter(|value| !matches!(*value, "" | "0" | "0s"))
 }
 
-fn next(page: &Page) -> Markup {
+fn next(page: &StatusPageContent) -> Markup {
     let share = setting(page, "pack.garbage_share").map(|share| format!("at {share} % of garbage"));
     let written = setting(page, "pack.bytes").and_then(|value| value.parse().ok());
     let written = written.map(|written| format!("after {} of commits", bytes(written)));

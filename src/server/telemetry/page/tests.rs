@@ -5,11 +5,11 @@ use packmaster_proto::control::Decision;
 
 use super::*;
 use crate::telemetry::testing::view;
-use crate::telemetry::timeline::{Latency, Timeline};
+use crate::telemetry::timeline::{CommitLatencyTotals, Timeline};
 
 const NOW_US: u64 = 1_700_000_000_000_000;
 
-fn page(decisions: &[(&str, &str)]) -> Page {
+fn page(decisions: &[(&str, &str)]) -> StatusPageContent {
     let mut view = view(2);
     for (number, (what, why)) in (1..).zip(decisions) {
         let (what, why, asked_by) = (what.to_string(), why.to_string(), "automatic".into());
@@ -23,7 +23,7 @@ fn page(decisions: &[(&str, &str)]) -> Page {
             ..Decision::default()
         });
     }
-    Page {
+    StatusPageContent {
         status: status::status(&view),
         history: history::history("", &view.state, 0).unwrap(),
         settings: config::show("", &view.state, 1),
@@ -80,7 +80,7 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
             3500 => 700_000,
             _ => 1000,
         };
-        let latency = Latency { commits: 1, sum_us: us, slowest_us: us };
+        let latency = CommitLatencyTotals { commits: 1, sum_us: us, slowest_us: us };
         timeline.push(NOW_US - u64::from(age_s) * 1_000_000, &page.status, latency);
     }
     page.samples = timeline.samples();
@@ -91,6 +91,6 @@ fn an_hour_is_kept_and_one_slow_commit_in_it_stays_visible() {
     page.minutes = Some(15);
     assert!(page.html().contains("slowest <b>1.0 ms"));
 
-    timeline.push(NOW_US - 600_000_000, &page.status, Latency::default());
+    timeline.push(NOW_US - 600_000_000, &page.status, CommitLatencyTotals::default());
     assert!(timeline.samples().is_sorted_by_key(|it| it.wall_us), "the clock was set back");
 }

@@ -11,7 +11,7 @@ use packmaster_core::datadir::rescue::known_state;
 use packmaster_proto::admin::ConfigShow;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_server::config::{
-    DurusAddress, HookAction, Listener, RawProxy, UnixSockets, host_and_port,
+    DurusAddress, HookAction, Listener, RawProxy, UnixSocketPermissions, host_and_port,
 };
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::ENVIRONMENT_FILE;
@@ -149,7 +149,12 @@ impl SystemdUnitSpec {
         );
     }
 
-    fn add_clients(&mut self, plain: &[DurusAddress], listeners: &[Listener], unix: &UnixSockets) {
+    fn add_clients(
+        &mut self,
+        plain: &[DurusAddress],
+        listeners: &[Listener],
+        unix: &UnixSocketPermissions,
+    ) {
         self.clients = plain.to_vec();
         self.changes_owner = unix.owner.is_some() || unix.group.is_some();
         for address in plain.iter().chain(listeners.iter().map(|listener| &listener.address)) {

@@ -18,11 +18,11 @@ use super::joining::Joining;
 use super::{Enrolment, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::Ledger;
-use crate::enrolment::renewal::{self, Failures, REFRESH_EVERY};
+use crate::enrolment::renewal::{self, FailureChangeLogger, REFRESH_EVERY};
 use crate::enrolment::{EnrolmentError, Result};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::runtime::reactor::InputSender;
-use crate::security::issuing::{Bundle, CertificateFields};
+use crate::security::issuing::{CertificateFields, TrustBundle};
 use crate::system::lock;
 
 /// The pause until the node is ready.
@@ -38,7 +38,7 @@ pub(in crate::node) async fn run_background(
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
     let (mut joining, mut pack_bytes) = (note.is_joining.then(Joining::new), note.pack_bytes);
     let (mut settings, mut console) = (note.settings, Some(Console::new()));
-    let (mut reported, mut failures) = (EnrolmentReport::default(), Failures::default());
+    let (mut reported, mut failures) = (EnrolmentReport::default(), FailureChangeLogger::default());
     let mut refreshed = None::<(Instant, _)>;
     loop {
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
@@ -100,7 +100,7 @@ pub(in crate::node) async fn run_background(
 }
 
 fn report(this: &Enrolment) -> Result<EnrolmentReport> {
-    let (bundle, original) = (Bundle::read(&this.home.tls())?, this.home.note()?.original);
+    let (bundle, original) = (TrustBundle::read(&this.home.tls())?, this.home.note()?.original);
     let used = original.filter(|original| original.is_used());
     let issuer = lock(&this.issuer);
     let has_key = issuer.has_key();
@@ -158,7 +158,7 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
         let issuer = lock(&this.issuer);
         take(issuer.refresh(
             &CertificateFields::read(&this.home.files().cert)?,
-            &Bundle::read(&this.home.tls())?.lists(),
+            &TrustBundle::read(&this.home.tls())?.lists(),
             status,
         )?)?;
     } else if others.is_empty() {

@@ -17,7 +17,7 @@ use super::{Dialler, LinkEnd, overflow, refused, write_queued};
 use crate::net::connection::Connection;
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
-use crate::net::route::{Failure, Route};
+use crate::net::route::{Failure, PeerConnector};
 use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
 use crate::runtime::backoff::Backoff;
@@ -242,7 +242,7 @@ impl Dialler {
     /// Connects, and returns the peer's hello, which may be a refusal. Fails if another process answers.
     pub(super) async fn greet(
         &self,
-        route: &Route,
+        route: &PeerConnector,
         hello: &Hello,
     ) -> Result<(Socket, Hello), Failure> {
         let stream = route.connect().await?;

@@ -14,16 +14,16 @@ use std::time::{Duration, Instant};
 
 use packmaster_proto::control::{Hello, Lane};
 
-use super::{Dialler, Route};
+use super::{Dialler, PeerConnector};
 
 /// How long the agreed address must be silent before another is tried. A member that only restarts is back sooner.
 const ELSEWHERE_AFTER: Duration = Duration::from_secs(1);
 
 /// The routes to a member.
 pub(super) struct Routes {
-    agreed: Route,
+    agreed: PeerConnector,
     /// For a member that has moved: its address in this node's configuration, if that differs from the agreed one.
-    configured: Option<Route>,
+    configured: Option<PeerConnector>,
     /// The address that the member has announced, which has replaced the one in `configured`.
     announced: Option<String>,
     /// Whether the member was found at the `configured` address. All lanes follow the control lane.
@@ -38,9 +38,9 @@ impl Routes {
         configured: Option<&str>,
         is_elsewhere: Arc<AtomicBool>,
     ) -> Routes {
-        let configured = configured.map(Route::new);
+        let configured = configured.map(PeerConnector::new);
         Routes {
-            agreed: Route::new(agreed),
+            agreed: PeerConnector::new(agreed),
             configured,
             announced: None,
             is_elsewhere,
@@ -48,7 +48,7 @@ impl Routes {
         }
     }
 
-    pub(super) fn present(&self) -> &Route {
+    pub(super) fn present(&self) -> &PeerConnector {
         match &self.configured {
             Some(configured) if self.is_elsewhere.load(Ordering::Acquire) => configured,
             _ => &self.agreed,
@@ -65,7 +65,7 @@ impl Dialler {
     pub(super) async fn look_elsewhere(&mut self) {
         let announced = self.book.announced(self.peer.id);
         if announced.is_some() && announced != self.routes.announced {
-            self.routes.configured = announced.as_deref().map(Route::new);
+            self.routes.configured = announced.as_deref().map(PeerConnector::new);
             self.routes.announced = announced;
         }
         let Some(configured) = &self.routes.configured else { return };

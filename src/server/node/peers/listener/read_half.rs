@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 
 use super::{PeerPort, ProtocolError};
 use crate::net::frame;
-use crate::net::frame::{FrameError, FrameReader, Taken};
+use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
 use crate::runtime::reactor::{ReadStatus, Source};
-use crate::security::{Records, Socket};
+use crate::security::{Socket, TlsRecordCodec};
 
 /// How often a partial message is reported. Well below the time after which the core suspects a link.
 const PARTIAL_EVERY: Duration = Duration::from_millis(300);
@@ -45,7 +45,7 @@ pub(super) struct MessageSource {
 struct ReadHalf {
     stream: OwnedFd,
     /// The TLS state for decrypting; None without TLS.
-    opener: Option<Records>,
+    opener: Option<TlsRecordCodec>,
     from: MessageSource,
     /// The beginning of an incomplete message.
     begun: BytesMut,
@@ -71,7 +71,9 @@ impl ReadHalf {
 
     fn take(&mut self, out: &mut Vec<Input>) -> Result<(), ProtocolError> {
         let MessageSource { node, disk_uuid, lane } = self.from;
-        while let Taken::Frame(frame) = frame::take(&mut self.begun, frame::bytes_max(lane))? {
+        while let FrameParseOutcome::Frame(frame) =
+            frame::take(&mut self.begun, frame::bytes_max(lane))?
+        {
             let message: PeerMessage = frame::decode("peer message", frame)?;
             if message.kind.is_none() {
                 return Err(ProtocolError::UnknownKind);

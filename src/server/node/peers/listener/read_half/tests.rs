@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::net::frame::HELLO_BYTES_MAX;
 use crate::runtime::reactor::InputSender;
-use crate::security::{Authority, DAY, Files, Guard, Keys, KeysInUse, Role};
+use crate::security::{Authority, DAY, Keys, KeysInUse, PemFilePaths, Role, TransportSecurity};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -19,7 +19,7 @@ fn keys() -> Arc<KeysInUse> {
     let dir = home.path().join("certs");
     Authority::create(&dir, "shop").unwrap();
     let made = Authority::open(&dir).unwrap().certify(Role::Node, "n1", DAY).unwrap();
-    Arc::new(KeysInUse::open(Files::of_directory(&made.directory)).unwrap())
+    Arc::new(KeysInUse::open(PemFilePaths::of_directory(&made.directory)).unwrap())
 }
 
 fn beat(text: String) -> PeerMessage {
@@ -85,7 +85,7 @@ async fn messages_that_came_with_the_end_of_the_handshake_are_heard() {
     let later = next.split_off(500);
     plain.extend_from_slice(&next);
 
-    let guard = Guard::Tls { keys: keys.clone(), also_plain: false };
+    let guard = TransportSecurity::Tls { keys: keys.clone(), also_plain: false };
     let client = tokio::task::spawn_blocking(move || send_at_once(address, &keys.get(), &plain));
     let (stream, _) = listener.accept().await.unwrap();
     let mut frames = FrameReader::new(guard.accept(stream).await.unwrap());
