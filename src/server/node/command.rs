@@ -28,20 +28,21 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::admin::archiver;
-use super::admin::enrolment::{Enrolment, ask_for_admission, run_background};
+use super::admin::enrolment::{EnrolmentService, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
 use super::clients::limits;
-use super::clients::limits::Limits;
+use super::clients::limits::LimitHitCounters;
 use super::datadir::identity;
 use super::datadir::identity::{IdentityError, mark_born, new_boot};
 use super::datadir::prepare::{PrepareError, Prepared, lock, prepare_locked};
-use super::datadir::salvage::{Checksums, SalvageHandler};
-use super::disk_space::{NeedsSpace, when_there_is_space};
+use super::datadir::salvage::{ChecksumFileBackup, SalvageHandler};
+use super::disk_space::{MaybeDiskFullError, when_there_is_space};
 use super::peers::agreed::timing;
 use super::peers::hello::OwnIdentity;
 use super::peers::{address_book, join};
 use super::server::{
-    Exit, Inlet, Parts, mind_signals, runtime, serve, stop_on_signals, stop_with_stdin,
+    CoreInputChannel, Exit, NodeResources, mind_signals, runtime, serve, stop_on_signals,
+    stop_with_stdin,
 };
 use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, Finding, HostSystemFiles, Tls};
@@ -197,7 +198,7 @@ fn start_again(program: &Path, has_passed: bool) -> ExitCode {
     ExitCode::FAILURE
 }
 
-impl NeedsSpace for NodeError {
+impl MaybeDiskFullError for NodeError {
     fn space_needed(&self) -> Option<u64> {
         match self {
             NodeError::Prepare(error) => error.space_needed(),
@@ -247,7 +248,7 @@ pub(super) fn begin(
     prepared.imported = imported.or(prepared.imported);
     let boot = new_boot()?;
     let setup = setup(config, process, &prepared, boot, forming, log);
-    let checksums = Checksums::read(&*prepared.disk);
+    let checksums = ChecksumFileBackup::read(&*prepared.disk);
     let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
         .map_err(|error| with_remedy(error, &config.data))?;
     if let Some(checksums) = checksums {
@@ -281,7 +282,7 @@ pub(super) fn guard(
 }
 
 /// The state that survives when the node restarts within the same process.
-struct ProcessState {
+struct StateAcrossRestarts {
     runtime: Runtime,
     hung_up: Arc<Notify>,
     /// Handed to the signal handlers when the first core is ready. Until then, a signal terminates the process.
@@ -311,7 +312,7 @@ fn run_node(
         let early_signals = early_signals.clone();
         stop_with_stdin(stop.clone(), move || early_signals.are_fatal(), log.clone())?;
     }
-    let mut lasting = ProcessState {
+    let mut lasting = StateAcrossRestarts {
         runtime,
         hung_up,
         stop: Some(stop),
@@ -354,12 +355,19 @@ fn run_core(
     mut config: Config,
     process: control::Process,
     passed: Vec<SystemdListener>,
-    lasting: &mut ProcessState,
+    lasting: &mut StateAcrossRestarts,
     logging: &Logging,
 ) -> Result<Exit, NodeError> {
     let log = &logging.log;
-    let ProcessState { runtime, hung_up, stop, early_signals, last_signals, asked_to_stop, kept } =
-        lasting;
+    let StateAcrossRestarts {
+        runtime,
+        hung_up,
+        stop,
+        early_signals,
+        last_signals,
+        asked_to_stop,
+        kept,
+    } = lasting;
     let version = env!("CARGO_PKG_VERSION");
     let name = config.me().name.clone();
     info!(log, "packmaster"; "version" => version, "node" => name, "cluster" => &config.cluster);
@@ -381,7 +389,7 @@ fn run_core(
     let tls_listeners = config.listeners.iter().filter(|listener| listener.tls.is_some()).count();
     config.limits.clients.clients_max =
         limits::provide_files(config.limits.clients.clients_max, tls_listeners, log);
-    let limits = Limits::new(&config.limits, log.clone());
+    let limits = LimitHitCounters::new(&config.limits, log.clone());
     let admission = Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.clone()));
     let clock = Clock::start();
     let (monitor, observer) = {
@@ -413,15 +421,15 @@ fn run_core(
     let me = OwnIdentity::new(&config, boot, prepared.known.disk_uuid)?;
     let (_samples, sampling_ends) = tokio::sync::oneshot::channel();
     let (_readiness, readiness_ends) = tokio::sync::oneshot::channel();
-    let inlet = Inlet::new()?;
+    let inlet = CoreInputChannel::new()?;
     let salvage =
         SalvageHandler::new(prepared.disk.clone(), prepared.known.disk_uuid, inlet.to_core.clone());
     let (handler, disk) = (salvage.clone(), prepared.disk.clone());
-    let enrolment = Enrolment::of(&config, &guard, log)?;
+    let enrolment = EnrolmentService::of(&config, &guard, log)?;
     let ((_background, background_end), to_core) =
         (tokio::sync::oneshot::channel::<()>(), inlet.to_core.clone());
     let (directory, archive_log) = (config.data.clone(), log.clone());
-    let parts = Parts {
+    let parts = NodeResources {
         config: Arc::new(config),
         limits: limits.clone(),
         admission: admission.clone(),

@@ -24,13 +24,13 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::from_millis(1000, 60_000);
 
 /// An error that may be caused by a full disk.
-pub trait NeedsSpace: std::fmt::Display {
+pub trait MaybeDiskFullError: std::fmt::Display {
     /// How many bytes must be free before another attempt makes sense; None if the error has another reason.
     fn space_needed(&self) -> Option<u64>;
 }
 
 /// Runs `begin` until it no longer fails because of a full disk.
-pub fn when_there_is_space<T, E: NeedsSpace>(
+pub fn when_there_is_space<T, E: MaybeDiskFullError>(
     config: &Config,
     log: &Logger,
     mut begin: impl FnMut() -> Result<T, E>,

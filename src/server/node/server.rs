@@ -22,15 +22,15 @@ use tokio::time::timeout;
 
 use super::admin::admin_gateway::AdminGateway;
 use super::admin::http_port::HttpPort;
-use super::clients::connections::{CloseCause, DurusPort, Replies};
+use super::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
 use super::clients::durus_listener;
 use super::clients::durus_listener::Rules;
-use super::clients::limits::Limits;
+use super::clients::limits::LimitHitCounters;
 use super::clients::proxy_link::{Outbox, ProxyLinks};
 use super::peers::address_book::{AddressBook, has_moved};
 use super::peers::hello::OwnIdentity;
 use super::peers::host_socket::HostListener;
-use super::peers::links::{Links, Wiring};
+use super::peers::links::{Links, SharedLinkContext};
 use super::peers::listener::{LatestConnections, PeerPort};
 use super::peers::{host_socket, listener};
 use crate::config::Config;
@@ -77,9 +77,9 @@ pub struct Exit {
 pub type Pages = Box<dyn FnOnce(AdminGateway) -> axum::Router + Send>;
 
 /// The configuration, disks, sockets and telemetry that a node needs to run its core.
-pub struct Parts {
+pub struct NodeResources {
     pub config: Arc<Config>,
-    pub limits: Arc<Limits>,
+    pub limits: Arc<LimitHitCounters>,
     pub admission: Arc<IpAllowlistFilter>,
     /// Sockets for Durus clients that replace those of the configuration.
     pub passed: Vec<SystemdListener>,
@@ -94,28 +94,28 @@ pub struct Parts {
 }
 
 /// The input of a running node, for signals and tests.
-pub struct Inlet {
+pub struct CoreInputChannel {
     pub to_core: InputSender,
     pub(crate) reactor: Reactor,
 }
 
-impl Inlet {
-    pub fn new() -> Result<Inlet, ServeError> {
+impl CoreInputChannel {
+    pub fn new() -> Result<CoreInputChannel, ServeError> {
         let what = "to wait for sockets (epoll)";
         let (to_core, reactor) =
             InputSender::channel().map_err(|source| ServeError::Start { what, source })?;
-        Ok(Inlet { to_core, reactor })
+        Ok(CoreInputChannel { to_core, reactor })
     }
 }
 
 /// Runs the node until the core returns the action `Exit`.
 pub fn serve<M: Machine>(
-    mut parts: Parts,
+    mut parts: NodeResources,
     machine: &mut M,
-    inlet: Inlet,
+    inlet: CoreInputChannel,
     runtime: &Runtime,
 ) -> Result<Exit, ServeError> {
-    let Inlet { to_core, mut reactor } = inlet;
+    let CoreInputChannel { to_core, mut reactor } = inlet;
     let (clock, log) = (parts.clock, parts.log.clone());
     let mut observer = std::mem::take(&mut parts.observer);
     let busy_poll_us = parts.config.timing.busy_poll_us.unwrap_or(BUSY_POLL_US);
@@ -124,7 +124,7 @@ pub fn serve<M: Machine>(
     let mut tasks = JoinSet::new();
     let mut outlets = {
         let _inside = runtime.enter();
-        Outlets::open(parts, to_core, runtime, &seen, &mut tasks)?
+        NodeActionDispatcher::open(parts, to_core, runtime, &seen, &mut tasks)?
     };
     info!(log, "node is up");
     let mut watchdog = Watchdog::start("running; `packmaster ctl status` shows the cluster")
@@ -248,11 +248,11 @@ pub fn stop_with_stdin(
 }
 
 /// Passes each action of the core to the link, client or thread that carries it out.
-struct Outlets {
+struct NodeActionDispatcher {
     config: Arc<Config>,
     book: AddressBook,
     links: Links,
-    clients: Replies,
+    clients: ReplyBatcher,
     proxies: Outbox,
     gateway: AdminGateway,
     disk: Worker<Vec<(u64, DiskTask)>>,
@@ -264,18 +264,28 @@ struct Outlets {
     log: Logger,
 }
 
-impl Outlets {
+impl NodeActionDispatcher {
     fn open(
-        parts: Parts,
+        parts: NodeResources,
         to_core: InputSender,
         runtime: &Runtime,
         stop: &StopSeen,
         tasks: &mut JoinSet<()>,
-    ) -> Result<Outlets, ServeError> {
-        let Parts {
-            config, limits, admission, passed, me, guard, disk, raft_log, pages, log, ..
+    ) -> Result<NodeActionDispatcher, ServeError> {
+        let NodeResources {
+            config,
+            limits,
+            admission,
+            passed,
+            me,
+            guard,
+            disk,
+            raft_log,
+            pages,
+            log,
+            ..
         } = parts;
-        let Bindings { durus, peer, http, host } =
+        let NodeListeners { durus, peer, http, host } =
             runtime.block_on(bind_all(&config, passed, &admission, &log))?;
         let threads = |source| ServeError::Start { what: "a thread", source };
         let syncs = Default::default();
@@ -285,7 +295,7 @@ impl Outlets {
         let gateway = AdminGateway::new(to_core.clone());
         let pages = pages(gateway.clone());
         let book = AddressBook::new(&config);
-        let wiring = Wiring {
+        let wiring = SharedLinkContext {
             me: me.clone(),
             guard: guard.clone(),
             to_core: to_core.clone(),
@@ -340,11 +350,11 @@ impl Outlets {
         }
         tasks.spawn(listener::accept(peer_port, peer));
         tasks.spawn(serve_pages(pages, http, stop.clone(), log.clone()));
-        let clients = Replies::new(durus_port.clients.clone(), to_core.clone());
+        let clients = ReplyBatcher::new(durus_port.clients.clone(), to_core.clone());
         super::admin::hooks::start(&config.hooks, &gateway, stop, &log, tasks);
         let jobs = Jobs::new(disk, to_core, log.clone());
         let disk = disk_worker;
-        Ok(Outlets {
+        Ok(NodeActionDispatcher {
             config,
             book,
             links,
@@ -378,7 +388,7 @@ impl Outlets {
     }
 }
 
-impl Outlet<Exit> for Outlets {
+impl Outlet<Exit> for NodeActionDispatcher {
     fn dispatch(&mut self, action: Action) -> ControlFlow<Exit> {
         match action {
             Action::Send { to, message } => self.links.send(to, message, &self.log),
@@ -439,7 +449,7 @@ fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
 }
 
 /// All listening sockets of this node.
-struct Bindings {
+struct NodeListeners {
     durus: Vec<(BoundDurusListener, Rules)>,
     peer: TcpListener,
     http: HttpPort,
@@ -451,7 +461,7 @@ async fn bind_all(
     passed: Vec<SystemdListener>,
     admission: &Arc<IpAllowlistFilter>,
     log: &Logger,
-) -> Result<Bindings, ServeError> {
+) -> Result<NodeListeners, ServeError> {
     let listen = &config.listen;
     let peer = bind::tcp("listen.peer", &listen.peer).await?;
     let http =
@@ -467,7 +477,7 @@ async fn bind_all(
     .await?;
     info!(log, "listening for nodes and ctl"; "listener" => &listen.peer);
     info!(log, "listening for HTTP"; "listener" => &listen.http);
-    Ok(Bindings { durus, peer, http, host })
+    Ok(NodeListeners { durus, peer, http, host })
 }
 
 pub(crate) async fn serve_pages(
@@ -488,3 +498,7 @@ pub(crate) async fn serve_pages(
         warn!(log, "the HTTP port no longer works"; "why" => %error);
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{CoreInputChannel as Inlet, NodeResources as Parts};

@@ -19,11 +19,11 @@ use packmaster_proto::replication::{Append, Fetch};
 use prost::Message;
 use slog::Logger;
 
-use super::clients::limits::Limits;
+use super::clients::limits::LimitHitCounters;
 use super::peers::address_book;
 use super::peers::hello::OwnIdentity;
 use super::peers::tokens::Tokens;
-use super::server::{Exit, Inlet, Parts, runtime, serve};
+use super::server::{CoreInputChannel, Exit, NodeResources, runtime, serve};
 use crate::config::{ByteSize, Config, RawConfig, RawLimits, RawMember};
 use crate::disk::posix::PosixDisk;
 use crate::net::admission::IpAllowlistFilter;
@@ -169,13 +169,13 @@ struct Node {
 impl Node {
     fn start(configs: &[Config], number: usize) -> Node {
         let config = configs[number - 1].clone();
-        let inlet = Inlet::new().unwrap();
+        let inlet = CoreInputChannel::new().unwrap();
         let to_core = inlet.to_core.clone();
         let (sender, events) = mpsc::channel();
         let log = Lines::default();
-        let parts = Parts {
+        let parts = NodeResources {
             config: Arc::new(config.clone()),
-            limits: Limits::new(&config.limits, Logger::root(slog::Discard, slog::o!())),
+            limits: LimitHitCounters::new(&config.limits, Logger::root(slog::Discard, slog::o!())),
             admission: Arc::new(IpAllowlistFilter::new(&config.listen.allow, log.logger())),
             passed: Vec::new(),
             me: me(number as u64),

@@ -31,16 +31,16 @@ use crate::net::sockets::{Stop, StopSeen};
 use crate::net::{ServeError, activation, bind};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::http_port::HttpPort;
-use crate::node::clients::connections::{CloseCause, DurusPort, Replies};
+use crate::node::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
 use crate::node::clients::durus_listener;
 use crate::node::clients::durus_listener::Rules;
-use crate::node::clients::limits::{Limits, provide_files};
+use crate::node::clients::limits::{LimitHitCounters, provide_files};
 use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
 use crate::node::datadir::identity::{IdentityError, new_boot};
 use crate::node::peers::hello::HelloError;
 use crate::node::recording::end_on_panic;
 use crate::node::server;
-use crate::node::server::{BUSY_POLL_US, Inlet};
+use crate::node::server::{BUSY_POLL_US, CoreInputChannel};
 use crate::outln;
 use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine, Outlet};
@@ -131,7 +131,8 @@ pub fn run(mut config: ProxyConfig, exit_with_stdin: bool) -> Result<(), ProxyEr
     }
     let log = &logging.log;
     end_on_panic(log.clone());
-    let (runtime, Inlet { to_core, mut reactor }) = (server::runtime()?, Inlet::new()?);
+    let (runtime, CoreInputChannel { to_core, mut reactor }) =
+        (server::runtime()?, CoreInputChannel::new()?);
     let ((drain, draining), (stop, stopped)) = (Stop::pair(), Stop::pair());
     let (drain, hung_up) = (Arc::new(drain), Arc::new(Notify::new()));
     server::mind_signals(&runtime, logging.reopen.clone(), hung_up.clone(), log.clone())?;
@@ -356,7 +357,7 @@ impl ProxyResources {
             stopped,
             log,
         } = self;
-        let limits = Limits::new(&config.limits, log.clone());
+        let limits = LimitHitCounters::new(&config.limits, log.clone());
         let admission = Arc::new(IpAllowlistFilter::new(&config.allow, log.clone()));
         let gateway = AdminGateway::new(to_core.clone());
         let port = DurusPort::new(
@@ -410,7 +411,7 @@ impl ProxyResources {
                 draining.clone(),
             ));
         }
-        let clients = Replies::new(port.clients.clone(), to_core.clone());
+        let clients = ReplyBatcher::new(port.clients.clone(), to_core.clone());
         tokio::spawn(async move {
             draining.seen().await;
             to_core.put(Input::Stop);
@@ -435,7 +436,7 @@ enum RunLoopExit {
 
 /// Passes each action of a proxy's core to the client, link or task that carries it out.
 struct ProxyActionDispatcher {
-    clients: Replies,
+    clients: ReplyBatcher,
     links: Outbox,
     learned: watch::Sender<LearnedMembers>,
     gateway: AdminGateway,

@@ -11,7 +11,7 @@ use packmaster_core::shelf::{Moment, Scan};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Chain, Generation, Seq};
 use packmaster_proto::control::Restore;
-use packmaster_server::node::admin::restore::plan::Restores;
+use packmaster_server::node::admin::restore::plan::EarlierRestoreSeqs;
 
 use super::transfer::TransferPlan;
 use crate::tools::last::Last;
@@ -29,7 +29,7 @@ pub(super) struct Backup {
 pub(super) struct LineageChecker<'a> {
     source: SharedSource,
     plan: &'a TransferPlan,
-    restores: Restores,
+    restores: EarlierRestoreSeqs,
 }
 
 impl Backup {
@@ -65,7 +65,11 @@ impl<'a> LineageChecker<'a> {
             // The seq is 0 for a state from a file, which need not have any of the cluster's commits.
             (Seq(first), Seq(restore.source.as_ref().map_or(0, |source| source.seq)))
         };
-        LineageChecker { source, plan, restores: Restores(restores.iter().rev().map(of).collect()) }
+        LineageChecker {
+            source,
+            plan,
+            restores: EarlierRestoreSeqs(restores.iter().rev().map(of).collect()),
+        }
     }
 
     /// Whether `backup` has commits that a restore has discarded. It may then be their only copy.

@@ -18,7 +18,7 @@ use packmaster_proto::admin::{ADMIN_BYTES_MAX, ListFiles, PlanRestore, Upload};
 use packmaster_proto::control::RestoreSource;
 use packmaster_server::archive::{PieceSummary, TransactionRef, words};
 use packmaster_server::false_times;
-use packmaster_server::node::admin::restore::plan::{Plan, TOO_OLD};
+use packmaster_server::node::admin::restore::plan::{RestorePreview, TOO_OLD};
 use serde_json::{Value, json};
 
 use super::interrupt::InterruptGuard;
@@ -32,7 +32,7 @@ const REACHED_WITHIN: Duration = Duration::from_secs(3);
 
 /// A restore that is planned but not yet requested, with what the user is shown about it.
 pub(super) struct PreparedRestore {
-    plan: Plan,
+    plan: RestorePreview,
     /// The state in words.
     what: String,
     /// The id of the file that a node was sent.
@@ -73,7 +73,7 @@ fn voters(client: &Client, master_first: bool) -> Result<Vec<(String, Client)>, 
     Ok(reached)
 }
 
-pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<Plan, Failure> {
+pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<RestorePreview, Failure> {
     let asked = PlanRestore { plan: fastrand::u64(1..), state: Some(state) };
     loop {
         let reply = node.look(Verb::PlanRestore(asked))?;
@@ -86,7 +86,7 @@ pub(in crate::ctl) fn ask(node: &Client, state: State) -> Result<Plan, Failure> 
 }
 
 /// The plan of the first node that has the state.
-pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<Plan, Failure> {
+pub(in crate::ctl) fn ask_any(client: &Client, state: State) -> Result<RestorePreview, Failure> {
     let mut causes: Vec<(Vec<String>, String)> = Vec::new();
     for (name, node) in voters(client, false)? {
         let why = match ask(&node, state) {
@@ -121,7 +121,7 @@ impl PreparedRestore {
         Ok(PreparedRestore::new(plan, what))
     }
 
-    fn new(plan: Plan, what: String) -> PreparedRestore {
+    fn new(plan: RestorePreview, what: String) -> PreparedRestore {
         PreparedRestore {
             plan,
             what,

@@ -9,7 +9,7 @@ use packmaster_core::disk_space;
 use packmaster_core::replica::{Provenance, seal_of};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::archive::PieceSummary;
-use packmaster_server::node::admin::restore::plan::Plan;
+use packmaster_server::node::admin::restore::plan::RestorePreview;
 
 /// Describes the archive's cluster, if that is not this cluster.
 pub(super) fn other_cluster(archive: &PieceSummary, own: &Provenance) -> Option<String> {
@@ -33,7 +33,7 @@ pub(super) fn has_foreign_base(file: &Arc<dyn DiskFile>, own: &Provenance) -> bo
 }
 
 /// Why the present state cannot be read completely, if it cannot.
-pub(super) fn damage(plan: &Plan, status: &Status) -> Option<String> {
+pub(super) fn damage(plan: &RestorePreview, status: &Status) -> Option<String> {
     let current = status.generation.as_ref().map(|current| current.number);
     let mut unrepaired = status.nodes.iter().flat_map(|node| &node.rot.unrepaired);
     let known = unrepaired
@@ -42,7 +42,7 @@ pub(super) fn damage(plan: &Plan, status: &Status) -> Option<String> {
     known.or(plan.damage.as_deref().map(printable))
 }
 
-pub(super) fn dangling(plan: &Plan) -> Option<String> {
+pub(super) fn dangling(plan: &RestorePreview) -> Option<String> {
     let (count, (from, to)) = plan.dangling?;
     Some(format!(
         "That state refers to missing objects ({count} references; oid {from} refers to oid {to}). Clients that follow \
@@ -51,7 +51,7 @@ pub(super) fn dangling(plan: &Plan) -> Option<String> {
 }
 
 /// Warnings about the nodes whose disks cannot hold the present state beside the restored one.
-pub(super) fn space(plan: &Plan, status: &Status) -> Vec<String> {
+pub(super) fn space(plan: &RestorePreview, status: &Status) -> Vec<String> {
     let nodes = status.nodes.iter().filter(|node| node.answering && node.disk.file_bytes > 0);
     let warning = |name: &str, free: u64| {
         let left = free.saturating_sub(plan.bytes);

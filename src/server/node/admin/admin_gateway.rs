@@ -13,7 +13,7 @@ use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::enrolment::{Enrolment, answer_administrator};
+use super::enrolment::{EnrolmentService, answer_administrator};
 use super::restore::RestoreHandler;
 use crate::node::clients::client_names::ClientNames;
 use crate::node::clients::connections::DurusPort;
@@ -36,7 +36,7 @@ struct Inner {
     salvage: OnceLock<Arc<SalvageHandler>>,
     restore: OnceLock<Arc<RestoreHandler>>,
     is_closed: AtomicBool,
-    enrolment: OnceLock<Arc<Enrolment>>,
+    enrolment: OnceLock<Arc<EnrolmentService>>,
     durus: OnceLock<Arc<DurusPort>>,
     next: AtomicU64,
     names: ClientNames,
@@ -89,7 +89,7 @@ impl AdminGateway {
     }
 
     /// From now on, `enrolment` answers requests about invitations.
-    pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<Enrolment>) {
+    pub(in crate::node) fn set_enrolment(&self, enrolment: Arc<EnrolmentService>) {
         self.0.enrolment.get_or_init(|| enrolment);
     }
 
@@ -103,7 +103,7 @@ impl AdminGateway {
     }
 
     /// The handler for invitations and certificates; None for a node that was configured by hand.
-    pub(in crate::node) fn enrolment(&self) -> Option<&Arc<Enrolment>> {
+    pub(in crate::node) fn enrolment(&self) -> Option<&Arc<EnrolmentService>> {
         self.0.enrolment.get()
     }
 

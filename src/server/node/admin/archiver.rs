@@ -29,15 +29,15 @@ use slog::{Logger, info, warn};
 use tokio::runtime::Handle;
 
 use self::mount::MountCheck;
-use self::stored::StoredReport;
+use self::stored::ArchiveReportFile;
 use super::admin_gateway::AdminGateway;
-use super::files::{CoreClient, DataFile, Files};
+use super::files::{CommittedDataFiles, CoreClient, DataFile};
 use crate::archive::{
     self, ArchiveHealthTracker, ArchiveUpdateRequest, Keys, Store, UpToDateAt, WriteError,
     WriteOutcome, Writer,
 };
 use crate::disk::last::Last;
-use crate::node::datadir::believed_time::BelievedTime;
+use crate::node::datadir::believed_time::TrustedTimeFile;
 use crate::system::lock;
 
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may
@@ -59,7 +59,7 @@ const HOLDER_PATIENCE: Duration = Duration::from_millis(ARCHIVE_FAILED_MS + 60_0
 const SEARCH_FOR: Duration = Duration::from_secs(10);
 
 /// One term of this node as the archiver, with unchanged settings.
-struct Assignment {
+struct ArchiverTerm {
     orders: ArchiveOrders,
     settings: Settings,
     asker: CoreClient,
@@ -104,9 +104,9 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    let (mut term, mut reported) = (None::<Arc<Assignment>>, None);
-    let (mut on_disk, mut stored) = StoredReport::read(directory);
-    let (mut mount, mut believed_time) = (MountCheck::default(), BelievedTime::open(directory));
+    let (mut term, mut reported) = (None::<Arc<ArchiverTerm>>, None);
+    let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
+    let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeFile::open(directory));
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);
@@ -143,7 +143,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
             ended.is_over.store(true, Ordering::Relaxed);
         }
         if term.is_none() && orders.is_archiver {
-            term = Some(Assignment::begin(orders, known, time, asker, directory, log));
+            term = Some(ArchiverTerm::begin(orders, known, time, asker, directory, log));
         }
         term.iter().for_each(|term| *lock(&term.time) = (time, Instant::now()));
         sleep(pause);
@@ -151,7 +151,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
     term.inspect(|term| term.is_over.store(true, Ordering::Relaxed));
 }
 
-impl Assignment {
+impl ArchiverTerm {
     fn begin(
         orders: ArchiveOrders,
         known: Option<ArchiveReport>,
@@ -159,10 +159,10 @@ impl Assignment {
         asker: &CoreClient,
         directory: &Path,
         log: &Logger,
-    ) -> Arc<Assignment> {
+    ) -> Arc<ArchiverTerm> {
         let known = ArchiveReport { url_changed: orders.url_changed, ..known.unwrap_or_default() };
         let settings = Settings::from_texts(&orders.settings);
-        let term = Arc::new(Assignment {
+        let term = Arc::new(ArchiverTerm {
             health: ArchiveHealthTracker::new(&orders.url, known, &settings.archive_recipients),
             settings,
             orders,
@@ -218,14 +218,16 @@ impl Assignment {
         Ok(archive::open(&self.orders.url, true, keys)?)
     }
 
-    fn upload(self: Arc<Assignment>) {
+    fn upload(self: Arc<ArchiverTerm>) {
         let every = Duration::from_millis(self.settings.archive_every_ms);
         let (mut uploads, mut due) = (None, Instant::now());
         while self.rest_until(due) {
             let began = Instant::now();
             let updated = match &mut uploads {
                 Some(uploads) => Ok(uploads),
-                None => self.open().map(|store| uploads.insert(Uploads::new(&self, store))),
+                None => {
+                    self.open().map(|store| uploads.insert(UploadThreadState::new(&self, store)))
+                }
             };
             due = match updated.and_then(|uploads| uploads.update(&self)) {
                 Ok(true) => began + every,
@@ -244,7 +246,7 @@ impl Assignment {
 }
 
 /// The state of the thread that uploads.
-struct Uploads {
+struct UploadThreadState {
     writer: Writer,
     /// The newest data file as of the last successful update.
     current: Option<DataFile>,
@@ -258,8 +260,8 @@ struct Uploads {
     older_objects: Option<usize>,
 }
 
-impl Uploads {
-    fn new(term: &Assignment, store: Arc<dyn Store>) -> Uploads {
+impl UploadThreadState {
+    fn new(term: &ArchiverTerm, store: Arc<dyn Store>) -> UploadThreadState {
         let mut writer = Writer::new(store.clone());
         // More would take memory and processor time from the node.
         writer.lanes = 2;
@@ -268,7 +270,7 @@ impl Uploads {
         writer.settings = Some(settings);
         writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
             .is_ok_and(|url| url == term.orders.url);
-        Uploads {
+        UploadThreadState {
             writer,
             current: None,
             store: Some(store),
@@ -279,11 +281,11 @@ impl Uploads {
     }
 
     /// Updates the archive. Returns whether it has everything that was acknowledged before the call.
-    fn update(&mut self, term: &Arc<Assignment>) -> Result<bool> {
+    fn update(&mut self, term: &Arc<ArchiverTerm>) -> Result<bool> {
         let time = term.time();
         let asked = UpToDateAt { at: Instant::now(), wall_us: time.wall_us };
         // If the cluster has no master, the status says so.
-        let Ok(files) = Files::list(&term.asker, self.current.as_ref()) else {
+        let Ok(files) = CommittedDataFiles::list(&term.asker, self.current.as_ref()) else {
             return Ok(false);
         };
         let newest = &files.all[0];
@@ -326,8 +328,8 @@ impl Uploads {
 
     fn write_all(
         &mut self,
-        term: &Assignment,
-        files: &Files,
+        term: &ArchiverTerm,
+        files: &CommittedDataFiles,
         asked: Option<UpToDateAt>,
     ) -> Result<bool> {
         let newest = &files.all[0];
@@ -346,7 +348,7 @@ impl Uploads {
     }
 
     /// Handles an archive that has lost data. A directory may only be unmounted here; in S3, a new copy is started.
-    fn on_failure(&mut self, term: &Assignment, error: anyhow::Error) -> Result<bool> {
+    fn on_failure(&mut self, term: &ArchiverTerm, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
         warn!(term.log, "the archive has lost its history, so a new copy begins";
@@ -357,7 +359,7 @@ impl Uploads {
     }
 
     /// Archives the transactions that only the files of older generations have.
-    fn finish_older(&mut self, term: &Assignment, files: &Files) -> Result<()> {
+    fn finish_older(&mut self, term: &ArchiverTerm, files: &CommittedDataFiles) -> Result<()> {
         // A store that has lost everything also gets the generations that the nodes have kept for it.
         let known = Some(term.health.report())
             .filter(|known| !known.lost.is_empty() && known.generation > 0);
@@ -394,8 +396,8 @@ impl Uploads {
     /// Archives the committed part of an older file. Returns its last transaction that is in the cluster's history.
     fn add_older(
         &mut self,
-        term: &Assignment,
-        files: &Files,
+        term: &ArchiverTerm,
+        files: &CommittedDataFiles,
         old: &DataFile,
     ) -> Result<Option<Seq>, WriteError> {
         let Some((end, last)) = files.committed(old)? else { return Ok(None) };
@@ -404,8 +406,8 @@ impl Uploads {
 
     fn write(
         &mut self,
-        term: &Assignment,
-        files: &Files,
+        term: &ArchiverTerm,
+        files: &CommittedDataFiles,
         file: &DataFile,
         end: u64,
         current: Option<UpToDateAt>,
@@ -422,8 +424,8 @@ impl Uploads {
 
     fn offer(
         &mut self,
-        term: &Assignment,
-        files: &Files,
+        term: &ArchiverTerm,
+        files: &CommittedDataFiles,
         file: &DataFile,
         end: u64,
         current: Option<UpToDateAt>,
@@ -455,7 +457,7 @@ impl Uploads {
 
 /// Whether another node has a file of that generation. All searches of one update share the deadline `ends`.
 fn find_other_holder(
-    term: &Assignment,
+    term: &ArchiverTerm,
     generation: Generation,
     is_here: bool,
     ends: &mut Option<Instant>,
@@ -478,7 +480,7 @@ fn find_other_holder(
 }
 
 /// How many nodes answer and have a file of that generation.
-fn holders(term: &Assignment, generation: Generation) -> Result<usize> {
+fn holders(term: &ArchiverTerm, generation: Generation) -> Result<usize> {
     let reply = term.asker.ask(Verb::Generations(Default::default()))?;
     let all: Generations = serde_json::from_slice(&reply.json)?;
     let nodes = all.nodes.iter().filter(|node| node.answering);

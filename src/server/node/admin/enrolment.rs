@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 pub(in crate::node) use background::run_background;
-pub(in crate::node) use callers::{Call, Caller, answer_caller};
+pub(in crate::node) use callers::{Caller, EnrolmentMessage, answer_caller};
 pub(in crate::node) use joining::{ask_for_admission, is_joining, why_not_admitted};
 use packmaster_core::admin::authority::running_holders;
 use packmaster_core::admin::model::{NodeStatus, Status};
@@ -41,7 +41,7 @@ use crate::telemetry::parse_status;
 pub(in crate::node) type Move = (String, oneshot::Sender<std::io::Result<()>>);
 
 /// A node's enrolment service: it handles invitations, and keeps certificates current.
-pub(crate) struct Enrolment {
+pub(crate) struct EnrolmentService {
     home: Home,
     keys: Arc<KeysInUse>,
     issuer: Mutex<Issuer>,
@@ -66,13 +66,13 @@ pub(crate) struct Enrolment {
     log: Logger,
 }
 
-impl Enrolment {
+impl EnrolmentService {
     /// Sets up enrolment for this node; None if the node was configured by hand.
     pub(in crate::node) fn of(
         config: &Config,
         guard: &TransportSecurity,
         log: &Logger,
-    ) -> Result<Option<Arc<Enrolment>>> {
+    ) -> Result<Option<Arc<EnrolmentService>>> {
         let (Some(home), TransportSecurity::Tls { keys, .. }) = (Home::of_node(config), guard)
         else {
             return Ok(None);
@@ -81,7 +81,7 @@ impl Enrolment {
             config.listen.peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
         let (sender, receiver) = mpsc::channel(1);
         keys.open_entry();
-        Ok(Some(Arc::new(Enrolment {
+        Ok(Some(Arc::new(EnrolmentService {
             keys: keys.clone(),
             issuer: Mutex::new(Issuer::new(home.clone())),
             is_private: AtomicBool::new(home.note()?.is_private && is_on_loopback),
@@ -122,7 +122,7 @@ impl Enrolment {
     /// Runs `work`, which reads files or waits for other nodes, on a thread that may block.
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Enrolment) -> Result<T> + Send + 'static,
+        work: impl FnOnce(&EnrolmentService) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let this = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&this)).await;

@@ -47,15 +47,18 @@ pub(super) struct DataFile {
 }
 
 /// The data files. They contain every commit that was acknowledged before they were listed.
-pub(super) struct Files {
+pub(super) struct CommittedDataFiles {
     /// Newest first; never empty.
     pub all: Vec<DataFile>,
     pub provenance: Provenance,
 }
 
-impl Files {
+impl CommittedDataFiles {
     /// Lists and opens the files. `known` is a file from an earlier list, which need not be opened again.
-    pub fn list(asker: &CoreClient, known: Option<&DataFile>) -> Result<Files, ReplicaError> {
+    pub fn list(
+        asker: &CoreClient,
+        known: Option<&DataFile>,
+    ) -> Result<CommittedDataFiles, ReplicaError> {
         let reply = asker.ask(Verb::ListFiles(ListFiles::default()))?;
         let provenance = Provenance::from(reply.provenance.unwrap_or_default());
         let disk = &asker.disk;
@@ -94,7 +97,7 @@ impl Files {
                 "the current file is not in the data directory".into(),
             ));
         }
-        Ok(Files { all, provenance })
+        Ok(CommittedDataFiles { all, provenance })
     }
 
     /// The last transaction of an older file whose state the next generation does not contain.

@@ -15,18 +15,18 @@ use crate::system::lock;
 pub struct ClientNames(Arc<Mutex<HashMap<ConnId, String>>>);
 
 /// Keeps a client's name registered until it is dropped.
-pub struct Named<'a>(&'a ClientNames, ConnId);
+pub struct ClientNameGuard<'a>(&'a ClientNames, ConnId);
 
-impl Drop for Named<'_> {
+impl Drop for ClientNameGuard<'_> {
     fn drop(&mut self) {
         lock(&self.0.0).remove(&self.1);
     }
 }
 
 impl ClientNames {
-    pub fn enter(&self, conn: ConnId, from: &str) -> Named<'_> {
+    pub fn enter(&self, conn: ConnId, from: &str) -> ClientNameGuard<'_> {
         lock(&self.0).insert(conn, from.to_owned());
-        Named(self, conn)
+        ClientNameGuard(self, conn)
     }
 
     pub fn of(&self, conn: ConnId) -> Option<String> {
@@ -42,3 +42,7 @@ impl ClientNames {
         data_reply(reply.id, &top)
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ClientNameGuard as Named;

@@ -24,7 +24,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, RwLock, RwLockWriteGuard, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::limits::{self, Limits, Quota};
+use super::limits::{self, LimitHitCounters, Quota};
 use crate::net::admission::IpAllowlistFilter;
 use crate::net::bind::Stream;
 use crate::net::sockets::StopSeen;
@@ -41,14 +41,14 @@ const PARTS_MAX: usize = 16;
 
 /// All open connections. The core's thread sends through this.
 #[derive(Clone, Default)]
-pub struct Clients(Arc<Mutex<HashMap<ConnId, Client>>>);
+pub struct Clients(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
 
 /// The handle through which the core's thread sends to one client's connection.
-struct Client {
+struct ClientConnectionHandle {
     /// The name of its listener.
     listener: Arc<str>,
     queue: UnboundedSender<Outgoing>,
-    unsent: Arc<SendQueue>,
+    unsent: Arc<SendBacklogMeter>,
     stream: Arc<Stream>,
     source: SourceId,
     /// The core wants no more input from this client at present.
@@ -57,7 +57,7 @@ struct Client {
 
 /// Counts the bytes that wait to be sent to one client, and signals when they exceed the limit. Holds no data.
 #[derive(Default)]
-struct SendQueue {
+struct SendBacklogMeter {
     bytes: AtomicUsize,
     bytes_max: usize,
     /// The core has asked to be notified when no data is left.
@@ -68,7 +68,7 @@ struct SendQueue {
     full_why: OnceLock<String>,
 }
 
-impl SendQueue {
+impl SendBacklogMeter {
     /// Whether the core must be notified now that the queue is empty. Called after data was sent, and after the core
     /// has asked. Returns true once for each request.
     fn is_drained(&self) -> bool {
@@ -96,7 +96,7 @@ pub struct CloseCause {
     pub limit: Option<&'static str>,
 }
 
-impl Client {
+impl ClientConnectionHandle {
     /// Never waits. Data that the connection does not accept at once is left to its task.
     fn send(&self, mut parts: Vec<Bytes>) {
         let mut bytes: usize = parts.iter().map(Bytes::len).sum();
@@ -137,7 +137,7 @@ fn unwritten(parts: Vec<Bytes>, mut written: usize) -> impl Iterator<Item = Byte
 }
 
 /// The core's answers. All answers of one round are sent together.
-pub struct Replies {
+pub struct ReplyBatcher {
     clients: Clients,
     to_core: InputSender,
     /// The answers for each connection, with the connections in the order of their first answer.
@@ -145,9 +145,9 @@ pub struct Replies {
     places: HashMap<ConnId, usize>,
 }
 
-impl Replies {
-    pub fn new(clients: Clients, to_core: InputSender) -> Replies {
-        Replies { clients, to_core, waiting: Vec::new(), places: HashMap::new() }
+impl ReplyBatcher {
+    pub fn new(clients: Clients, to_core: InputSender) -> ReplyBatcher {
+        ReplyBatcher { clients, to_core, waiting: Vec::new(), places: HashMap::new() }
     }
 
     pub fn send(&mut self, conn: ConnId, bytes: Bytes) {
@@ -246,7 +246,7 @@ pub struct DurusPort {
     pub session_bytes_max: usize,
     /// How long a client may read nothing while data waits for it.
     pub stalled: Duration,
-    pub limits: Arc<Limits>,
+    pub limits: Arc<LimitHitCounters>,
     pub to_core: InputSender,
     pub log: Logger,
     pub stop: StopSeen,
@@ -265,7 +265,7 @@ impl DurusPort {
     pub fn new(
         taken: &packmaster_core::durus::Limits,
         names: super::client_names::ClientNames,
-        limits: Arc<Limits>,
+        limits: Arc<LimitHitCounters>,
         admission: Arc<IpAllowlistFilter>,
         to_core: &InputSender,
         stop: &StopSeen,
@@ -349,11 +349,14 @@ async fn converse(
     listener: Arc<str>,
 ) -> ConnectionEnd {
     let (queue, queued) = unbounded_channel();
-    let unsent = Arc::new(SendQueue { bytes_max: port.session_bytes_max, ..SendQueue::default() });
+    let unsent = Arc::new(SendBacklogMeter {
+        bytes_max: port.session_bytes_max,
+        ..SendBacklogMeter::default()
+    });
     let stream = Arc::new(stream);
     let (source, unread) = (port.to_core.number(), Arc::new(AtomicBool::new(false)));
     let finished = Arc::new(AtomicBool::new(false));
-    let client = Client {
+    let client = ClientConnectionHandle {
         listener,
         queue,
         unsent: unsent.clone(),
@@ -448,7 +451,7 @@ struct WriteHalf<'a> {
     port: &'a DurusPort,
     conn: ConnId,
     stream: &'a Stream,
-    unsent: &'a SendQueue,
+    unsent: &'a SendBacklogMeter,
 }
 
 impl WriteHalf<'_> {
@@ -522,6 +525,10 @@ impl WriteHalf<'_> {
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::CloseCause as Closing;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ReplyBatcher as Replies;
 
 #[cfg(test)]
 mod tests {

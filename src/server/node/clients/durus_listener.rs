@@ -103,7 +103,11 @@ pub async fn accept(
     inherited: Vec<InheritedClient>,
     until: StopSeen,
 ) {
-    let gate = Arc::new(Gate { port: port.clone(), name: listener.name.as_str().into(), rules });
+    let gate = Arc::new(ListenerContext {
+        port: port.clone(),
+        name: listener.name.as_str().into(),
+        rules,
+    });
     let mut connections = JoinSet::new();
     let mut handshakes = StrangerSlots::new(HANDSHAKES_MAX);
     for InheritedClient { conn, from, socket } in inherited {
@@ -165,7 +169,7 @@ pub async fn accept(
 }
 
 /// What the connections of one listener share.
-struct Gate {
+struct ListenerContext {
     port: Arc<DurusPort>,
     name: Arc<str>,
     rules: Rules,
@@ -174,7 +178,7 @@ struct Gate {
 /// A client's part of the quotas of its listener and of the node.
 type QuotaShare = Vec<OwnedSemaphorePermit>;
 
-impl Gate {
+impl ListenerContext {
     fn admits(&self, from: IpAddr) -> bool {
         let admission = &self.port.admission;
         match &self.rules.allow {
@@ -223,7 +227,7 @@ impl Gate {
         mut place: Place,
         from: String,
     ) -> io::Result<()> {
-        let Gate { port, name, rules } = &*self;
+        let ListenerContext { port, name, rules } = &*self;
         let whom = format!("{from} at {name}");
         let accepted = tokio::select! {
             accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, Port::Durus), &whom) => accepted,

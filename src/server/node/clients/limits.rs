@@ -25,13 +25,13 @@ pub const COMMAND_MAX: &str = packmaster_core::durus::COMMAND_MAX;
 pub const PEER_QUEUE_BYTES_MAX: &str = "peer_queue_bytes_max";
 
 /// Counts and logs how often each limit was exceeded, by its key in `[limits]`. Enforces none of them.
-pub struct Limits {
+pub struct LimitHitCounters {
     log: Logger,
-    by_key: BTreeMap<&'static str, Limit>,
+    by_key: BTreeMap<&'static str, LimitHitCounter>,
 }
 
 /// The value of one limit, and how often it was exceeded.
-struct Limit {
+struct LimitHitCounter {
     /// A count, bytes or seconds.
     value: f64,
     hits: AtomicU64,
@@ -60,13 +60,17 @@ impl Quota {
     }
 }
 
-impl Limits {
-    pub fn new(limits: &config::Limits, log: Logger) -> Arc<Limits> {
+impl LimitHitCounters {
+    pub fn new(limits: &config::Limits, log: Logger) -> Arc<LimitHitCounters> {
         let peers = (PEER_QUEUE_BYTES_MAX, limits.peer_queue_bytes_max as f64);
         let all = limits.clients.by_key().into_iter().chain([peers]);
-        let limit = |value| Limit { value, hits: AtomicU64::new(0), lines: LogThrottle::default() };
+        let limit = |value| LimitHitCounter {
+            value,
+            hits: AtomicU64::new(0),
+            lines: LogThrottle::default(),
+        };
         let by_key = all.map(|(key, value)| (key, limit(value))).collect();
-        Arc::new(Limits { log, by_key })
+        Arc::new(LimitHitCounters { log, by_key })
     }
 
     /// Counts and logs an exceeded limit. `whom` is the connection that was closed for it, and `why` the reason.
@@ -80,7 +84,7 @@ impl Limits {
 
     /// For each limit: its key, its value, and how often it was exceeded.
     pub fn told(&self) -> Vec<(&'static str, f64, u64)> {
-        let told = |(key, limit): (&&'static str, &Limit)| {
+        let told = |(key, limit): (&&'static str, &LimitHitCounter)| {
             (*key, limit.value, limit.hits.load(Ordering::Relaxed))
         };
         self.by_key.iter().map(told).collect()
@@ -142,6 +146,10 @@ fn files_allowed() -> Option<(u64, u64)> {
 #[doc(hidden)]
 pub use self::LogThrottle as Seldom;
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LimitHitCounters as Limits;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,7 +160,7 @@ mod tests {
     fn every_case_is_counted_but_many_share_one_line() {
         let lines = Lines::default();
         let config = Config::parse(EXAMPLE, "example", &[]).unwrap();
-        let limits = Limits::new(&config.limits, lines.logger());
+        let limits = LimitHitCounters::new(&config.limits, lines.logger());
         for _ in 0..50 {
             limits.bit("bulk_oids_max", "10.0.0.9:4711 at 0.0.0.0:2972", "too many");
         }

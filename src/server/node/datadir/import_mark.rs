@@ -30,7 +30,7 @@ use crate::system::{wall_us, with_suffix};
 const SUFFIX: &str = ".imported-";
 
 /// The marker file for one imported file and one data directory. The marker need not exist.
-pub(in crate::node) struct Mark {
+pub(in crate::node) struct ImportMarkerFile {
     file: PathBuf,
     data: PathBuf,
     path: PathBuf,
@@ -46,16 +46,20 @@ enum MarkMatch {
     Other,
 }
 
-impl Mark {
+impl ImportMarkerFile {
     /// The marker of a single node with `import`; otherwise None. With `join`, only `cluster init` imports. A
     /// playground is temporary, so it leaves no marker beside the backup that it opens.
-    pub fn of(config: &Config) -> Option<Mark> {
+    pub fn of(config: &Config) -> Option<ImportMarkerFile> {
         let is_single = config.members.len() == 1 && config.join.is_none();
         let is_lasting = std::env::var_os(IN_PLAYGROUND).is_none();
         let file = absolute(config.import.as_ref().filter(|_| is_single && is_lasting)?);
         let data = absolute(&config.data);
         let hash = crc32c::crc32c(data.as_os_str().as_bytes());
-        Some(Mark { path: with_suffix(&file, &format!("{SUFFIX}{hash:08x}")), file, data })
+        Some(ImportMarkerFile {
+            path: with_suffix(&file, &format!("{SUFFIX}{hash:08x}")),
+            file,
+            data,
+        })
     }
 
     /// Refuses to import the same file into the same directory again. Creates nothing, so that the disk can still be

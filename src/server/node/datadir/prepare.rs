@@ -23,7 +23,7 @@ use packmaster_proto::control::Imported;
 use slog::{Logger, info, warn};
 
 use super::identity::{self, DiskIdentity, IdentityError};
-use super::import_mark::Mark;
+use super::import_mark::ImportMarkerFile;
 use crate::config::{Config, Member};
 use crate::disk::posix::{DirLock, PosixDisk};
 use crate::system::wall_us;
@@ -100,13 +100,13 @@ pub fn prepare(
 
 /// Fails if a first start would refuse the import. Creates nothing.
 pub fn check_import(config: &Config) -> Result<(), PrepareError> {
-    Mark::of(config).iter().try_for_each(Mark::check)?;
+    ImportMarkerFile::of(config).iter().try_for_each(ImportMarkerFile::check)?;
     config.import.iter().try_for_each(|path| open_unused(path).map(drop))
 }
 
 /// The first step of [`prepare`]: creates and locks the directory.
 pub fn lock(config: &Config) -> Result<(Arc<CheckedDisk>, DirLock), PrepareError> {
-    if let Some(mark) = Mark::of(config) {
+    if let Some(mark) = ImportMarkerFile::of(config) {
         mark.check()?;
     }
     make_private(&config.data)
@@ -145,7 +145,7 @@ pub fn prepare_locked(
         // imported again.
         let new = !known.born && !RaftLog::exists(&*disk)?;
         let copied = if new { import(&*disk, path)? } else { None };
-        imported = Mark::of(config).and_then(|mark| mark.leave(copied.is_some(), log));
+        imported = ImportMarkerFile::of(config).and_then(|mark| mark.leave(copied.is_some(), log));
         match copied {
             None => {
                 info!(log, "nothing is imported: the data directory already has data"; "import" => path.display());

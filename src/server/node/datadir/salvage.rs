@@ -65,20 +65,20 @@ pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, Res
 
 /// The saved checksums of the current file. A start that finds damage drops the checksums after the damage, although
 /// they can still verify most of those bytes.
-pub(in crate::node) struct Checksums {
+pub(in crate::node) struct ChecksumFileBackup {
     name: String,
     bytes: Vec<u8>,
 }
 
-impl Checksums {
+impl ChecksumFileBackup {
     /// Reads the checksums before the core starts. None if there are none, or if an earlier start has dropped them.
-    pub fn read(disk: &dyn Disk) -> Option<Checksums> {
+    pub fn read(disk: &dyn Disk) -> Option<ChecksumFileBackup> {
         let name = table_file::name_of(&disk.read_link(CURRENT).ok()??);
         let file =
             disk.open(&name).ok().filter(|_| matches!(disk.exists(RECOVERING), Ok(false)))?;
         let mut bytes = vec![0; file.len().ok()? as usize];
         file.read_at(0, &mut bytes).ok()?;
-        Some(Checksums { name, bytes })
+        Some(ChecksumFileBackup { name, bytes })
     }
 
     /// Saves the checksums in `orphans/` if the start of the core has found damage.

@@ -16,7 +16,7 @@ impl std::fmt::Display for Fails {
     }
 }
 
-impl NeedsSpace for Fails {
+impl MaybeDiskFullError for Fails {
     fn space_needed(&self) -> Option<u64> {
         match self {
             Fails::NoSpace(needed) => Some(*needed),

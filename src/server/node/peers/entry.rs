@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::listener::{PeerPort, ProtocolError};
 use crate::net::HELLO_WITHIN;
 use crate::net::frame::{self, FrameError, FrameReader};
-use crate::node::admin::enrolment::{Call, Caller, answer_caller};
+use crate::node::admin::enrolment::{Caller, EnrolmentMessage, answer_caller};
 use crate::security::Socket;
 use crate::security::issuing::CertificateFields;
 
@@ -20,10 +20,10 @@ pub(super) async fn converse(
     from: IpAddr,
 ) -> Result<(), ProtocolError> {
     let call = match frame::decode::<Request>("request", first.clone())?.kind {
-        Some(request) => Call::Request(request),
-        None => {
-            frame::decode::<NodeRequest>("request", first)?.kind.map_or(Call::Unknown, Call::Node)
-        }
+        Some(request) => EnrolmentMessage::Request(request),
+        None => frame::decode::<NodeRequest>("request", first)?
+            .kind
+            .map_or(EnrolmentMessage::Unknown, EnrolmentMessage::Node),
     };
     let caller = frames.stream().peer_certificate().own().map(CertificateFields::of).transpose();
     let caller = caller.map_err(|why| ProtocolError::WrongCertificate(why.to_string()))?;

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::hello::{HelloError, PeerKind};
 use super::listener::{PeerPort, ProtocolError, answer_admin};
 use super::loopback_user;
-use super::relay::{self, Route};
+use super::relay::{self, RelayTarget};
 use crate::config::{Config, HostSocket, HostSystemFiles, UnixSocketPermissions};
 use crate::enrolment::findable;
 use crate::enrolment::home::Home;
@@ -159,7 +159,7 @@ async fn converse(
     frame::send(frames.stream(), &answer).await.map_err(frame::FrameError::Io)?;
     let shown = shown.map_err(|why| ProtocolError::Stranger(why.to_string()))?;
     let serve = async {
-        let Some(Route::Through(mut member)) = route else {
+        let Some(RelayTarget::Through(mut member)) = route else {
             return answer_admin(port, frames, Principal::User(shown, user)).await;
         };
         let copied = tokio::io::copy_bidirectional(frames.stream(), &mut member).await;

@@ -48,7 +48,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// Why the node at an address has not reported the members of this node's cluster.
 #[derive(Debug, thiserror::Error)]
-enum NoAnswer {
+enum MemberQueryError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(transparent)]
@@ -245,7 +245,7 @@ async fn ask_all(
         let (me, guard) = (me.clone(), guard.clone());
         asked.spawn(async move {
             let answer = timeout(ANSWER_WITHIN, ask(&address, &me, &guard)).await;
-            (answer.unwrap_or(Err(NoAnswer::Silent)), address)
+            (answer.unwrap_or(Err(MemberQueryError::Silent)), address)
         });
     }
     let (mut answers, mut failures) = (Vec::new(), Vec::new());
@@ -277,26 +277,26 @@ async fn ask(
     address: &str,
     me: &OwnIdentity,
     guard: &TransportSecurity,
-) -> Result<Hello, NoAnswer> {
+) -> Result<Hello, MemberQueryError> {
     let mut socket = guard.connect(TcpStream::connect(address).await?).await?;
     frame::send(&mut socket, &me.hello(Lane::Control)).await?;
     // A refusal of our certificate becomes visible only at this read.
     let answer =
         FrameReader::new(&mut socket).next(HELLO_BYTES_MAX).await.map_err(
             |error| match &error {
-                FrameError::Io(io) if let Some(why) = explain(io) => NoAnswer::Refused(why),
+                FrameError::Io(io) if let Some(why) = explain(io) => MemberQueryError::Refused(why),
                 _ => error.into(),
             },
         )?;
-    let hello: Hello = frame::decode("hello", answer.ok_or(NoAnswer::Silent)?)?;
+    let hello: Hello = frame::decode("hello", answer.ok_or(MemberQueryError::Silent)?)?;
     // The text of a starting node's refusal may quote this node's own text.
     if hello.is_starting {
-        return Err(NoAnswer::Refused(STARTING.to_owned()));
+        return Err(MemberQueryError::Refused(STARTING.to_owned()));
     }
     me.check_version_and_cluster(&hello, false)?;
-    let Some(member) = &hello.member else { return Err(NoAnswer::Refused(hello.refused)) };
+    let Some(member) = &hello.member else { return Err(MemberQueryError::Refused(hello.refused)) };
     if let Some(shown) = socket.identity()? {
         me.check_certificate(&shown, &member.name)?;
     }
-    if hello.last_node == 0 { Err(NoAnswer::NoCluster) } else { Ok(hello) }
+    if hello.last_node == 0 { Err(MemberQueryError::NoCluster) } else { Ok(hello) }
 }

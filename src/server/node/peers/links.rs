@@ -48,7 +48,7 @@ use crate::net::frame;
 use crate::net::route::{Failure, PeerConnector};
 use crate::net::sockets::StopSeen;
 use crate::node::clients::limits;
-use crate::node::clients::limits::Limits;
+use crate::node::clients::limits::LimitHitCounters;
 use crate::runtime::reactor::InputSender;
 use crate::security::TransportSecurity;
 use crate::system::lock;
@@ -56,7 +56,7 @@ use crate::system::lock;
 mod dial;
 mod elsewhere;
 
-use elsewhere::Routes;
+use elsewhere::MemberConnectors;
 
 /// Greatest length of one write in bytes.
 const WRITE_BYTES: usize = 1 << 20;
@@ -69,24 +69,24 @@ const ROUND_BYTES: usize = 64 << 10;
 
 /// All links. The core's thread sends through this. When it is dropped, every link sends its queue and closes.
 pub struct Links {
-    links: BTreeMap<NodeId, Lanes>,
-    bells: PeerSignals,
-    wiring: Wiring,
+    links: BTreeMap<NodeId, LinksToPeer>,
+    bells: InboundPeerNotifier,
+    wiring: SharedLinkContext,
     tasks: JoinSet<()>,
 }
 
 /// The links to one peer, one for each lane.
-struct Lanes {
+struct LinksToPeer {
     addresses: Addresses,
-    lanes: [Link; LANES.len()],
+    lanes: [LinkSender; LANES.len()],
 }
 
 /// What every link needs.
-pub struct Wiring {
+pub struct SharedLinkContext {
     pub me: OwnIdentity,
     pub guard: TransportSecurity,
     pub to_core: InputSender,
-    pub limits: Arc<Limits>,
+    pub limits: Arc<LimitHitCounters>,
     /// Limit for the data that waits on one link, in bytes.
     pub queued_bytes_max: usize,
     pub stop: StopSeen,
@@ -98,12 +98,12 @@ pub struct Wiring {
 type Addresses = (String, Option<String>);
 
 /// The end of one link through which the core's thread sends.
-struct Link {
+struct LinkSender {
     queue: UnboundedSender<QueuedMessage>,
-    gate: Arc<Gate>,
+    gate: Arc<SendGate>,
     peer: NodeId,
     lane: Lane,
-    limits: Arc<Limits>,
+    limits: Arc<LimitHitCounters>,
     /// The short messages of this round, and their era.
     round: BytesMut,
     round_era: u64,
@@ -111,7 +111,7 @@ struct Link {
 
 /// State that is shared by the sender, the task and the listener.
 #[derive(Default)]
-struct Gate {
+struct SendGate {
     /// Whether new messages are queued; otherwise they are dropped.
     accepts: AtomicBool,
     /// Messages of an earlier era are dropped unless a part of them was sent. They were meant for a connection that is
@@ -138,7 +138,7 @@ struct Gate {
 struct QueuedMessage {
     waits: QueuedPayload,
     era: u64,
-    charge: QueueShare,
+    charge: QueuedBytesGuard,
 }
 
 /// The contents of a `QueuedMessage`.
@@ -152,12 +152,12 @@ enum QueuedPayload {
 }
 
 /// Counts `bytes` towards the length of a link's queue until it is dropped.
-struct QueueShare {
+struct QueuedBytesGuard {
     bytes: usize,
-    gate: Arc<Gate>,
+    gate: Arc<SendGate>,
 }
 
-impl Drop for QueueShare {
+impl Drop for QueuedBytesGuard {
     fn drop(&mut self) {
         self.gate.queued_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }
@@ -165,9 +165,9 @@ impl Drop for QueueShare {
 
 /// The listener uses this to report what it sees of the peers' own connections.
 #[derive(Clone, Default)]
-pub struct PeerSignals(Arc<Mutex<BTreeMap<NodeId, Arc<Gate>>>>);
+pub struct InboundPeerNotifier(Arc<Mutex<BTreeMap<NodeId, Arc<SendGate>>>>);
 
-impl PeerSignals {
+impl InboundPeerNotifier {
     /// The peer has opened its control connection, so it is running.
     pub fn opened(&self, peer: NodeId) {
         if let Some(gate) = lock(&self.0).get(&peer) {
@@ -190,12 +190,12 @@ impl PeerSignals {
 
 impl Links {
     /// Creates no links until the first `connect`. The core requests that at its start, when it knows who has moved.
-    pub fn new(wiring: Wiring) -> Links {
+    pub fn new(wiring: SharedLinkContext) -> Links {
         let (links, tasks) = (BTreeMap::new(), JoinSet::new());
-        Links { links, bells: PeerSignals::default(), wiring, tasks }
+        Links { links, bells: InboundPeerNotifier::default(), wiring, tasks }
     }
 
-    pub fn bells(&self) -> PeerSignals {
+    pub fn bells(&self) -> InboundPeerNotifier {
         self.bells.clone()
     }
 
@@ -230,21 +230,21 @@ impl Links {
     }
 
     fn open(&mut self, peer: &Member, addresses: Addresses, book: &AddressBook) {
-        let Wiring { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
+        let SharedLinkContext { me, guard, to_core, limits, queued_bytes_max, stop, log, runtime } =
             &self.wiring;
         me.tokens.add(peer.id);
-        let gates: [Arc<Gate>; LANES.len()] =
-            std::array::from_fn(|_| Arc::new(Gate::new(*queued_bytes_max)));
+        let gates: [Arc<SendGate>; LANES.len()] =
+            std::array::from_fn(|_| Arc::new(SendGate::new(*queued_bytes_max)));
         let is_elsewhere = Arc::new(AtomicBool::new(false));
         let lanes = LANES.map(|lane| {
             let (queue, queued) = unbounded_channel();
             let gate = gates[lane as usize].clone();
-            let dialler = Dialler {
+            let dialler = OutboundLinkTask {
                 book: book.clone(),
                 me: me.clone(),
                 guard: guard.clone(),
                 is_plain: AtomicBool::new(false),
-                routes: Routes::new(&addresses.0, addresses.1.as_deref(), is_elsewhere.clone()),
+                routes: MemberConnectors::new(&addresses.0, addresses.1.as_deref(), is_elsewhere.clone()),
                 peer: peer.clone(),
                 lane,
                 gate: gate.clone(),
@@ -260,10 +260,10 @@ impl Links {
             };
             self.tasks.spawn_on(dialler.run(), runtime);
             let (round, round_era, limits) = (BytesMut::new(), 0, limits.clone());
-            Link { queue, gate, peer: peer.id, lane, limits, round, round_era }
+            LinkSender { queue, gate, peer: peer.id, lane, limits, round, round_era }
         });
         lock(&self.bells.0).insert(peer.id, gates[Lane::Control as usize].clone());
-        self.links.insert(peer.id, Lanes { addresses, lanes });
+        self.links.insert(peer.id, LinksToPeer { addresses, lanes });
     }
 
     /// Closes all links. Their tasks first send the queued messages.
@@ -285,11 +285,11 @@ impl Links {
 
     /// Sends the messages of this round.
     pub fn flush(&mut self) {
-        self.links.values_mut().flat_map(|links| &mut links.lanes).for_each(Link::flush);
+        self.links.values_mut().flat_map(|links| &mut links.lanes).for_each(LinkSender::flush);
     }
 }
 
-impl Link {
+impl LinkSender {
     fn send(&mut self, message: PeerMessage) {
         if !self.gate.accepts.load(Ordering::Acquire) {
             return;
@@ -337,7 +337,8 @@ impl Link {
     fn enqueue(&self, waits: QueuedPayload, bytes: usize, era: u64) {
         let gate = &self.gate;
         let before = gate.queued_bytes.fetch_add(bytes, Ordering::AcqRel);
-        let queued = QueuedMessage { waits, era, charge: QueueShare { bytes, gate: gate.clone() } };
+        let queued =
+            QueuedMessage { waits, era, charge: QueuedBytesGuard { bytes, gate: gate.clone() } };
         // A message longer than the limit may enter an empty queue.
         if before > 0 && before + bytes > gate.queued_bytes_max {
             if !gate.overflowed.swap(true, Ordering::AcqRel) {
@@ -353,7 +354,7 @@ impl Link {
     }
 }
 
-impl Gate {
+impl SendGate {
     /// Starts a new era, so that the messages queued so far are not sent.
     fn new_era(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
@@ -365,27 +366,27 @@ impl Gate {
         self.new_era();
     }
 
-    fn new(queued_bytes_max: usize) -> Gate {
-        Gate { accepts: AtomicBool::new(true), queued_bytes_max, ..Gate::default() }
+    fn new(queued_bytes_max: usize) -> SendGate {
+        SendGate { accepts: AtomicBool::new(true), queued_bytes_max, ..SendGate::default() }
     }
 }
 
 /// The task of one link. It ends when the queue is closed and everything is sent, or at shutdown if it has no
 /// connection.
-struct Dialler {
+struct OutboundLinkTask {
     book: AddressBook,
     me: OwnIdentity,
     guard: TransportSecurity,
     /// While the cluster changes to TLS: this peer does not use TLS yet.
     is_plain: AtomicBool,
     peer: Member,
-    routes: Routes,
+    routes: MemberConnectors,
     lane: Lane,
-    gate: Arc<Gate>,
+    gate: Arc<SendGate>,
     queued: UnboundedReceiver<QueuedMessage>,
-    control: Arc<Gate>,
+    control: Arc<SendGate>,
     /// On the control link: the gates of the other lanes.
-    others: Vec<Arc<Gate>>,
+    others: Vec<Arc<SendGate>>,
     to_core: InputSender,
     stop: StopSeen,
     log: Logger,
@@ -409,7 +410,7 @@ enum LinkEnd {
 async fn next_batch(
     queued: &mut UnboundedReceiver<QueuedMessage>,
     batch: &mut Vec<QueuedMessage>,
-    gate: &Gate,
+    gate: &SendGate,
     line: &Connection,
 ) -> std::io::Result<()> {
     while gate.pulses.load(Ordering::Acquire) {
@@ -433,7 +434,7 @@ async fn next_batch(
 
 async fn write_queued(
     queued: &mut UnboundedReceiver<QueuedMessage>,
-    gate: &Gate,
+    gate: &SendGate,
     line: &Arc<Connection>,
 ) -> LinkEnd {
     let mut batch = Vec::with_capacity(BATCH_MAX);
@@ -482,7 +483,7 @@ async fn write_queued(
     }
 }
 
-async fn overflow(gate: &Gate) {
+async fn overflow(gate: &SendGate) {
     loop {
         gate.overflow.notified().await;
         // The notification may be left over from the last connection.
@@ -493,7 +494,7 @@ async fn overflow(gate: &Gate) {
 }
 
 /// Checks the peer's port on each request, and returns once the port refuses connections.
-async fn refused(gate: &Gate, route: &PeerConnector) {
+async fn refused(gate: &SendGate, route: &PeerConnector) {
     loop {
         gate.verify.notified().await;
         if matches!(route.connect().await, Err(Failure::Refused)) {
@@ -504,7 +505,11 @@ async fn refused(gate: &Gate, route: &PeerConnector) {
 
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
-pub use self::PeerSignals as Bells;
+pub use self::InboundPeerNotifier as Bells;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SharedLinkContext as Wiring;
 
 #[cfg(test)]
 mod tests;

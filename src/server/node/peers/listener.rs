@@ -31,7 +31,7 @@ use self::read_half::{MessageSource, take_messages};
 use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
 use super::host_socket::identify_on_loopback;
-use super::links::PeerSignals;
+use super::links::InboundPeerNotifier;
 use super::relay;
 use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
@@ -62,11 +62,11 @@ pub struct PeerPort {
     pub guard: TransportSecurity,
     pub to_core: InputSender,
     pub gateway: AdminGateway,
-    pub bells: PeerSignals,
+    pub bells: InboundPeerNotifier,
     pub log: Logger,
     pub stop: StopSeen,
     pub current: LatestConnections,
-    pub refusals: Refusals,
+    pub refusals: RefusalLogThrottles,
     pub handshakes: TlsHandshakeScheduler,
     pub admission: Arc<IpAllowlistFilter>,
     pub proxies: ProxyLinks,
@@ -94,9 +94,9 @@ impl PeerPort {
 
 /// Limits how often each kind of invalid connection is logged.
 #[derive(Default)]
-pub struct Refusals([LogThrottle; 7]);
+pub struct RefusalLogThrottles([LogThrottle; 7]);
 
-impl Refusals {
+impl RefusalLogThrottles {
     fn of(&self, wrong: &ProtocolError) -> &LogThrottle {
         &self.0[match wrong {
             ProtocolError::Frame(_) => 0,
@@ -545,3 +545,7 @@ pub(in crate::node) async fn answer_admin(
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::LatestConnections as Current;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::RefusalLogThrottles as Refusals;

@@ -21,7 +21,7 @@ use crate::security::{Identity, Principal, Role, Socket};
 const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
 
 /// Where a request of `ctl` is answered: on this node, or by another member through this connection.
-pub(super) enum Route {
+pub(super) enum RelayTarget {
     /// The address is this node's own.
     Here,
     Through(Socket),
@@ -33,10 +33,10 @@ pub(super) async fn open(
     address: &str,
     user: &Identity,
     uid: u32,
-) -> Option<Route> {
+) -> Option<RelayTarget> {
     let moved_to = port.gateway.enrolment()?.moved_to();
     if address == moved_to.as_ref().unwrap_or(&port.me.member.peer) {
-        return Some(Route::Here);
+        return Some(RelayTarget::Here);
     }
     let member = port.book.members().into_iter().find(|member| member.peer == address)?;
     let user = HostUser { name: user.name.clone(), uid, role: user.role.name().to_owned() };
@@ -53,7 +53,7 @@ pub(super) async fn open(
         frame::send(frames.stream(), &hello).await.ok()?;
         let answer: Hello =
             frame::decode("hello", frames.next(HELLO_BYTES_MAX).await.ok()??).ok()?;
-        answer.refused.is_empty().then(|| Route::Through(frames.into_parts().0))
+        answer.refused.is_empty().then(|| RelayTarget::Through(frames.into_parts().0))
     };
     timeout(CONNECT_WITHIN, connect).await.ok()?
 }

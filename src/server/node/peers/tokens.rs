@@ -35,7 +35,7 @@ const NAME_LAGS: Duration = Duration::from_secs(45);
 
 /// The address validation tokens that this node has exchanged with each peer.
 #[derive(Clone, Default)]
-pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, Peer>>>);
+pub struct Tokens(Arc<Mutex<BTreeMap<NodeId, PeerTokenState>>>);
 
 /// A random token.
 fn new_token() -> Result<Bytes, getrandom::Error> {
@@ -46,7 +46,7 @@ fn new_token() -> Result<Bytes, getrandom::Error> {
 
 /// The tokens that were sent to one peer, and those that were received in its name.
 #[derive(Default)]
-struct Peer {
+struct PeerTokenState {
     /// The token that was sent to the peer's address, and nowhere else.
     ours: Bytes,
     /// The token from a connection that has returned ours.
@@ -73,15 +73,17 @@ impl Tokens {
         let mut all = BTreeMap::new();
         for peer in peers {
             let ours = new_token()?;
-            all.insert(peer, Peer { ours, ..Peer::default() });
+            all.insert(peer, PeerTokenState { ours, ..PeerTokenState::default() });
         }
         Ok(Tokens(Arc::new(Mutex::new(all))))
     }
 
     /// Creates the token for a member that has joined.
     pub fn add(&self, peer: NodeId) {
-        let new =
-            || Peer { ours: new_token().expect("there was one at the start"), ..Peer::default() };
+        let new = || PeerTokenState {
+            ours: new_token().expect("there was one at the start"),
+            ..PeerTokenState::default()
+        };
         lock(&self.0).entry(peer).or_insert_with(new);
     }
 

@@ -16,20 +16,24 @@ const NAME: &str = "archive-state";
 const PROGRESS_EVERY: Duration = Duration::from_secs(60);
 
 /// The file in the data directory that holds the newest report about the archive.
-pub(super) struct StoredReport {
+pub(super) struct ArchiveReportFile {
     path: PathBuf,
     /// The last report that was written, or whose write was attempted.
     last: ArchiveReport,
     at: Instant,
 }
 
-impl StoredReport {
+impl ArchiveReportFile {
     /// Reads the stored report. A missing or damaged file gives None, which is tolerable: the other nodes have it too.
-    pub fn read(directory: &Path) -> (StoredReport, Option<ArchiveReport>) {
+    pub fn read(directory: &Path) -> (ArchiveReportFile, Option<ArchiveReport>) {
         let path = directory.join(NAME);
         let report = fs::read(&path).ok().and_then(|bytes| ArchiveReport::decode(&bytes[..]).ok());
         (
-            StoredReport { path, last: report.clone().unwrap_or_default(), at: Instant::now() },
+            ArchiveReportFile {
+                path,
+                last: report.clone().unwrap_or_default(),
+                at: Instant::now(),
+            },
             report,
         )
     }

@@ -13,9 +13,9 @@ use packmaster_proto::control::EnrolmentReport;
 use slog::warn;
 use tokio::time::{Instant, sleep};
 
-use super::console::Console;
-use super::joining::Joining;
-use super::{Enrolment, ask_core, moving, other_holders, others, recovery, sharing, status};
+use super::console::ReadinessPrinter;
+use super::joining::JoinProgressBar;
+use super::{EnrolmentService, ask_core, moving, other_holders, others, recovery, sharing, status};
 use crate::config::{OneOrMore, host_and_port};
 use crate::enrolment::ledger::Ledger;
 use crate::enrolment::renewal::{self, FailureChangeLogger, REFRESH_EVERY};
@@ -31,13 +31,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs the periodic enrolment work until the future is dropped.
 pub(in crate::node) async fn run_background(
-    this: Arc<Enrolment>,
+    this: Arc<EnrolmentService>,
     gateway: AdminGateway,
     to_core: InputSender,
 ) {
     let note = this.blocking(|this| this.home.note()).await.unwrap_or_default();
-    let (mut joining, mut pack_bytes) = (note.is_joining.then(Joining::new), note.pack_bytes);
-    let (mut settings, mut console) = (note.settings, Some(Console::new()));
+    let (mut joining, mut pack_bytes) =
+        (note.is_joining.then(JoinProgressBar::new), note.pack_bytes);
+    let (mut settings, mut console) = (note.settings, Some(ReadinessPrinter::new()));
     let (mut reported, mut failures) = (EnrolmentReport::default(), FailureChangeLogger::default());
     let mut refreshed = None::<(Instant, _)>;
     loop {
@@ -99,7 +100,7 @@ pub(in crate::node) async fn run_background(
     }
 }
 
-fn report(this: &Enrolment) -> Result<EnrolmentReport> {
+fn report(this: &EnrolmentService) -> Result<EnrolmentReport> {
     let (bundle, original) = (TrustBundle::read(&this.home.tls())?, this.home.note()?.original);
     let used = original.filter(|original| original.is_used());
     let issuer = lock(&this.issuer);
@@ -118,7 +119,7 @@ fn report(this: &Enrolment) -> Result<EnrolmentReport> {
 }
 
 async fn set_restored(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     settings: &[(String, String)],
 ) -> Result<()> {
@@ -128,14 +129,18 @@ async fn set_restored(
     this.blocking(|this| this.home.change_note(|note| note.settings.clear())).await
 }
 
-async fn set_pack_bytes(this: &Arc<Enrolment>, gateway: &AdminGateway, bytes: u64) -> Result<()> {
+async fn set_pack_bytes(
+    this: &Arc<EnrolmentService>,
+    gateway: &AdminGateway,
+    bytes: u64,
+) -> Result<()> {
     let set = ConfigSet { name: "pack.bytes".to_owned(), value: bytes.to_string() };
     ask_core(gateway, "serve --gcbytes", Verb::ConfigSet(set)).await?;
     this.blocking(|this| this.home.change_note(|note| note.pack_bytes = None)).await
 }
 
 /// Gets a new certificate or announces a new address if that is needed. Stops this node if it was removed.
-fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> Result<()> {
+fn stay_reachable(this: &EnrolmentService, status: &Status, to_core: &InputSender) -> Result<()> {
     if lock(&this.issuer).renew_own()? {
         renewal::use_files(&this.keys, true, &this.log)?;
     }
@@ -148,7 +153,7 @@ fn stay_reachable(this: &Enrolment, status: &Status, to_core: &InputSender) -> R
 }
 
 /// Refreshes from all holders of the CA key, so that each learns what the others have revoked.
-pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
+pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
     let take =
         |reply| renewal::use_files(&this.keys, renewal::take(&this.home, &reply)?, &this.log);
     lock(&this.issuer).follow(status)?;
@@ -175,7 +180,7 @@ pub(super) fn refresh(this: &Enrolment, status: &Status) -> Result<()> {
 
 /// Writes the other members into `join`. A node that lists only itself would create a new cluster if it lost its Raft
 /// log.
-fn list_members(this: &Enrolment, status: &Status) -> Result<()> {
+fn list_members(this: &EnrolmentService, status: &Status) -> Result<()> {
     let others = Vec::from_iter(others(status).map(|node| node.addresses.peer.clone()));
     if others.is_empty() || !status.own().is_some_and(|own| own.in_step) {
         return Ok(());

@@ -14,7 +14,7 @@ use packmaster_proto::entry::{CaKey, Reply, node_request};
 use slog::info;
 
 use super::requests::carry_out_here;
-use super::{Enrolment, addresses, ask_core, moving, recovery, sharing, status};
+use super::{EnrolmentService, addresses, ask_core, moving, recovery, sharing, status};
 use crate::enrolment::ledger::Ledger;
 use crate::enrolment::token::role_name;
 use crate::enrolment::{EnrolmentError, Result, refuse};
@@ -28,7 +28,7 @@ const REFUSE_EVERY: Duration = Duration::from_millis(200);
 const UNKNOWN: &str = "this request is not known, or is only for nodes";
 
 /// The two kinds of message that the enrolment endpoint accepts.
-pub(in crate::node) enum Call {
+pub(in crate::node) enum EnrolmentMessage {
     Request(Kind),
     Node(node_request::Kind),
     Unknown,
@@ -43,9 +43,9 @@ pub(in crate::node) struct Caller<'a> {
 }
 
 pub(in crate::node) async fn answer_caller(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
-    call: Call,
+    call: EnrolmentMessage,
     caller: Caller<'_>,
 ) -> Reply {
     let is_stranger = caller.certificate.is_none();
@@ -73,12 +73,12 @@ pub(in crate::node) async fn answer_caller(
 }
 
 async fn answer(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
-    call: Call,
+    call: EnrolmentMessage,
     Caller { certificate, address, look_at }: Caller<'_>,
 ) -> Result<Reply> {
-    if let Call::Request(Kind::Redeem(redeem)) = call {
+    if let EnrolmentMessage::Request(Kind::Redeem(redeem)) = call {
         // The core is not asked before the secret has been checked.
         let reply = this.blocking(move |this| lock(&this.issuer).redeem(&redeem)).await?;
         info!(this.log, "an invitation was used";
@@ -89,7 +89,7 @@ async fn answer(
         this.blocking(move |this| sharing::share(this, &status, false)).await?;
         return Ok(Reply { nodes, ..reply });
     }
-    if let Call::Node(node_request::Kind::Recover(recover)) = call {
+    if let EnrolmentMessage::Node(node_request::Kind::Recover(recover)) = call {
         let status = status(gateway).await?;
         return this
             .blocking(move |this| recovery::answer(this, &recover.certificate, &status))
@@ -106,8 +106,10 @@ async fn answer(
     }
     let (status, is_node) = (status(gateway).await?, caller.identity.role == Role::Node);
     match call {
-        Call::Request(request) => answer_with_key(this, gateway, request, caller, status).await,
-        Call::Node(node_request::Kind::MergeLedger(json)) if is_node => {
+        EnrolmentMessage::Request(request) => {
+            answer_with_key(this, gateway, request, caller, status).await
+        }
+        EnrolmentMessage::Node(node_request::Kind::MergeLedger(json)) if is_node => {
             // A revocation is signed before the caller continues.
             this.blocking(move |this| {
                 let reply = sharing::merge(this, &json)?;
@@ -115,10 +117,10 @@ async fn answer(
             })
             .await
         }
-        Call::Node(node_request::Kind::CallBack(request)) if is_node => {
+        EnrolmentMessage::Node(node_request::Kind::CallBack(request)) if is_node => {
             moving::call_back(this, gateway, (&caller, request), &status, look_at).await
         }
-        Call::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
+        EnrolmentMessage::Node(node_request::Kind::StoreCaKey(CaKey { key })) if is_node => {
             this.blocking(move |this| lock(&this.issuer).store_key(&key)).await?;
             info!(this.log, "this node has been given the CA key"; "by" => &caller.identity.name);
             Ok(Reply::default())
@@ -128,7 +130,7 @@ async fn answer(
 }
 
 async fn answer_with_key(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     request: Kind,
     caller: CertificateFields,
@@ -154,7 +156,7 @@ async fn answer_with_key(
 }
 
 async fn admit(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     caller: CertificateFields,
 ) -> Result<Reply> {

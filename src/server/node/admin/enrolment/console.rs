@@ -12,14 +12,14 @@ use crate::outln;
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Prints that the node is ready, or why it is not ready yet.
-pub(super) struct Console {
+pub(super) struct ReadinessPrinter {
     began: Instant,
     has_explained: bool,
 }
 
-impl Console {
-    pub fn new() -> Console {
-        Console { began: Instant::now(), has_explained: false }
+impl ReadinessPrinter {
+    pub fn new() -> ReadinessPrinter {
+        ReadinessPrinter { began: Instant::now(), has_explained: false }
     }
 
     /// Prints what has changed. `status` is None until the node knows a master's epoch. Returns true once it is ready.

@@ -80,14 +80,14 @@ fn ask(home: &Home, peer: &str) -> Result<()> {
 }
 
 /// The progress bar of a joining node. It is visible only on a terminal.
-pub(super) struct Joining(ProgressBar);
+pub(super) struct JoinProgressBar(ProgressBar);
 
-impl Joining {
-    pub fn new() -> Joining {
+impl JoinProgressBar {
+    pub fn new() -> JoinProgressBar {
         let style = ProgressStyle::with_template(
             "fetching the database {bar:30} {bytes}/{total_bytes} {bytes_per_sec}",
         );
-        Joining(ProgressBar::new(0).with_style(style.expect("the template is right")))
+        JoinProgressBar(ProgressBar::new(0).with_style(style.expect("the template is right")))
     }
 
     /// Updates the progress bar. Returns true when the node has its role.

@@ -15,7 +15,7 @@ use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{CallBack, Reply};
 use slog::warn;
 
-use super::{Enrolment, ask_core, others};
+use super::{EnrolmentService, ask_core, others};
 use crate::config::host_and_port;
 use crate::enrolment::call::{call_node, reach};
 use crate::enrolment::issuer::member_of;
@@ -26,7 +26,7 @@ use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Announces this node's address to the other members, if they may be looking for it elsewhere.
-pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
+pub(super) fn announce(this: &EnrolmentService, status: &Status) -> Result<()> {
     let peer = this.own_peer(status);
     let mut addresses = BTreeSet::new();
     let Some(own) = status.own() else { return Ok(()) };
@@ -56,7 +56,7 @@ pub(super) fn announce(this: &Enrolment, status: &Status) -> Result<()> {
 
 /// Connects back to the address that a node has announced. `look_at` makes the links try another address for a member.
 pub(super) async fn call_back(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     (caller, request): (&CertificateFields, CallBack),
     status: &Status,

@@ -5,7 +5,7 @@ use packmaster_core::admin::model::Status;
 use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Recover, Reply};
 
-use super::{Enrolment, others};
+use super::{EnrolmentService, others};
 use crate::enrolment::call::call_node;
 use crate::enrolment::home::failed;
 use crate::enrolment::ledger::Ledger;
@@ -15,7 +15,7 @@ use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
 /// Asks the other members if this node's certificate is invalid or none answers. Returns whether this node was removed.
-pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
+pub(super) fn ask(this: &EnrolmentService, status: &Status) -> Result<bool> {
     let file = this.home.files().cert;
     let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;
     let is_valid = CertificateFields::parse(&certificate)?.is_valid_now();
@@ -41,7 +41,7 @@ pub(super) fn ask(this: &Enrolment, status: &Status) -> Result<bool> {
 }
 
 /// Answers an unauthenticated caller, which learns only about the certificate that it has sent.
-pub(super) fn answer(this: &Enrolment, certificate: &str, status: &Status) -> Result<Reply> {
+pub(super) fn answer(this: &EnrolmentService, certificate: &str, status: &Status) -> Result<Reply> {
     let Ok(issued) = CertificateFields::parse(certificate) else {
         return refuse("this is no certificate");
     };

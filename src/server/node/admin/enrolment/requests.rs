@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Enrolment, ask_core, background, certified_name, other_holders, others, sharing, status,
+    EnrolmentService, ask_core, background, certified_name, other_holders, others, sharing, status,
 };
 use crate::config::host_and_port;
 use crate::enrolment::call::{call, call_node};
@@ -52,7 +52,11 @@ pub(in crate::node) async fn answer_administrator(
     }
 }
 
-async fn carry_out(this: &Arc<Enrolment>, gateway: &AdminGateway, order: Order) -> Result<Value> {
+async fn carry_out(
+    this: &Arc<EnrolmentService>,
+    gateway: &AdminGateway,
+    order: Order,
+) -> Result<Value> {
     let _turn = this.ordering.lock().await;
     if let Some(Kind::Invite(invite)) = &order.kind {
         become_reachable(this, gateway, &invite.advertise, &order.asked_by).await?;
@@ -82,7 +86,11 @@ async fn carry_out(this: &Arc<Enrolment>, gateway: &AdminGateway, order: Order) 
     .await
 }
 
-pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -> Result<Value> {
+pub(super) fn carry_out_here(
+    this: &EnrolmentService,
+    order: &Order,
+    status: &Status,
+) -> Result<Value> {
     let (log, asked_by) = (&this.log, &order.asked_by);
     let old_holders = || other_holders(status).filter(|node| lacks_ledger(node));
     let json = match &order.kind {
@@ -137,7 +145,7 @@ pub(super) fn carry_out_here(this: &Enrolment, order: &Order, status: &Status) -
     Ok(json.expect("texts are always representable"))
 }
 
-fn copy_key(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
+fn copy_key(this: &EnrolmentService, name: &str, status: &Status) -> Result<()> {
     let node = match status.node(name) {
         None => {
             return refuse(format!(
@@ -161,7 +169,7 @@ fn copy_key(this: &Enrolment, name: &str, status: &Status) -> Result<()> {
     call_node(&node.addresses.peer, &tls, Some(certified_name(node)), request).map(drop)
 }
 
-fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<()> {
+fn revoke(this: &EnrolmentService, name: &str, force: bool, status: &Status) -> Result<()> {
     let is_needed = status.node(name).is_some_and(|node| node.answering && node.raft_voter);
     if is_needed && status.survives_failures == 0 && !force {
         return refuse(format!(
@@ -189,7 +197,7 @@ fn revoke(this: &Enrolment, name: &str, force: bool, status: &Status) -> Result<
     Ok(())
 }
 
-pub(super) fn pass_on(this: &Enrolment, order: &Order, node: &NodeStatus) -> Result<Value> {
+pub(super) fn pass_on(this: &EnrolmentService, order: &Order, node: &NodeStatus) -> Result<Value> {
     let (tls, request) = (entry::certified(&this.keys.get()), request::Kind::Order(order.clone()));
     serde_json::from_slice(&call(&node.addresses.peer, &tls, request)?.0.json)
         .or_else(|_| refuse(format!("{} no longer has the CA key", node.name)))
@@ -234,7 +242,7 @@ async fn status_with_master(gateway: &AdminGateway) -> Result<Status> {
 
 /// Moves the peer port of a single node from loopback to `advertise`, or to an address that it finds.
 async fn become_reachable(
-    this: &Arc<Enrolment>,
+    this: &Arc<EnrolmentService>,
     gateway: &AdminGateway,
     advertise: &str,
     asked_by: &str,

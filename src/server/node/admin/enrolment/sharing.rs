@@ -10,7 +10,7 @@ use packmaster_proto::entry::node_request::Kind;
 use packmaster_proto::entry::{Invite, List, Order, Reply, order};
 
 use super::requests::pass_on;
-use super::{Enrolment, other_holders, others};
+use super::{EnrolmentService, other_holders, others};
 use crate::enrolment::call::call_node;
 use crate::enrolment::issuer::{NewInvitation, free_name};
 use crate::enrolment::ledger::{InvitationRow, Ledger, hash, now_s};
@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 3;
 const PAUSE_MS_MAX: u64 = 200;
 
 /// Merges another member's ledger into this node's. Handles both a `merge_ledger` request and the reply to one.
-pub(super) fn merge(this: &Enrolment, json: &[u8]) -> Result<Reply> {
+pub(super) fn merge(this: &EnrolmentService, json: &[u8]) -> Result<Reply> {
     let theirs = serde_json::from_slice(json)
         .or_else(|_| refuse("the list of invitations cannot be read"))?;
     Ledger::change(&this.home, |ledger| {
@@ -33,7 +33,7 @@ pub(super) fn merge(this: &Enrolment, json: &[u8]) -> Result<Reply> {
     })
 }
 
-fn exchange(this: &Enrolment, node: &NodeStatus, own: &[u8]) -> Result<()> {
+fn exchange(this: &EnrolmentService, node: &NodeStatus, own: &[u8]) -> Result<()> {
     let (tls, request) =
         (entry::certified(&this.keys.get()), Kind::MergeLedger(own.to_vec().into()));
     merge(this, &call_node(&node.addresses.peer, &tls, None, request)?.json)?;
@@ -43,7 +43,11 @@ fn exchange(this: &Enrolment, node: &NodeStatus, own: &[u8]) -> Result<()> {
 
 /// Exchanges ledgers with the answering members whose ledger may be out of date; with `always`, with all answering
 /// members. Returns the names of those with which the exchange succeeded.
-pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<BTreeSet<String>> {
+pub(super) fn share(
+    this: &EnrolmentService,
+    status: &Status,
+    always: bool,
+) -> Result<BTreeSet<String>> {
     let own = Ledger::read(&this.home)?.shared();
     let is_due =
         |node: &&NodeStatus| always || lock(&this.shared).get(&node.id) != Some(&hash(&own));
@@ -58,13 +62,13 @@ pub(super) fn share(this: &Enrolment, status: &Status, always: bool) -> Result<B
 }
 
 /// Fetches the invitations of a member that runs 0.3.0, which does not share its ledger.
-pub(super) fn list_of(this: &Enrolment, node: &NodeStatus) -> Result<Vec<InvitationRow>> {
+pub(super) fn list_of(this: &EnrolmentService, node: &NodeStatus) -> Result<Vec<InvitationRow>> {
     let order = Order { kind: Some(order::Kind::List(List {})), ..Order::default() };
     Ok(serde_json::from_value(pass_on(this, &order, node)?).unwrap_or_default())
 }
 
 /// Records the names that members running 0.3.0 have given out. Returns the names of the members that answered.
-fn learn_from_old_releases(this: &Enrolment, status: &Status) -> Result<Vec<String>> {
+fn learn_from_old_releases(this: &EnrolmentService, status: &Status) -> Result<Vec<String>> {
     let mut reached = Vec::new();
     for node in other_holders(status).filter(|node| lacks_ledger(node)) {
         let Ok(listed) = list_of(this, node) else { continue };
@@ -80,7 +84,7 @@ fn learn_from_old_releases(this: &Enrolment, status: &Status) -> Result<Vec<Stri
 
 /// Issues an invitation, on a node with the CA key. The module `names` explains how names are kept unique.
 pub(super) fn invite(
-    this: &Enrolment,
+    this: &EnrolmentService,
     wanted: &Invite,
     asked_by: &str,
     status: &Status,

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::archive::{TransactionRef, words};
 use crate::disk::last::Last;
 use crate::false_times;
-use crate::node::admin::files::{CoreClient, DataFile, Files};
+use crate::node::admin::files::{CommittedDataFiles, CoreClient, DataFile};
 
 /// Greatest number of commits that are listed, and of classes that are listed for each commit.
 const LISTED_MAX: usize = 1000;
@@ -28,12 +28,12 @@ pub const TOO_OLD: &str = "the files go back only to";
 
 /// What a restore would do.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RestorePreview {
     /// The state to restore. None for an uploaded file.
-    pub state: Option<PastState>,
-    pub classes: BTreeMap<String, Changes>,
+    pub state: Option<PastStateId>,
+    pub classes: BTreeMap<String, ObjectChangeCounts>,
     /// The commits that would be discarded. None for an uploaded file, which need not belong to this history.
-    pub given_up: Option<Commits>,
+    pub given_up: Option<CommitRangeSummary>,
     /// The newest transaction when the plan was computed.
     pub present_seq: u64,
     /// Every object reachable in that state is unchanged today. 0.3.0 does not send this and the following fields.
@@ -52,7 +52,7 @@ pub struct Plan {
 
 /// A state in a file of the cluster. Hashes are hexadecimal.
 #[derive(Serialize, Deserialize)]
-pub struct PastState {
+pub struct PastStateId {
     pub generation: u64,
     pub base_hash: String,
     pub chain: String,
@@ -61,7 +61,7 @@ pub struct PastState {
 
 /// How many objects a restore would change, remove and bring back.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Changes {
+pub struct ObjectChangeCounts {
     pub changed: u64,
     pub removed: u64,
     pub brought_back: u64,
@@ -69,7 +69,7 @@ pub struct Changes {
 
 /// The number of commits in a range, the first and the last of them, and optionally a list.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Commits {
+pub struct CommitRangeSummary {
     pub count: u64,
     pub first: Option<TransactionRef>,
     pub last: Option<TransactionRef>,
@@ -87,13 +87,16 @@ pub struct Commit {
     pub is_given_up: bool,
 }
 
-pub(in crate::node::admin) fn make(state: Option<State>, asker: &CoreClient) -> Result<Plan> {
-    let files = Files::list(asker, None)?;
-    let (mut plan, current) = (Plan::default(), &files.all[0]);
+pub(in crate::node::admin) fn make(
+    state: Option<State>,
+    asker: &CoreClient,
+) -> Result<RestorePreview> {
+    let files = CommittedDataFiles::list(asker, None)?;
+    let (mut plan, current) = (RestorePreview::default(), &files.all[0]);
     let (mut earlier, is_current) = match state.context("the request names no state")? {
         State::CommitsSinceWallUs(since_us) => {
             let given_up = Some(commits(&files, Moment::Time(since_us))?);
-            return Ok(Plan { given_up, ..plan });
+            return Ok(RestorePreview { given_up, ..plan });
         }
         State::Upload(id) => {
             let file = asker.disk.open(&upload_name(id))?;
@@ -130,7 +133,7 @@ fn compare(
     present: &mut Objects,
     reached: &RoaringTreemap,
     is_current: bool,
-    classes: &mut BTreeMap<String, Changes>,
+    classes: &mut BTreeMap<String, ObjectChangeCounts>,
 ) -> Result<bool> {
     // What the root did not reach may have been packed away since, and does not come back.
     let mut oids = if is_current { RoaringTreemap::new() } else { reached.clone() };
@@ -140,7 +143,7 @@ fn compare(
         if is_current && earlier.place(oid) == present.place(oid) {
             continue;
         }
-        let (record, count): (_, fn(&mut Changes) -> &mut u64) =
+        let (record, count): (_, fn(&mut ObjectChangeCounts) -> &mut u64) =
             match (earlier.record(oid)?, present.record(oid)?) {
                 (Some(then), Some(now)) if then != now => (then, |changes| &mut changes.changed),
                 (Some(then), None) => (then, |changes| &mut changes.brought_back),
@@ -164,7 +167,11 @@ fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<Objects>
 }
 
 /// Returns the objects at a point in time, and whether they come from the current file.
-fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool)> {
+fn find(
+    files: &CommittedDataFiles,
+    moment: Moment,
+    plan: &mut RestorePreview,
+) -> Result<(Objects, bool)> {
     let mut later: Option<(&DataFile, TransactionRef)> = None;
     for file in &files.all {
         if let Some(first) = file.first_state()?.filter(|first| moment.is_before(first)) {
@@ -197,7 +204,7 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
             _ => {}
         }
         let (base_hash, chain) = (file.base_hash.to_string(), tip.chain.to_string());
-        plan.state = Some(PastState { generation: file.generation.0, base_hash, chain, last });
+        plan.state = Some(PastStateId { generation: file.generation.0, base_hash, chain, last });
         // Later transactions may be damaged.
         plan.given_up = commits(files, Moment::Seq(tip.seq)).ok();
         return Ok((earlier, later.is_none()));
@@ -210,16 +217,16 @@ fn find(files: &Files, moment: Moment, plan: &mut Plan) -> Result<(Objects, bool
 }
 
 /// For each restore, newest first: its first transaction, and the transaction whose state it restored.
-pub struct Restores(pub Vec<(Seq, Seq)>);
+pub struct EarlierRestoreSeqs(pub Vec<(Seq, Seq)>);
 
-impl Restores {
-    fn of(files: &Files) -> Result<Restores> {
+impl EarlierRestoreSeqs {
+    fn of(files: &CommittedDataFiles) -> Result<EarlierRestoreSeqs> {
         let mut restores = Vec::new();
         for file in &files.all {
             let restored = seal_of(&file.file)?.and_then(|(_, seal, _)| seal.restored_seq());
             restores.extend(file.first_state()?.map(|first| first.seq).zip(restored));
         }
-        Ok(Restores(restores))
+        Ok(EarlierRestoreSeqs(restores))
     }
 
     /// Whether the present state does not descend from this commit. One restore may have undone another.
@@ -240,8 +247,8 @@ impl Restores {
 }
 
 /// The commits in this node's files that a restore to a seq would discard, or a list of the commits after a time.
-fn commits(files: &Files, after: Moment) -> Result<Commits> {
-    let (mut commits, restores) = (Commits::default(), Restores::of(files)?);
+fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSummary> {
+    let (mut commits, restores) = (CommitRangeSummary::default(), EarlierRestoreSeqs::of(files)?);
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
     // A discarded state may also be missing earlier commits of the present state.
     let after =
@@ -291,8 +298,9 @@ mod tests {
     #[test]
     fn a_restore_that_is_taken_back_gives_up_what_came_after_it() {
         let given_up = |restores: &[(u64, u64)]| {
-            let restores =
-                Restores(restores.iter().map(|(first, of)| (Seq(*first), Seq(*of))).collect());
+            let restores = EarlierRestoreSeqs(
+                restores.iter().map(|(first, of)| (Seq(*first), Seq(*of))).collect(),
+            );
             Vec::from_iter((1..10).filter(|seq| restores.give_up(Seq(*seq))))
         };
         assert_eq!(given_up(&[(5, 2)]), [3, 4]);

@@ -13,7 +13,7 @@ use slog::{debug, info};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{Dialler, LinkEnd, overflow, refused, write_queued};
+use super::{LinkEnd, OutboundLinkTask, overflow, refused, write_queued};
 use crate::net::connection::Connection;
 use crate::net::frame;
 use crate::net::frame::{FrameReader, HELLO_BYTES_MAX};
@@ -29,7 +29,7 @@ const BACKOFF: Backoff = Backoff::from_millis(20, 250);
 // A member must reach a node with a new disk before that node forms another cluster.
 const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128);
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
-/// (`PeerSignals::heard`).
+/// (`InboundPeerNotifier::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ const RESETS_AT_ONCE: u32 = 2;
 const RESETS_MAX: u32 = RESETS_AT_ONCE + 3;
 const RESET_PAUSE: Duration = Duration::from_millis(2);
 
-impl Dialler {
+impl OutboundLinkTask {
     pub(super) async fn run(mut self) {
         let mut backoff = BACKOFF;
         loop {

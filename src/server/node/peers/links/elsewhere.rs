@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 
 use packmaster_proto::control::{Hello, Lane};
 
-use super::{Dialler, PeerConnector};
+use super::{OutboundLinkTask, PeerConnector};
 
 /// How long the agreed address must be silent before another is tried. A member that only restarts is back sooner.
 const ELSEWHERE_AFTER: Duration = Duration::from_secs(1);
 
 /// The routes to a member.
-pub(super) struct Routes {
+pub(super) struct MemberConnectors {
     agreed: PeerConnector,
     /// For a member that has moved: its address in this node's configuration, if that differs from the agreed one.
     configured: Option<PeerConnector>,
@@ -32,14 +32,14 @@ pub(super) struct Routes {
     silent: Option<Instant>,
 }
 
-impl Routes {
+impl MemberConnectors {
     pub(super) fn new(
         agreed: &str,
         configured: Option<&str>,
         is_elsewhere: Arc<AtomicBool>,
-    ) -> Routes {
+    ) -> MemberConnectors {
         let configured = configured.map(PeerConnector::new);
-        Routes {
+        MemberConnectors {
             agreed: PeerConnector::new(agreed),
             configured,
             announced: None,
@@ -60,7 +60,7 @@ impl Routes {
     }
 }
 
-impl Dialler {
+impl OutboundLinkTask {
     /// Looks for the member at its alternative address. Called after each failed attempt to connect.
     pub(super) async fn look_elsewhere(&mut self) {
         let announced = self.book.announced(self.peer.id);

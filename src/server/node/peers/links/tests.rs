@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::config;
 use crate::net::frame::FrameReader;
-use crate::node::clients::limits::Limits;
+use crate::node::clients::limits::LimitHitCounters;
 use crate::security::Socket;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ async fn narrow() -> (TcpStream, TcpStream) {
     (stream, listener.accept().await.unwrap().0)
 }
 
-fn link(gate: &Arc<Gate>) -> (Link, UnboundedReceiver<QueuedMessage>) {
+fn link(gate: &Arc<SendGate>) -> (LinkSender, UnboundedReceiver<QueuedMessage>) {
     let (queue, queued) = unbounded_channel();
     let config = config::Limits {
         clients: durus::Limits::default(),
@@ -34,10 +34,10 @@ fn link(gate: &Arc<Gate>) -> (Link, UnboundedReceiver<QueuedMessage>) {
         record_cache_bytes_max: 0,
         peer_queue_bytes_max: gate.queued_bytes_max,
     };
-    let limits = Limits::new(&config, Logger::root(slog::Discard, slog::o!()));
+    let limits = LimitHitCounters::new(&config, Logger::root(slog::Discard, slog::o!()));
     let (round, round_era) = (BytesMut::new(), 0);
     let (peer, lane, gate) = (NodeId(2), Lane::Control, gate.clone());
-    (Link { queue, gate, peer, lane, limits, round, round_era }, queued)
+    (LinkSender { queue, gate, peer, lane, limits, round, round_era }, queued)
 }
 
 fn beat(failing: String) -> PeerMessage {
@@ -48,7 +48,7 @@ fn beat(failing: String) -> PeerMessage {
 async fn an_idle_link_sends_pulses_without_the_core() {
     let (stream, mut other_end) = narrow().await;
     let line = Arc::new(Connection::new(Socket::Plain(stream)));
-    let gate = Arc::new(Gate::new(1 << 20));
+    let gate = Arc::new(SendGate::new(1 << 20));
     gate.pulses.store(true, Ordering::Release);
     let (_link, mut queued) = link(&gate);
     let mut frames = FrameReader::new(&mut other_end);
@@ -67,7 +67,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
 async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let (stream, mut other_end) = narrow().await;
     let line = Arc::new(Connection::new(Socket::Plain(stream)));
-    let gate = Arc::new(Gate::new(1 << 20));
+    let gate = Arc::new(SendGate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     *lock(&gate.line) = Some(line.clone());
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
@@ -97,7 +97,7 @@ async fn a_partly_sent_message_is_completed_whatever_its_era() {
 /// The rest of a message is useless for any other connection.
 #[tokio::test]
 async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
-    let gate = Arc::new(Gate::new(1 << 20));
+    let gate = Arc::new(SendGate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
     *lock(&gate.line) = Some(Arc::new(Connection::new(Socket::Plain(lost))));
