@@ -4,7 +4,7 @@
 //! heartbeats, so nothing waits for them. Without such a majority, the last agreed time runs on by the monotonic clock.
 //!
 //! Deleting by age needs more, since the majority may be a single node. So ages are measured with a second time, which
-//! ignores a forward jump until the new time has held (`JumpFilter`).
+//! ignores a forward jump until the new time has held (`ClockJumpFilter`).
 //!
 //! A clock is represented by its offset: the wall time minus this process's monotonic time.
 
@@ -58,7 +58,7 @@ pub fn is_marked_false(last_us: u64, time_us: u64) -> bool {
 
 /// Follows a clock, except for its recent jumps.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct JumpFilter {
+pub struct ClockJumpFilter {
     believed: i64,
     /// The clock's present offset if it differs from `believed`, and when it was first seen.
     jump: Option<(i64, Now)>,
@@ -66,16 +66,16 @@ pub struct JumpFilter {
     was_seen: bool,
 }
 
-impl JumpFilter {
+impl ClockJumpFilter {
     /// Creates the filter at a start. `last_known_us` is the newest time from before this process; 0 if there is none.
-    pub fn starting(now: Now, last_known_us: u64) -> JumpFilter {
+    pub fn starting(now: Now, last_known_us: u64) -> ClockJumpFilter {
         let limit = if last_known_us == 0 {
             u64::MAX
         } else {
             last_known_us.saturating_add(START_GRACE_US)
         };
         let believed = offset(Now { wall_us: now.wall_us.min(limit), ..now });
-        JumpFilter { believed, jump: None, was_seen: false }
+        ClockJumpFilter { believed, jump: None, was_seen: false }
     }
 
     /// Takes a reading of the clock.
@@ -85,7 +85,7 @@ impl JumpFilter {
         let has_held =
             now.since_ms(since) * 1000 >= present.abs_diff(self.believed).min(SETTLED_US);
         if agree(present, self.believed) || has_held {
-            *self = JumpFilter { believed: present, jump: None, was_seen: true };
+            *self = ClockJumpFilter { believed: present, jump: None, was_seen: true };
         } else {
             self.jump = Some((present, since));
         }
@@ -99,7 +99,7 @@ impl JumpFilter {
 
 /// What a node knows of all clocks.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Clock {
+pub(crate) struct ClusterClockEstimator {
     /// This node's own clock in the present step.
     own: Now,
     /// The clocks of the other nodes, and when each was reported.
@@ -110,7 +110,7 @@ pub(crate) struct Clock {
     chosen: Option<i64>,
     last_agreed: Option<i64>,
     /// The jump filter for the agreed time. `None` until a majority has agreed.
-    filter: Option<JumpFilter>,
+    filter: Option<ClockJumpFilter>,
     /// Several clocks have agreed in this process.
     was_confirmed: bool,
     /// Other clocks are known, but no majority agrees.
@@ -119,7 +119,7 @@ pub(crate) struct Clock {
     believed_before_us: Option<u64>,
 }
 
-impl Clock {
+impl ClusterClockEstimator {
     /// What this node's own clock shows.
     pub fn own_us(&self) -> u64 {
         self.own.wall_us
@@ -165,10 +165,10 @@ impl Clock {
         let now = self.now();
         // Several clocks that agree at a start need no further proof.
         if voters.len() > 1 && !std::mem::replace(&mut self.was_confirmed, true) {
-            self.filter = Some(JumpFilter::starting(now, 0));
+            self.filter = Some(ClockJumpFilter::starting(now, 0));
         }
         let known_us = self.believed_before_us.unwrap_or(last_us);
-        self.filter.get_or_insert_with(|| JumpFilter::starting(now, known_us)).observe(now);
+        self.filter.get_or_insert_with(|| ClockJumpFilter::starting(now, known_us)).observe(now);
     }
 
     /// The time of the present step.
@@ -216,7 +216,7 @@ mod tests {
 
     /// Node 1 among `voters`. Times are seconds after `START`.
     struct Fixture {
-        clock: Clock,
+        clock: ClusterClockEstimator,
         voters: Vec<NodeId>,
         passed: i64,
         last_commit: i64,
@@ -225,7 +225,7 @@ mod tests {
     impl Fixture {
         fn new(voters: u64) -> Fixture {
             let voters = (1..=voters).map(NodeId).collect();
-            Fixture { clock: Clock::default(), voters, passed: 0, last_commit: 0 }
+            Fixture { clock: ClusterClockEstimator::default(), voters, passed: 0, last_commit: 0 }
         }
 
         /// Takes the errors of the clocks that are heard. Returns those of the node's time, and of its time for ages.

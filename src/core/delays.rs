@@ -1,4 +1,4 @@
-//! How long the core waits: its fixed delays, each with its reason, and `Retry`. Delays of sockets are where they are
+//! How long the core waits: its fixed delays, each with its reason, and `RetryTimer`. Delays of sockets are where they are
 //! used, for example in `peers::links`.
 //!
 //! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to
@@ -11,14 +11,14 @@ use crate::types::Now;
 
 /// Times the repetition of an action that may have had no effect, such as a request, a proposal or a log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Retry {
+pub struct RetryTimer {
     last: Option<Now>,
 }
 
-impl Retry {
+impl RetryTimer {
     /// A timer whose action was last done at `now`.
-    pub fn since(now: Now) -> Retry {
-        Retry { last: Some(now) }
+    pub fn since(now: Now) -> RetryTimer {
+        RetryTimer { last: Some(now) }
     }
 
     /// Whether the action is due: it was never done, or was last done at least `after_ms` milliseconds ago.
@@ -296,6 +296,10 @@ pub const IDLE_MS: u64 = 2000;
 /// A promote that could not begin for this long after its time is cancelled: it must not surprise anybody hours later.
 pub const SCHEDULE_MISSED_MS: u64 = 600_000;
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::RetryTimer as Retry;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -306,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_retry_is_due_at_first_and_after_its_delay() {
-        let mut retry = Retry::default();
+        let mut retry = RetryTimer::default();
         assert!(!retry.was_done() && retry.is_due(100, at(0)));
         assert!(retry.take(100, at(1)) && !retry.take(100, at(100)));
         assert!(retry.was_done() && retry.take(100, at(101)) && !retry.is_due(100, at(200)));

@@ -82,7 +82,7 @@ pub fn duration(text: &str) -> Result<Duration, ParseError> {
 
 /// On which side of the present a bare duration lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum TimeDirection {
     /// "2h" is two hours ago.
     Past,
     /// "2h" is in two hours.
@@ -91,13 +91,13 @@ pub enum Side {
 
 /// Reads a date with an optional time and zone (UTC without one), the stamp in the name of a backup, or a duration from
 /// `now_us`. Times are microseconds since 1970, and earlier ones count as 0.
-pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, ParseError> {
+pub fn moment_us(text: &str, now_us: u64, side: TimeDirection) -> Result<u64, ParseError> {
     let text = text.trim();
     let lower = text.to_ascii_lowercase();
     let (span, side) = match text {
         _ if lower == "now" => ("0", side),
-        _ if lower.ends_with(" ago") => (&text[..text.len() - 4], Side::Past),
-        _ if lower.starts_with("in ") => (&text[3..], Side::Future),
+        _ if lower.ends_with(" ago") => (&text[..text.len() - 4], TimeDirection::Past),
+        _ if lower.starts_with("in ") => (&text[3..], TimeDirection::Future),
         _ => (text, side),
     };
     let span_us = match duration(span) {
@@ -106,7 +106,7 @@ pub fn moment_us(text: &str, now_us: u64, side: Side) -> Result<u64, ParseError>
         Err(ParseError::NoUnit(_)) if let Ok(time_us) = date_us(text) => return Ok(time_us),
         Err(other) => return Err(other),
     };
-    Ok(if side == Side::Past {
+    Ok(if side == TimeDirection::Past {
         now_us.saturating_sub(span_us)
     } else {
         now_us.saturating_add(span_us)
@@ -207,15 +207,22 @@ mod tests {
             "2h",
             "2H ago",
         ] {
-            assert_eq!(moment_us(text, NOON_US + 2 * HOUR_US, Side::Past), Ok(NOON_US), "{text}");
+            assert_eq!(
+                moment_us(text, NOON_US + 2 * HOUR_US, TimeDirection::Past),
+                Ok(NOON_US),
+                "{text}"
+            );
         }
         for text in ["2026-12-19", "20261219"] {
-            assert_eq!(moment_us(text, 0, Side::Past), Ok(NOON_US - 12 * HOUR_US));
+            assert_eq!(moment_us(text, 0, TimeDirection::Past), Ok(NOON_US - 12 * HOUR_US));
         }
-        assert_eq!(moment_us("2026-12-19 12:00:00,25", 0, Side::Past), Ok(NOON_US + 250_000));
-        assert_eq!(moment_us("1h", NOON_US, Side::Future), Ok(NOON_US + HOUR_US));
-        assert_eq!(moment_us("in 1h", NOON_US, Side::Past), Ok(NOON_US + HOUR_US));
-        assert_eq!(moment_us("90y", NOON_US, Side::Past), Ok(0));
+        assert_eq!(
+            moment_us("2026-12-19 12:00:00,25", 0, TimeDirection::Past),
+            Ok(NOON_US + 250_000)
+        );
+        assert_eq!(moment_us("1h", NOON_US, TimeDirection::Future), Ok(NOON_US + HOUR_US));
+        assert_eq!(moment_us("in 1h", NOON_US, TimeDirection::Past), Ok(NOON_US + HOUR_US));
+        assert_eq!(moment_us("90y", NOON_US, TimeDirection::Past), Ok(0));
     }
 
     #[test]
@@ -229,7 +236,7 @@ mod tests {
             ("2026-02-30", ParseError::Moment),
             ("yesterday", ParseError::Moment),
         ] {
-            assert_eq!(moment_us(text, NOON_US, Side::Past), Err(error), "{text}");
+            assert_eq!(moment_us(text, NOON_US, TimeDirection::Past), Err(error), "{text}");
         }
     }
 
@@ -258,7 +265,7 @@ mod tests {
             let text: String =
                 (0..4).map(|nth| pieces[number / pieces.len().pow(nth) % pieces.len()]).collect();
             assert!(duration(&text).ok() <= Some(DURATION_MAX), "{text}");
-            let _ = (bytes(&text), moment_us(&text, u64::MAX, Side::Future));
+            let _ = (bytes(&text), moment_us(&text, u64::MAX, TimeDirection::Future));
         }
     }
 }

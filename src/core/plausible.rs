@@ -82,31 +82,36 @@ const TEXT_MAX: usize = 300;
 
 /// An implausible number.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Implausible {
+pub struct ImplausibleNumber {
     /// Its name, such as "term".
     pub what: &'static str,
     pub theirs: u64,
     pub ours: u64,
 }
 
-impl fmt::Display for Implausible {
+impl fmt::Display for ImplausibleNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} (ours {})", self.what, self.theirs, self.ours)
     }
 }
 
 /// Checks that `theirs` is at most `ahead` above `ours`.
-pub fn within(what: &'static str, theirs: u64, ours: u64, ahead: u64) -> Result<(), Implausible> {
+pub fn within(
+    what: &'static str,
+    theirs: u64,
+    ours: u64,
+    ahead: u64,
+) -> Result<(), ImplausibleNumber> {
     if theirs <= ours.saturating_add(ahead) {
         Ok(())
     } else {
-        Err(Implausible { what, theirs, ours })
+        Err(ImplausibleNumber { what, theirs, ours })
     }
 }
 
 /// A statement of a peer about this node or itself that a single message does not prove.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Claim {
+pub enum PeerClaimKind {
     /// This node's Raft log lacks entries that it has acknowledged.
     RaftLogForgotten,
     /// The peer's Raft log is far ahead, and it asks for a vote.
@@ -121,8 +126,8 @@ pub enum Claim {
 
 /// The present claims by peer.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Claims {
-    made: BTreeMap<(NodeId, Claim), ClaimCount>,
+pub struct PeerClaimCounter {
+    made: BTreeMap<(NodeId, PeerClaimKind), ClaimCount>,
 }
 
 /// How often a peer has repeated one claim, and when it made the claim first and last.
@@ -143,9 +148,9 @@ impl ClaimCount {
     }
 }
 
-impl Claims {
+impl PeerClaimCounter {
     /// Records that the peer has made the claim once more. Returns true if the claim is accepted.
-    pub fn make(&mut self, from: NodeId, claim: Claim, now: Now) -> bool {
+    pub fn make(&mut self, from: NodeId, claim: PeerClaimKind, now: Now) -> bool {
         let fresh = ClaimCount { first: now, last: now, times: 0 };
         let made = self.made.entry((from, claim)).or_insert(fresh);
         if !made.is_fresh(now) {
@@ -157,24 +162,24 @@ impl Claims {
     }
 
     /// Drops a claim because the peer has said otherwise.
-    pub fn withdraw(&mut self, from: NodeId, claim: Claim) {
+    pub fn withdraw(&mut self, from: NodeId, claim: PeerClaimKind) {
         self.made.remove(&(from, claim));
     }
 
     /// Whether some peer makes this claim at present, and it is accepted.
-    pub fn stands(&self, claim: Claim, now: Now) -> bool {
+    pub fn stands(&self, claim: PeerClaimKind, now: Now) -> bool {
         self.made.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now) && made.stands())
     }
 
     /// Whether some peer makes this claim at present.
-    pub fn is_made(&self, claim: Claim, now: Now) -> bool {
+    pub fn is_made(&self, claim: PeerClaimKind, now: Now) -> bool {
         self.made.iter().any(|((_, of), made)| *of == claim && made.is_fresh(now))
     }
 }
 
 /// Something unusual about a peer, to be shown to administrators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Oddity {
+pub struct PeerOddity {
     pub text: String,
     pub last: Now,
     /// How often it happened since this process started.
@@ -183,11 +188,11 @@ pub struct Oddity {
 
 /// The latest oddities, by peer and kind.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Oddities {
-    peers: BTreeMap<(NodeId, i32), Oddity>,
+pub struct PeerOddityLog {
+    peers: BTreeMap<(NodeId, i32), PeerOddity>,
 }
 
-impl Oddities {
+impl PeerOddityLog {
     /// Records an oddity. Returns true if it should be logged: its text is new, or it has not occurred for `AGAIN_MS`.
     pub fn note(&mut self, from: NodeId, kind: OddityKind, text: &str, now: Now) -> bool {
         /// The same text is logged again after this many milliseconds.
@@ -197,7 +202,8 @@ impl Oddities {
         let times = known.map_or(0, |oddity| oddity.times) + 1;
         let news =
             known.is_none_or(|oddity| oddity.text != text || now.since_ms(oddity.last) >= AGAIN_MS);
-        self.peers.insert((from, kind.into()), Oddity { text: text.to_string(), last: now, times });
+        self.peers
+            .insert((from, kind.into()), PeerOddity { text: text.to_string(), last: now, times });
         news
     }
 
@@ -206,7 +212,7 @@ impl Oddities {
         self.peers.remove(&(from, kind.into()));
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, OddityKind, &Oddity)> {
+    pub fn iter(&self) -> impl Iterator<Item = (NodeId, OddityKind, &PeerOddity)> {
         let kind = |kind: i32| OddityKind::try_from(kind).expect("noted as one");
         self.peers.iter().map(move |((id, of), remembered)| (*id, kind(*of), remembered))
     }
@@ -231,8 +237,9 @@ mod tests {
 
     #[test]
     fn a_claim_is_accepted_when_one_peer_repeats_it_for_a_while() {
-        let (mut claims, claim) = (Claims::default(), Claim::DiskForgotten);
-        let made = |claims: &mut Claims, node, ms| claims.make(NodeId(node), claim, at(ms));
+        let (mut claims, claim) = (PeerClaimCounter::default(), PeerClaimKind::DiskForgotten);
+        let made =
+            |claims: &mut PeerClaimCounter, node, ms| claims.make(NodeId(node), claim, at(ms));
         assert!(!made(&mut claims, 2, 0));
         assert!(
             !made(&mut claims, 3, 150) && !made(&mut claims, 2, 160),
@@ -247,12 +254,12 @@ mod tests {
         assert!(!made(&mut claims, 2, 302), "three times, but in one moment");
         assert!(made(&mut claims, 2, 501));
         assert!(!claims.is_made(claim, at(1502)) && !made(&mut claims, 2, 1600), "forgotten");
-        assert!(!claims.is_made(Claim::FarAhead, at(1600)));
+        assert!(!claims.is_made(PeerClaimKind::FarAhead, at(1600)));
     }
 
     #[test]
     fn implausible_numbers_are_logged_once_and_counted() {
-        let mut memory = Oddities::default();
+        let mut memory = PeerOddityLog::default();
         let (number, other) = (OddityKind::Number, OddityKind::Configuration);
         assert!(memory.note(NodeId(2), number, "term 9 (ours 1)", at(0)));
         assert!(!memory.note(NodeId(2), number, "term 9 (ours 1)", at(5)));

@@ -92,7 +92,7 @@ fn pure_modules_are_pure() {
 }
 
 /// A source file of the node.
-struct NodeFile {
+struct NodeSourceFile {
     /// Its module's path below `node`.
     path: Vec<String>,
     /// Without comments and tests.
@@ -100,7 +100,7 @@ struct NodeFile {
 }
 
 /// The files in a folder of the node.
-fn node_files(folder: &str) -> Vec<NodeFile> {
+fn node_files(folder: &str) -> Vec<NodeSourceFile> {
     let node = src().join("node");
     let mut files = Vec::new();
     sources(&node.join(folder), &mut files);
@@ -112,7 +112,7 @@ fn node_files(folder: &str) -> Vec<NodeFile> {
         let code = text.lines().take_while(|line| *line != "mod tests {");
         let code: Vec<&str> = code.filter_map(|line| line.split("//").next()).collect();
         let path = name.trim_end_matches("/mod").split('/').map(str::to_owned).collect();
-        NodeFile { path, code: code.join("\n") }
+        NodeSourceFile { path, code: code.join("\n") }
     };
     files.into_iter().map(read).collect()
 }
@@ -120,7 +120,7 @@ fn node_files(folder: &str) -> Vec<NodeFile> {
 /// The lines in a folder of the node for which `is_it` is true. It also gets the path of their module.
 fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String> {
     let mut found = Vec::new();
-    for NodeFile { path, code } in node_files(folder) {
+    for NodeSourceFile { path, code } in node_files(folder) {
         let lines = code.lines().map(str::trim).filter(|line| is_it(line, &path));
         found.extend(lines.map(|line| format!("{}: {line}", path.join("::"))));
     }
@@ -139,7 +139,9 @@ fn only_the_router_uses_the_core() {
 #[test]
 fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     let mut wrong = Vec::new();
-    for NodeFile { path, code } in node_files("state").into_iter().chain(node_files("handlers")) {
+    for NodeSourceFile { path, code } in
+        node_files("state").into_iter().chain(node_files("handlers"))
+    {
         let own = &path[..path.len().min(if path[0] == "state" { 1 } else { 2 })];
         let allowed = ["state::".to_owned(), format!("{}::", own.join("::"))];
         let used = code.split("crate::node::").skip(1).filter_map(|rest| rest.lines().next());

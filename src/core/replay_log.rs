@@ -15,14 +15,14 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Whether reads are recorded, answered from a recording, or neither.
 #[derive(Clone, Copy, PartialEq)]
-enum Mode {
+enum ReplayLogMode {
     Off,
     Recording,
     Replaying,
 }
 
 thread_local! {
-    static MODE: Cell<Mode> = const { Cell::new(Mode::Off) };
+    static MODE: Cell<ReplayLogMode> = const { Cell::new(ReplayLogMode::Off) };
     static WRITTEN: RefCell<ReplayLog> = const { RefCell::new(ReplayLog::new(Vec::new(), 0)) };
     static UNREAD: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
 }
@@ -37,7 +37,7 @@ pub struct ReplayLog {
 }
 
 /// The panic payload that ends a replayed step whose reads differ from the recorded ones.
-pub struct Divergence;
+pub struct DivergencePanic;
 
 impl ReplayLog {
     pub const fn new(bytes: Vec<u8>, bytes_max: usize) -> ReplayLog {
@@ -86,23 +86,23 @@ pub fn take<T: DeserializeOwned>(bytes: &mut Bytes) -> postcard::Result<T> {
 /// Records this thread's reads into `tape`, until `end_recording`.
 pub fn record(tape: ReplayLog) {
     WRITTEN.set(tape);
-    MODE.set(Mode::Recording);
+    MODE.set(ReplayLogMode::Recording);
 }
 
 pub fn end_recording() -> ReplayLog {
-    MODE.set(Mode::Off);
+    MODE.set(ReplayLogMode::Off);
     WRITTEN.take()
 }
 
 /// This thread's reads are answered from `reads`, until `end_replay`.
 pub fn replay(reads: Bytes) {
     UNREAD.set(reads);
-    MODE.set(Mode::Replaying);
+    MODE.set(ReplayLogMode::Replaying);
 }
 
 /// Ends the replay of a step. Returns whether all recorded reads were consumed.
 pub fn end_replay() -> bool {
-    MODE.set(Mode::Off);
+    MODE.set(ReplayLogMode::Off);
     UNREAD.take().is_empty()
 }
 
@@ -111,9 +111,9 @@ pub fn end_replay() -> bool {
 #[inline]
 pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
     // Reads inside of `access` do not happen in a replay.
-    let mode = MODE.replace(Mode::Off);
-    let value = if mode == Mode::Replaying { next() } else { access() };
-    if mode == Mode::Recording {
+    let mode = MODE.replace(ReplayLogMode::Off);
+    let value = if mode == ReplayLogMode::Replaying { next() } else { access() };
+    if mode == ReplayLogMode::Recording {
         WRITTEN.with_borrow_mut(|tape| tape.put(&value));
     }
     MODE.set(mode);
@@ -123,11 +123,13 @@ pub fn read<T: Serialize + DeserializeOwned>(access: impl FnOnce() -> T) -> T {
 /// Records the bytes that a [`read`] has put into `buf`. A replay puts them there.
 pub fn filled(buf: &mut [u8]) {
     match MODE.get() {
-        Mode::Off => {}
-        Mode::Recording => WRITTEN.with_borrow_mut(|tape| tape.put(&Raw(buf))),
-        Mode::Replaying => match next::<Bytes>() {
+        ReplayLogMode::Off => {}
+        ReplayLogMode::Recording => {
+            WRITTEN.with_borrow_mut(|tape| tape.put(&SerializeAsBytes(buf)))
+        }
+        ReplayLogMode::Replaying => match next::<Bytes>() {
             bytes if bytes.len() == buf.len() => buf.copy_from_slice(&bytes),
-            _ => resume_unwind(Box::new(Divergence)),
+            _ => resume_unwind(Box::new(DivergencePanic)),
         },
     }
 }
@@ -136,21 +138,25 @@ pub fn filled(buf: &mut [u8]) {
 #[inline]
 pub fn borrowed(found: Option<&[u8]>) -> Option<Cow<'_, [u8]>> {
     match MODE.get() {
-        Mode::Off => {}
-        Mode::Recording => WRITTEN.with_borrow_mut(|tape| tape.put(&found.map(Raw))),
-        Mode::Replaying => return next::<Option<Bytes>>().map(|bytes| Cow::Owned(bytes.into())),
+        ReplayLogMode::Off => {}
+        ReplayLogMode::Recording => {
+            WRITTEN.with_borrow_mut(|tape| tape.put(&found.map(SerializeAsBytes)))
+        }
+        ReplayLogMode::Replaying => {
+            return next::<Option<Bytes>>().map(|bytes| Cow::Owned(bytes.into()));
+        }
     }
     found.map(Cow::Borrowed)
 }
 
 fn next<T: DeserializeOwned>() -> T {
-    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(Divergence)))
+    UNREAD.with_borrow_mut(take).unwrap_or_else(|_| resume_unwind(Box::new(DivergencePanic)))
 }
 
 /// Serializes a slice as one byte string; serde would encode it byte by byte.
-struct Raw<'a>(&'a [u8]);
+struct SerializeAsBytes<'a>(&'a [u8]);
 
-impl Serialize for Raw<'_> {
+impl Serialize for SerializeAsBytes<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(self.0)
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use packmaster_core::storage::synced::Note;
+use packmaster_core::storage::synced::SyncedPosition;
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::Generation;
 use packmaster_sim::crash::assertions::{self, ALL, threads};
@@ -48,7 +48,7 @@ fn a_start_rewrites_data_that_is_not_noted_as_synced() {
         synced::end(&*disk, generation, stop).expect("write a note");
         assert_eq!(written().len(), wanted, "a clean stop at {stop} of {end}");
         let note = synced::read(&*disk).expect("read the note");
-        assert_eq!(note, Some(Note { generation, offset: end, clean: false }));
+        assert_eq!(note, Some(SyncedPosition { generation, offset: end, clean: false }));
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::datadir::orphans::{Cut, FOLDER, HEAD_BYTES};
+use packmaster_core::datadir::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
 use packmaster_core::replica::{FileOffer, Options, ReplicaError, Source, SourceError};
 use packmaster_core::shelf::{Kind, parse, split_transactions};
 use packmaster_core::types::Chain;
@@ -62,7 +62,7 @@ struct Orphan {
     name: String,
     len: u64,
     /// The file's header. Only files with transactions that were cut off have one.
-    cut: Option<Cut>,
+    cut: Option<OrphanFileHeader>,
 }
 
 pub(super) fn run(client: &Client, verb: &Verb) -> Result<CtlOutput, Failure> {
@@ -105,13 +105,13 @@ impl Orphan {
 
     fn with_header(mut self, client: &Client) -> Result<Orphan, Failure> {
         if self.name.ends_with(".orphan") && self.len > 0 {
-            self.cut = Cut::parse(&self.read(client, 0, HEAD_BYTES)?);
+            self.cut = OrphanFileHeader::parse(&self.read(client, 0, HEAD_BYTES)?);
         }
         Ok(self)
     }
 
     /// The bytes of the transactions that were cut off.
-    fn transactions(&self, client: &Client, cut: &Cut) -> Result<Vec<u8>, Failure> {
+    fn transactions(&self, client: &Client, cut: &OrphanFileHeader) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         while cut.header + (bytes.len() as u64) < self.len {
             bytes.extend(self.read(client, cut.header + bytes.len() as u64, READ_BYTES)?);
@@ -184,7 +184,7 @@ fn list(client: &Client) -> Result<CtlOutput, Failure> {
 }
 
 /// The file with this name, with its header. If several nodes have it, their copies are equal.
-fn find(client: &Client, name: &str) -> Result<(Orphan, Cut), Failure> {
+fn find(client: &Client, name: &str) -> Result<(Orphan, OrphanFileHeader), Failure> {
     let wanted = name.strip_prefix(FOLDER).unwrap_or(name);
     let (orphans, troubles) = all(client)?;
     let Some(orphan) = orphans.into_iter().find(|orphan| orphan.short() == wanted) else {
@@ -284,7 +284,12 @@ struct OrphanedTailSource {
 }
 
 impl OrphanedTailSource {
-    fn new(client: &Client, address: &str, cut: &Cut, tail: &[u8]) -> Result<OrphanedTailSource> {
+    fn new(
+        client: &Client,
+        address: &str,
+        cut: &OrphanFileHeader,
+        tail: &[u8],
+    ) -> Result<OrphanedTailSource> {
         let mut node = RemoteSource::node(address, client.credentials())?;
         // The chain of the data that was cut off verifies the bytes before it, so no majority is needed.
         node.allow_stale(true);
@@ -339,13 +344,13 @@ mod tests {
     fn a_header_says_where_the_transactions_were() {
         let head = b"packmaster orphan 1\ngeneration 2\nbase_hash 00\nafter epoch 3 seq 12 offset 4567 chain ab\n\
             to epoch 4 seq 14 offset 5000 chain cd\ncut_for epoch 5 of node 2\ncut_at_wall_us 1700000000000000\n\n\0\0";
-        let cut = Cut::parse(head).expect("a header");
+        let cut = OrphanFileHeader::parse(head).expect("a header");
         assert_eq!((cut.generation, cut.after, cut.to), (2, (12, 4567), 14));
         assert_eq!(
             (cut.header as usize, cut.whose.as_str()),
             (head.len() - 2, "epoch 5 of node 2")
         );
-        assert!(Cut::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());
+        assert!(OrphanFileHeader::parse(b"packmaster orphan 1\ngeneration 2\n\n").is_none());
         let orphan = |name: &str| Orphan {
             node: String::new(),
             address: String::new(),

@@ -11,8 +11,8 @@ use std::fmt::Write;
 
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::survivor::{Directory, RunState, Survivor};
-use packmaster_core::datadir::survivors::{Consent, MissingData, OIDS_AHEAD, Survivors};
+use packmaster_core::datadir::survivor::{RunState, StoppedNodeFiles, Survivor};
+use packmaster_core::datadir::survivors::{MissingData, OIDS_AHEAD, RescueConsent, Survivors};
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::node::datadir::identity;
@@ -182,7 +182,7 @@ fn apply(
     accepted: Option<&str>,
 ) -> Result<CtlOutput, Failure> {
     let chosen = &remains.survivors[0];
-    let Some(Directory { shelf, state, is_decided, .. }) = chosen.directory() else {
+    let Some(StoppedNodeFiles { shelf, state, is_decided, .. }) = chosen.directory() else {
         return Err(Failure::Refused(format!(
             "{} is a running node: stop it, and give its data directory, on its own host",
             chosen.place
@@ -213,7 +213,7 @@ fn apply(
         )));
     }
     let id = identity::new_uuid().map_err(refused)?;
-    let consent = Consent { id, figure, asked_by: client.asked_by().to_owned() };
+    let consent = RescueConsent { id, figure, asked_by: client.asked_by().to_owned() };
     let decision = remains.decision(chosen, consent, OIDS_AHEAD)?;
     rescue::decide(&PosixDisk::new(&chosen.place), &decision).map_err(refused)?;
     // Without a Raft log, the new cluster may not know the old members, and cannot tell them that it has replaced

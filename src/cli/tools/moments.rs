@@ -3,14 +3,14 @@
 use anyhow::{Result, bail};
 use packmaster_core::admin::render::seconds;
 use packmaster_core::admin::rfc3339;
-use packmaster_core::parse::{Side, moment_us};
+use packmaster_core::parse::{TimeDirection, moment_us};
 use packmaster_server::errln;
 use packmaster_server::system::wall_us;
 
 /// Microseconds since 1970-01-01 UTC. A duration counts back from now.
 pub fn time_us(text: &str) -> Result<u64> {
     let now = wall_us();
-    Ok(repeated(text, moment_us(text, now, Side::Past)?, now))
+    Ok(repeated(text, moment_us(text, now, TimeDirection::Past)?, now))
 }
 
 /// A point in time in the past, parsed from the command line.
@@ -24,7 +24,7 @@ pub(crate) struct PastTime {
 /// Like `time_us`, for the time of an earlier state. Rejects a future time, whose state is not known yet.
 pub(crate) fn past_time(text: &str) -> Result<PastTime> {
     let now = wall_us();
-    let time = moment_us(text, now, Side::Past)?;
+    let time = moment_us(text, now, TimeDirection::Past)?;
     if time > now {
         bail!(
             "{} is in the future: it is now {}, and a time without a zone counts as UTC",
@@ -32,14 +32,14 @@ pub(crate) fn past_time(text: &str) -> Result<PastTime> {
             written(now)
         );
     }
-    let is_relative = moment_us(text, now + 1, Side::Past)? != time;
+    let is_relative = moment_us(text, now + 1, TimeDirection::Past)? != time;
     Ok(PastTime { time_us: repeated(text, time, now), is_relative })
 }
 
 /// Like `time_us`, but a duration counts forward from now. Never returns 0.
 pub(crate) fn future_us(text: &str) -> Result<u64> {
     let now = wall_us();
-    Ok(repeated(text, moment_us(text, now, Side::Future)?, now).max(1))
+    Ok(repeated(text, moment_us(text, now, TimeDirection::Future)?, now).max(1))
 }
 
 fn repeated(text: &str, time: u64, now: u64) -> u64 {

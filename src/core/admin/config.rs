@@ -37,7 +37,7 @@ pub struct Setting {
 
 /// Lists the settings. `keep_generations` comes from the configuration of the answering node.
 pub fn show(cluster: &str, state: &ControlState, keep_generations: u32) -> ConfigListing {
-    let setting = |known: &crate::control::settings::Definition| {
+    let setting = |known: &crate::control::settings::SettingDefinition| {
         let default = match known.name {
             "keep.generations" => keep_generations.to_string(),
             _ => known.default.to_owned(),

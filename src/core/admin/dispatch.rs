@@ -10,7 +10,7 @@ use super::shell::printable;
 
 /// The part of a node that answers a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Handler {
+pub enum AdminHandlerKind {
     /// The peer port, which turns the connection into a Durus session.
     Session,
     /// The shell's handler of `ctl salvage`.
@@ -40,24 +40,24 @@ pub enum Handler {
 }
 
 /// The handler of `request`. A request that this version does not know is refused by any node.
-pub fn handler_of(request: &AdminRequest) -> Handler {
-    let Some(verb) = &request.verb else { return Handler::AnyNode };
+pub fn handler_of(request: &AdminRequest) -> AdminHandlerKind {
+    let Some(verb) = &request.verb else { return AdminHandlerKind::AnyNode };
     match verb {
-        Verb::OpenSession(_) => Handler::Session,
-        Verb::Salvage(_) => Handler::Salvage,
-        Verb::PlanRestore(_) | Verb::Upload(_) => Handler::RestorePlan,
-        Verb::Enrol(_) => Handler::Enrolment,
-        Verb::ReadLog(_) | Verb::SetLogLevel(_) | Verb::Metrics(_) => Handler::Telemetry,
-        Verb::Record(_) | Verb::NodeConfig(_) => Handler::Recorder,
-        Verb::Verify(_) => Handler::Scrub,
-        Verb::Restore(restore) if restore.release => Handler::WayBack,
-        Verb::ArchiveTurn(_) | Verb::NoteBackup(_) => Handler::Archive,
-        Verb::Top(top) => Handler::Top { for_ms: top.for_ms },
+        Verb::OpenSession(_) => AdminHandlerKind::Session,
+        Verb::Salvage(_) => AdminHandlerKind::Salvage,
+        Verb::PlanRestore(_) | Verb::Upload(_) => AdminHandlerKind::RestorePlan,
+        Verb::Enrol(_) => AdminHandlerKind::Enrolment,
+        Verb::ReadLog(_) | Verb::SetLogLevel(_) | Verb::Metrics(_) => AdminHandlerKind::Telemetry,
+        Verb::Record(_) | Verb::NodeConfig(_) => AdminHandlerKind::Recorder,
+        Verb::Verify(_) => AdminHandlerKind::Scrub,
+        Verb::Restore(restore) if restore.release => AdminHandlerKind::WayBack,
+        Verb::ArchiveTurn(_) | Verb::NoteBackup(_) => AdminHandlerKind::Archive,
+        Verb::Top(top) => AdminHandlerKind::Top { for_ms: top.for_ms },
         Verb::ListFiles(_) | Verb::ReadFile(_) | Verb::HashFile(_) | Verb::WaitFiles(_) => {
-            Handler::Copies
+            AdminHandlerKind::Copies
         }
         Verb::Status(_) | Verb::History(_) | Verb::ConfigShow(_) | Verb::Generations(_) => {
-            Handler::AnyNode
+            AdminHandlerKind::AnyNode
         }
         Verb::Promote(_)
         | Verb::SchedulePromote(_)
@@ -70,7 +70,7 @@ pub fn handler_of(request: &AdminRequest) -> Handler {
         | Verb::AddMember(_)
         | Verb::RemoveMember(_)
         | Verb::SetMember(_)
-        | Verb::ReplaceDisk(_) => Handler::Leader,
+        | Verb::ReplaceDisk(_) => AdminHandlerKind::Leader,
     }
 }
 

@@ -69,27 +69,27 @@ pub struct Event {
 
 /// Derives the events for hooks from successive statuses. It remembers what this process has already reported.
 #[derive(Default)]
-pub struct Events {
+pub struct EventDetector {
     /// A starting node applies old decisions again. Until it is in sync, those from before this start time are skipped.
     started_wall_us: Option<u64>,
     decision: u64,
     opened: Option<String>,
-    states: BTreeMap<(EventKind, Option<String>), Reported>,
+    states: BTreeMap<(EventKind, Option<String>), LastReportedState>,
 }
 
 /// The state that hooks were last given for one kind of event and node, and since when the real state differs.
-struct Reported {
+struct LastReportedState {
     state: String,
     differs_since: Option<Now>,
 }
 
-impl Events {
+impl EventDetector {
     /// For a process that starts now.
-    pub fn new(now: Now) -> Events {
-        Events { started_wall_us: Some(now.wall_us), ..Events::default() }
+    pub fn new(now: Now) -> EventDetector {
+        EventDetector { started_wall_us: Some(now.wall_us), ..EventDetector::default() }
     }
 
-    /// Whether [`Events::step`] needs the history with this status.
+    /// Whether [`EventDetector::step`] needs the history with this status.
     pub fn needs_history(&self, status: &Status) -> bool {
         status.decisions > self.decision
     }
@@ -130,13 +130,13 @@ impl Events {
 
     /// Returns the event if its state has differed from the reported one for `settle_ms`. `first` is the initial state.
     fn if_changed(&mut self, event: Event, first: &str, settle_ms: u64, now: Now) -> Option<Event> {
-        let first = || Reported { state: first.to_owned(), differs_since: None };
+        let first = || LastReportedState { state: first.to_owned(), differs_since: None };
         let reported = self.states.entry((event.event, event.node.clone())).or_insert_with(first);
         let differs = reported.state != event.state;
         if differs && now.since_ms(*reported.differs_since.get_or_insert(now)) < settle_ms {
             return None;
         }
-        *reported = Reported { state: event.state.clone(), differs_since: None };
+        *reported = LastReportedState { state: event.state.clone(), differs_since: None };
         differs.then_some(event)
     }
 
@@ -206,3 +206,7 @@ fn event(
         epoch: status.epoch,
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::EventDetector as Events;

@@ -10,7 +10,9 @@ use super::past::{ages_wall_us, ways_back};
 use super::view::ClusterView;
 use super::{hex, rfc3339};
 use crate::control::{ARCHIVE_URL, Settings};
-use crate::policy::keep::{KeepReason, OldGeneration, OtherMember, Rules, why_kept};
+use crate::policy::keep::{
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
+};
 use crate::types::NodeId;
 
 /// `ctl generations --output json`.
@@ -121,8 +123,8 @@ fn generation_of(view: &ClusterView, member: &Member) -> Option<u64> {
     view.beat(NodeId(member.id))?.position.as_ref().map(|position| position.generation)
 }
 
-fn others(view: &ClusterView, member: &Member) -> Vec<OtherMember> {
-    let other = |other: &Member| OtherMember {
+fn others(view: &ClusterView, member: &Member) -> Vec<MemberGeneration> {
+    let other = |other: &Member| MemberGeneration {
         name: other.name.clone(),
         generation: generation_of(view, other),
         answers: view.fresh_beat(NodeId(other.id)).is_some(),
@@ -131,24 +133,24 @@ fn others(view: &ClusterView, member: &Member) -> Vec<OtherMember> {
         .state
         .settings
         .get(ARCHIVE_URL)
-        .map(|_| OtherMember::archive(super::backups::newest_report(view)));
+        .map(|_| MemberGeneration::archive(super::backups::newest_report(view)));
     view.data_members().filter(|other| other.id != member.id).map(other).chain(archive).collect()
 }
 
-fn old(beat: &Beat) -> Vec<OldGeneration> {
+fn old(beat: &Beat) -> Vec<OldGenerationSize> {
     let files = beat.report().old_files.iter();
-    files.map(|file| OldGeneration { generation: file.generation, bytes: file.bytes }).collect()
+    files.map(|file| OldGenerationSize { generation: file.generation, bytes: file.bytes }).collect()
 }
 
 fn why(
     view: &ClusterView,
     beat: &Beat,
     settings: &Settings,
-    members: &[OtherMember],
+    members: &[MemberGeneration],
 ) -> Vec<Option<KeepReason>> {
     let since: BTreeMap<u64, u64> =
         view.state.generations.iter().map(|record| (record.number, record.since_wall_us)).collect();
-    let rules = Rules {
+    let rules = RetentionInputs {
         settings,
         keep_generations: beat.report().keep_generations,
         members,

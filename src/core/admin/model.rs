@@ -61,7 +61,7 @@ pub struct Status {
     pub answered_by: String,
     /// Whether the answering node is cut off.
     #[serde(default)]
-    pub readiness: super::readiness::Readiness,
+    pub readiness: super::readiness::ReadinessInputs,
     /// How far the newest election has come.
     pub phase: Phase,
     /// Number of decisions ever made, which is the number of the newest one in the history.
@@ -256,7 +256,7 @@ pub struct NodeStatus {
     /// How far it is behind.
     pub lag: Lag,
     /// Up to which transaction the file was read and verified by its chain, and when; `null`: never.
-    pub verified: Option<Verified>,
+    pub verified: Option<VerifiedPosition>,
     /// The regular verification of its file; `null` if the node does not report it.
     #[serde(default)]
     pub scrub: Option<ScrubStatus>,
@@ -320,7 +320,7 @@ pub struct NodeStatus {
     pub odd_build: Option<String>,
     /// Implausible messages in this node's name, as other nodes report them. They were ignored.
     #[serde(default)]
-    pub disbelieved: Vec<Disbelieved>,
+    pub disbelieved: Vec<OddityStatus>,
     /// Damage that reads have found in its data files since its process started.
     #[serde(default)]
     pub rot: RotStatus,
@@ -420,13 +420,13 @@ pub struct Unrepaired {
     pub waits_for: Vec<String>,
     /// What the blocks hold.
     #[serde(default)]
-    pub content: Content,
+    pub content: DamagedBlockUse,
 }
 
 /// What damaged blocks hold. A node examines that when no other node can repair them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Content {
+pub enum DamagedBlockUse {
     /// The repair is still expected to succeed.
     Repairing,
     /// The examination runs.
@@ -465,7 +465,7 @@ impl Unrepaired {
 
 /// Something unusual about a node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Disbelieved {
+pub struct OddityStatus {
     /// The member that has noticed it.
     pub seen_by: String,
     /// `number`: a message in its name has an implausible number; `stranger`: another process claims to be this node;
@@ -566,7 +566,7 @@ pub struct Lag {
 
 /// How far a node has verified its data file by the chain, and when.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct VerifiedPosition {
     /// The last transaction that was verified.
     pub seq: u64,
     /// When the file was verified, in RFC 3339.
@@ -666,3 +666,9 @@ impl Verdict {
         }
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    DamagedBlockUse as Content, OddityStatus as Disbelieved, VerifiedPosition as Verified,
+};

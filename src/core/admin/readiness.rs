@@ -21,7 +21,7 @@ const HEARTBEATS_MISSED: u64 = 3;
 
 /// What the readiness checks need besides the rest of the status. It describes the answering node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Readiness {
+pub struct ReadinessInputs {
     /// Why its clients wait although a master is elected; `null` if no such reason is known.
     pub isolation: Option<Isolation>,
     /// The election at the end of a pack is near, under way, or just over.
@@ -81,7 +81,7 @@ pub enum Unavailable {
     Unsound(String),
 }
 
-pub(super) fn readiness(view: &ClusterView) -> Readiness {
+pub(super) fn readiness(view: &ClusterView) -> ReadinessInputs {
     let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
     // The Raft leader has dated the generation, and clocks that agree may still differ by more than a switch takes.
     let clocks = [Some(view.now_wall_us), leader_wall_us(view)];
@@ -89,7 +89,7 @@ pub(super) fn readiness(view: &ClusterView) -> Readiness {
         let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
         current.cut_seq > 0 && clocks.into_iter().flatten().any(is_recent)
     });
-    Readiness { isolation: isolation(view), switching: is_built || is_new }
+    ReadinessInputs { isolation: isolation(view), switching: is_built || is_new }
 }
 
 /// The present time by the clock of the Raft leader, if that is another node and has reported it.
@@ -221,6 +221,10 @@ pub fn is_sound(status: &Status) -> Judgement {
         None => Ok("sound"),
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ReadinessInputs as Readiness;
 
 #[cfg(test)]
 mod tests;

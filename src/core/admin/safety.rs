@@ -1,7 +1,7 @@
 //! Determines whether the data is safe, how many failures the cluster survives, and which node would take over.
 //!
 //! Unknown counts as bad: a cluster is healthy only if nothing is wrong. Everything that can be wrong is a
-//! [`Shortfall`], and both the verdict and the sentence that explains it are made from these, so they always agree.
+//! [`DegradedReason`], and both the verdict and the sentence that explains it are made from these, so they always agree.
 
 use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 
@@ -12,9 +12,10 @@ use super::model::{IfMasterDied, Loser, Verdict};
 use super::view::ClusterView;
 use crate::control::Role;
 use crate::policy::eligible::{
-    Candidate, Ineligible, best, counts, electable, eligible, harmful_damage, position_counts,
+    CandidateRank, IneligibleReason, best, counts, electable, eligible, harmful_damage,
+    position_counts,
 };
-use crate::policy::quorums::{self, Voters};
+use crate::policy::quorums::{self, VoterCounts};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Seq};
 
@@ -26,7 +27,7 @@ const BEHIND_BYTES: u64 = 32 << 20;
 
 /// Why a cluster that takes commits is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Shortfall {
+pub(super) enum DegradedReason {
     /// A voter is not in sync.
     NotInStep(NodeId),
     /// A member that was dropped from the voters is back, and does not count again yet.
@@ -64,13 +65,13 @@ pub(super) fn verdict(view: &ClusterView) -> Verdict {
 }
 
 /// Everything that is wrong, the most important first.
-pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
+pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
     let mut found = Vec::new();
     for node in view.voters() {
         match lag_of(view, node) {
-            _ if !view.in_step(node) => found.push(Shortfall::NotInStep(node)),
+            _ if !view.in_step(node) => found.push(DegradedReason::NotInStep(node)),
             Some((transactions, bytes)) => {
-                found.push(Shortfall::Behind { node, transactions, bytes });
+                found.push(DegradedReason::Behind { node, transactions, bytes });
             }
             None => {}
         }
@@ -85,38 +86,38 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<Shortfall> {
     let awaited = view.state.members.iter().filter(is_awaited).map(|member| NodeId(member.id));
     for node in awaited {
         match view.fresh_beat(node) {
-            None => found.push(Shortfall::NotInStep(node)),
-            Some(_) if view.may_shrink() => found.push(Shortfall::NotCounted(node)),
+            None => found.push(DegradedReason::NotInStep(node)),
+            Some(_) if view.may_shrink() => found.push(DegradedReason::NotCounted(node)),
             Some(_) => {}
         }
     }
     let witnesses = view.raft_voters().into_iter().filter(|id| view.is_witness(*id));
-    found.extend(witnesses.filter(|id| !view.in_step(*id)).map(Shortfall::NotInStep));
+    found.extend(witnesses.filter(|id| !view.in_step(*id)).map(DegradedReason::NotInStep));
     let members = view.state.members.iter().map(|member| NodeId(member.id));
     let told = members.filter_map(|node| Some((node, view.fresh_beat(node)?)));
     for (node, beat) in told {
         let blocks: u64 = beat.rot.iter().flat_map(|rot| &rot.bad).map(|bad| bad.blocks).sum();
         if blocks > 0 {
-            found.push(Shortfall::Damaged { node, blocks });
+            found.push(DegradedReason::Damaged { node, blocks });
         }
         if let Some(scrub) = beat.report().scrub.as_ref().filter(|scrub| !scrub.found.is_empty()) {
-            found.push(Shortfall::Scrub { node, found: scrub.found.clone() });
+            found.push(DegradedReason::Scrub { node, found: scrub.found.clone() });
         }
         if let Some(wrong) = certificate(view, node).and_then(|certificate| certificate.wrong) {
-            found.push(Shortfall::Certificate { node, wrong });
+            found.push(DegradedReason::Certificate { node, wrong });
         }
     }
     // The state of a node already says that it gets no data from the master.
     let is_new = |&[one, other]: &[NodeId; 2]| {
         view.stalled_from_master(one) != Some(other) && view.stalled_from_master(other) != Some(one)
     };
-    found.extend(view.broken_links().into_iter().filter(is_new).map(Shortfall::BrokenLink));
+    found.extend(view.broken_links().into_iter().filter(is_new).map(DegradedReason::BrokenLink));
     if view.state.members.len() > 1 {
         if view.raft_leader.is_none() {
-            found.push(Shortfall::NoRaftLeader);
+            found.push(DegradedReason::NoRaftLeader);
         }
         if view.is_failover_paused() {
-            found.push(Shortfall::Paused);
+            found.push(DegradedReason::Paused);
         }
     }
     found
@@ -149,8 +150,8 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
     let heirs = in_step
         .iter()
         .filter(|&&id| view.member(id).is_some_and(|member| fit(view, member).is_ok()));
-    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
-    let data = Voters { all: view.voters().len(), working: near };
+    let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let data = VoterCounts { all: view.voters().len(), working: near };
     let spare = quorums::survives(raft, data, view.may_shrink()).unwrap_or(0);
     // At worst, a broken link is like the failure of one of its ends.
     let spare = spare.saturating_sub(view.broken_links().len());
@@ -158,8 +159,11 @@ pub(super) fn survives_failures(view: &ClusterView) -> u32 {
 }
 
 /// The heartbeat that makes the member eligible, or the reason why it is not.
-pub(super) fn fit<'a>(view: &'a ClusterView, member: &Member) -> Result<&'a Beat, Ineligible> {
-    let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent)?;
+pub(super) fn fit<'a>(
+    view: &'a ClusterView,
+    member: &Member,
+) -> Result<&'a Beat, IneligibleReason> {
+    let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent)?;
     eligible(&view.applicant(member), beat).map(|()| beat)
 }
 
@@ -173,7 +177,7 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
     let mut candidates = Vec::new();
     let mut others = Vec::new();
     for member in view.state.members.iter().filter(|member| Some(NodeId(member.id)) != master) {
-        let beat = view.fresh_beat(NodeId(member.id)).ok_or(Ineligible::Silent);
+        let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
         match beat.and_then(|beat| electable(&view.applicant(member), beat).map(|()| beat)) {
             Ok(beat) => candidates.push(candidate(view, member, beat, greatest)),
             Err(why) => others.push(Loser { name: member.name.clone(), why: why.to_string() }),
@@ -227,7 +231,8 @@ fn reports(view: &ClusterView, master: Option<NodeId>) -> Option<Vec<(NodeId, &B
     let all: Vec<_> = fresh.filter(|(_, beat)| counts(beat, view.agreed_file())).collect();
     let sound: Vec<_> =
         all.iter().copied().filter(|(_, beat)| harmful_damage(beat).is_none()).collect();
-    let raft = Voters::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
+    let raft =
+        VoterCounts::count(&view.raft_voters(), |id| Some(*id) != master && view.takes_part(*id));
     if view.may_shrink() && 2 * raft.working <= raft.all {
         return None;
     }
@@ -252,12 +257,12 @@ fn candidate(
     member: &Member,
     beat: &Beat,
     greatest: (Epoch, Seq),
-) -> Candidate {
+) -> CandidateRank {
     let fence = view.state.fencing.as_ref();
     let reason = next_reason(view);
     let requested = fence.is_some_and(|fence| fence.target == member.id);
     let failing = !beat.failing.is_empty();
-    Candidate {
+    CandidateRank {
         node: NodeId(member.id),
         order: if position_counts(reason, requested, failing) { order(beat) } else { greatest },
         failing,
@@ -271,7 +276,7 @@ fn candidate(
 
 /// With `majority` and `all`, every possible winner has all acknowledged transactions. With `local` the master
 /// acknowledges transactions that it alone has. They stay at risk after the setting is changed back.
-fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&Candidate>) -> u64 {
+fn at_risk(view: &ClusterView, master: Option<NodeId>, winner: Option<&CandidateRank>) -> u64 {
     let (Some(master), Some(winner)) = (master.and_then(|id| view.beat(id)), winner) else {
         return 0;
     };

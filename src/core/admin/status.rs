@@ -8,10 +8,10 @@ use packmaster_proto::control::{
 use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
-    Addresses, Content, Disbelieved, DiskStatus, FilesStatus, Formats, GenerationStatus,
-    LastRebase, NEW_DISK, NodeStatus, PackNode, PackStatus, Phase, PromoteStatus,
+    Addresses, DamagedBlockUse, DiskStatus, FilesStatus, Formats, GenerationStatus, LastRebase,
+    NEW_DISK, NodeStatus, OddityStatus, PackNode, PackStatus, Phase, PromoteStatus,
     RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired,
-    Verified,
+    VerifiedPosition,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -195,11 +195,11 @@ fn files(report: &FilesReport) -> FilesStatus {
     }
 }
 
-fn verified(view: &ClusterView, beat: &Beat) -> Option<Verified> {
+fn verified(view: &ClusterView, beat: &Beat) -> Option<VerifiedPosition> {
     let at = rfc3339(beat.report().verified_wall_us)?;
     let ago_us = view.now_wall_us.saturating_sub(beat.report().verified_wall_us);
     let seconds_ago = (ago_us / 1000) as f64 / 1000.0;
-    Some(Verified { seq: beat.report().verified_seq, at: Some(at), seconds_ago })
+    Some(VerifiedPosition { seq: beat.report().verified_seq, at: Some(at), seconds_ago })
 }
 
 fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
@@ -210,11 +210,11 @@ fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
         why: bad.why.clone(),
         waits_for: bad.waits_for.iter().map(|id| view.name(NodeId(*id))).collect(),
         content: match bad.content() {
-            DamageContent::NotExamined => Content::Unknown,
-            DamageContent::Repairing => Content::Repairing,
-            DamageContent::Examining => Content::Examining,
-            DamageContent::Garbage => Content::Garbage,
-            DamageContent::Needed => Content::Needed,
+            DamageContent::NotExamined => DamagedBlockUse::Unknown,
+            DamageContent::Repairing => DamagedBlockUse::Repairing,
+            DamageContent::Examining => DamagedBlockUse::Examining,
+            DamageContent::Garbage => DamagedBlockUse::Garbage,
+            DamageContent::Needed => DamagedBlockUse::Needed,
         },
     });
     RotStatus {
@@ -235,8 +235,8 @@ fn odd_build(view: &ClusterView, member: &Member) -> Option<String> {
     ))
 }
 
-fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<Disbelieved> {
-    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| Disbelieved {
+fn disbelieved(view: &ClusterView, id: NodeId) -> Vec<OddityStatus> {
+    let told = |by: NodeId, age_ms: u64, oddity: &Disbelief| OddityStatus {
         seen_by: view.name(by),
         kind: oddity_name(oddity.kind()).to_owned(),
         what: oddity.what.clone(),

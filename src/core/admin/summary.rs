@@ -8,7 +8,7 @@ use packmaster_proto::first_clause;
 use super::advice::has_successor;
 use super::model::{NodeStatus, STARTING, Status, Verdict};
 use super::render;
-use super::safety::{self, Shortfall};
+use super::safety::{self, DegradedReason};
 use super::shell::quoted;
 use super::view::ClusterView;
 use super::words::NodeRole;
@@ -201,49 +201,49 @@ fn degraded(view: &ClusterView, status: &Status) -> String {
 
 /// Everything that is wrong, as in "n2 is not in step (down) and n3 is behind".
 fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
-    let text = |shortfall: &Shortfall| match shortfall {
-        Shortfall::NotInStep(node) => {
+    let text = |shortfall: &DegradedReason| match shortfall {
+        DegradedReason::NotInStep(node) => {
             let name = view.name(*node);
             let state = status.node(&name).map_or("unknown", NodeStatus::state_in_words);
             format!("{name} is not in sync ({state})")
         }
-        Shortfall::NotCounted(node) => {
+        DegradedReason::NotCounted(node) => {
             format!("{} does not count as a voter yet", view.name(*node))
         }
-        Shortfall::Behind { node, transactions, bytes } => format!(
+        DegradedReason::Behind { node, transactions, bytes } => format!(
             "{} is {transactions} transactions behind ({})",
             view.name(*node),
             render::bytes(*bytes)
         ),
-        Shortfall::Damaged { node, blocks: 1 } => {
+        DegradedReason::Damaged { node, blocks: 1 } => {
             format!("a damaged block of {}'s file is not repaired", view.name(*node))
         }
-        Shortfall::Damaged { node, blocks } => {
+        DegradedReason::Damaged { node, blocks } => {
             format!("{blocks} damaged blocks of {}'s file are not repaired", view.name(*node))
         }
-        Shortfall::Scrub { node, found } => {
+        DegradedReason::Scrub { node, found } => {
             format!("the verification of {} found: {found}", view.name(*node))
         }
-        Shortfall::Certificate { node, wrong } => {
+        DegradedReason::Certificate { node, wrong } => {
             format!("the certificate of {} {wrong}", view.name(*node))
         }
-        Shortfall::BrokenLink([one, other]) if view.links().is_stalled(*one, *other) => {
+        DegradedReason::BrokenLink([one, other]) if view.links().is_stalled(*one, *other) => {
             format!("data does not flow between {} and {}", view.name(*one), view.name(*other))
         }
-        Shortfall::BrokenLink([one, other]) => {
+        DegradedReason::BrokenLink([one, other]) => {
             format!("{} and {} cannot reach each other", view.name(*one), view.name(*other))
         }
-        Shortfall::NoRaftLeader => {
+        DegradedReason::NoRaftLeader => {
             "there is no Raft leader, so no other master could be elected".to_owned()
         }
-        Shortfall::Paused => "automatic failover is off".to_owned(),
+        DegradedReason::Paused => "automatic failover is off".to_owned(),
     };
     let common =
         view.common_damage().map(|at| format!("the block at offset {at} is damaged on every node"));
     let mut others = safety::shortfalls(view);
     others.retain(|shortfall| {
         common.is_none()
-            || !matches!(shortfall, Shortfall::Damaged { .. } | Shortfall::Scrub { .. })
+            || !matches!(shortfall, DegradedReason::Damaged { .. } | DegradedReason::Scrub { .. })
     });
     common.into_iter().chain(others.iter().map(text)).collect::<Vec<String>>().join(" and ")
 }

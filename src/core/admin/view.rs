@@ -6,7 +6,7 @@ use packmaster_proto::control::{Beat, ControlState, Elect, Member};
 
 use crate::control::Role;
 use crate::mutants::{self, Mutant};
-use crate::policy::eligible::{AgreedFile, Applicant};
+use crate::policy::eligible::{AgreedFile, EligibilityFacts};
 use crate::policy::links::Links;
 use crate::policy::{eligible, patience, quorums};
 use crate::replication::quorum::Durability;
@@ -68,9 +68,9 @@ impl ClusterView {
         Some((Generation(current.number), Chain::from_slice(&current.base_hash)))
     }
 
-    pub(super) fn applicant(&self, member: &Member) -> Applicant {
+    pub(super) fn applicant(&self, member: &Member) -> EligibilityFacts {
         let settled = &self.state.settled_voters;
-        Applicant {
+        EligibilityFacts {
             role: Role::of(member).unwrap_or(Role::Learner),
             is_counted: settled.is_empty() || settled.contains(&member.id),
             may_be_master: member.may_be_master,

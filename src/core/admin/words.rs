@@ -2,7 +2,7 @@
 
 use packmaster_proto::control::OddityKind;
 
-use super::model::{Disbelieved, NEW_DISK, NodeStatus, PackNode, Status};
+use super::model::{NEW_DISK, NodeStatus, OddityStatus, PackNode, Status};
 use crate::control::PackObstacle;
 use crate::replication::quorum::Durability;
 
@@ -95,7 +95,7 @@ impl NodeStatus {
     }
 }
 
-impl Disbelieved {
+impl OddityStatus {
     /// Whether it is of this kind.
     pub fn is(&self, kind: OddityKind) -> bool {
         self.kind == oddity_name(kind)

@@ -13,8 +13,9 @@ use super::apply::{EPOCH_MAX, NUMBER_MAX};
 use super::levels::{COMMAND_LEVEL, INSTALL_NEWER};
 use super::losses::{ALONE_MAX, LOSSES_MAX, get_loss, put_loss};
 use super::state::{
-    BuiltBase, Configured, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry,
-    LastPackEnd, Mastership, Member, OddBuild, Pack, PackAgain, Reason, Role, Seal, State,
+    BuiltBase, Fencing, GENERATIONS_MAX, GenerationRecord, HISTORY_MAX, HistoryEntry, LastPackEnd,
+    Mastership, Member, MemberConfig, OutvotedBuild, Pack, PackToRestart, Reason, Role, Seal,
+    State,
 };
 use crate::types::{BlockRoot, BootId, Chain, Epoch, Generation, NodeId, Oid, PackId, Seq};
 
@@ -38,12 +39,12 @@ pub enum StateError {
     Level(u32),
     /// The message was decoded, but its content is impossible.
     #[error("read the control state: {0}")]
-    Invalid(FieldError),
+    Invalid(InvalidField),
 }
 
 /// What is wrong with a command, or with a part of the state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum FieldError {
+pub enum InvalidField {
     #[error("{what} has {len} bytes, not 20")]
     Hash { what: &'static str, len: usize },
     #[error("disk uuid has {0} bytes")]
@@ -139,7 +140,7 @@ impl Member {
     }
 }
 
-fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
+fn from_message(state: pb::ControlState) -> Result<State, InvalidField> {
     let members = state.members.iter().map(|member| Ok((NodeId(member.id), get_member(member)?)));
     let generations = state.generations.iter().map(get_generation);
     let promises = state.promises.iter().map(|(node, epoch)| (NodeId(*node), Epoch(*epoch)));
@@ -147,16 +148,16 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
     let rescues = state
         .rescues
         .iter()
-        .map(|id| id[..].try_into().map_err(|_| FieldError::DiskUuid(id.len())));
+        .map(|id| id[..].try_into().map_err(|_| InvalidField::DiskUuid(id.len())));
     let has_replacements = state.replacements.is_some();
     let mut state = State {
         promises: promises.collect(),
-        members: members.collect::<Result<_, FieldError>>()?,
+        members: members.collect::<Result<_, InvalidField>>()?,
         epoch: Epoch(state.epoch),
         fencing: state.fencing.as_ref().map(get_fencing).transpose()?,
         mastership: state.mastership.as_ref().map(get_mastership).transpose()?,
         opened: state.opened.then_some(Seq(state.opened_seq)),
-        generations: generations.collect::<Result<_, FieldError>>()?,
+        generations: generations.collect::<Result<_, InvalidField>>()?,
         pack: state.pack.as_ref().map(get_pack).transpose()?,
         oid_limit: Oid(state.oid_limit),
         proxies: state.proxies,
@@ -167,17 +168,16 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
         history: state.history.into_iter().map(get_decision).collect(),
         decisions: state.decisions,
         fenced_wall_us: state.fenced_wall_us,
-        pack_again: Some(state.pack_again).filter(|by| !by.is_empty()).map(|asked_by| PackAgain {
-            id: id_or(state.pack_again_id, state.fenced_wall_us),
-            asked_by,
+        pack_again: Some(state.pack_again).filter(|by| !by.is_empty()).map(|asked_by| {
+            PackToRestart { id: id_or(state.pack_again_id, state.fenced_wall_us), asked_by }
         }),
         packs_changed: state.packs_changed,
         pause_changed: state.pause_changed,
         settings_changed: state.settings_changed,
-        odd_builds: odd_builds.collect::<Result<_, FieldError>>()?,
+        odd_builds: odd_builds.collect::<Result<_, InvalidField>>()?,
         garbage_permille: state.garbage_permille.min(1000),
         alone: state.alone.iter().map(|(epoch, node)| (Epoch(*epoch), NodeId(*node))).collect(),
-        losses: state.losses.iter().map(get_loss).collect::<Result<_, FieldError>>()?,
+        losses: state.losses.iter().map(get_loss).collect::<Result<_, InvalidField>>()?,
         lost_transactions: state.lost_transactions,
         rested: LastPackEnd { since_wall_us: state.rested_wall_us, failed: state.rested_failed },
         applied: state.applied,
@@ -212,8 +212,8 @@ fn from_message(state: pb::ControlState) -> Result<State, FieldError> {
 
 /// Refuses states that no sequence of commands can produce. Such a state could only come from a faulty leader, and
 /// applying the next command to it could panic.
-fn check(state: &State) -> Result<(), FieldError> {
-    let must = |holds: bool, why| if holds { Ok(()) } else { Err(FieldError::Absurd(why)) };
+fn check(state: &State) -> Result<(), InvalidField> {
+    let must = |holds: bool, why| if holds { Ok(()) } else { Err(InvalidField::Absurd(why)) };
     let known = |node: &NodeId| state.members.contains_key(node);
     must(state.epoch.0 < EPOCH_MAX, "the epoch is impossibly large")?;
     must(state.decisions < NUMBER_MAX, "the number of decisions is impossibly large")?;
@@ -284,8 +284,8 @@ fn id_or(id: u64, wall_us: u64) -> PackId {
     PackId(if id != 0 { id } else { wall_us.clamp(1, NUMBER_MAX - 1) })
 }
 
-pub(super) fn get_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, FieldError> {
-    Chain::from_slice(bytes).ok_or(FieldError::Hash { what, len: bytes.len() })
+pub(super) fn get_chain(what: &'static str, bytes: &[u8]) -> Result<Chain, InvalidField> {
+    Chain::from_slice(bytes).ok_or(InvalidField::Hash { what, len: bytes.len() })
 }
 
 fn put_chain(chain: &Chain) -> Bytes {
@@ -293,7 +293,7 @@ fn put_chain(chain: &Chain) -> Bytes {
 }
 
 /// Decodes a block root; None if the field is empty, as in messages of older versions.
-pub(super) fn get_root(bytes: &[u8]) -> Result<Option<BlockRoot>, FieldError> {
+pub(super) fn get_root(bytes: &[u8]) -> Result<Option<BlockRoot>, InvalidField> {
     match bytes {
         [] => Ok(None),
         root => Ok(Some(BlockRoot(get_chain("the root of the block hashes", root)?.0))),
@@ -329,20 +329,20 @@ fn put_member(member: &Member) -> pb::Member {
     }
 }
 
-pub(super) fn get_member(member: &pb::Member) -> Result<Member, FieldError> {
+pub(super) fn get_member(member: &pb::Member) -> Result<Member, InvalidField> {
     let disk_uuid = match &member.disk_uuid[..] {
         [] => None,
-        uuid => Some(uuid.try_into().map_err(|_| FieldError::DiskUuid(uuid.len()))?),
+        uuid => Some(uuid.try_into().map_err(|_| InvalidField::DiskUuid(uuid.len()))?),
     };
     let role = Role::of(member);
     Ok(Member {
-        id: some_node(member.id).ok_or(FieldError::Absurd("node 0 does not exist"))?,
+        id: some_node(member.id).ok_or(InvalidField::Absurd("node 0 does not exist"))?,
         name: member.name.clone(),
         disk_uuid,
         durus: member.durus.clone(),
         peer: member.peer.clone(),
         http: member.http.clone(),
-        role: role.ok_or_else(|| FieldError::Role(member.role.clone()))?,
+        role: role.ok_or_else(|| InvalidField::Role(member.role.clone()))?,
         priority: member.priority,
         may_be_master: member.may_be_master,
         moved: member.moved,
@@ -350,14 +350,14 @@ pub(super) fn get_member(member: &pb::Member) -> Result<Member, FieldError> {
     })
 }
 
-fn put_configured(configured: &Configured) -> pb::Configured {
-    let Configured { name, durus, peer, http, priority, may_be_master } = configured.clone();
+fn put_configured(configured: &MemberConfig) -> pb::Configured {
+    let MemberConfig { name, durus, peer, http, priority, may_be_master } = configured.clone();
     pb::Configured { name, durus, peer, http, priority, may_be_master }
 }
 
-fn get_configured(configured: pb::Configured) -> Configured {
+fn get_configured(configured: pb::Configured) -> MemberConfig {
     let pb::Configured { name, durus, peer, http, priority, may_be_master } = configured;
-    Configured { name, durus, peer, http, priority, may_be_master }
+    MemberConfig { name, durus, peer, http, priority, may_be_master }
 }
 
 fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {
@@ -374,11 +374,11 @@ fn put_fencing(fencing: &Fencing) -> pb::FenceCommand {
     }
 }
 
-pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<Fencing, FieldError> {
+pub(super) fn get_fencing(fence: &pb::FenceCommand) -> Result<Fencing, InvalidField> {
     let reason = Reason::try_from(fence.reason).ok().filter(|reason| *reason != Reason::None);
     Ok(Fencing {
         epoch: Epoch(fence.epoch),
-        reason: reason.ok_or(FieldError::Reason(fence.reason))?,
+        reason: reason.ok_or(InvalidField::Reason(fence.reason))?,
         target: some_node(fence.target),
         asked_by: fence.asked_by.clone(),
         why: fence.why.clone(),
@@ -403,31 +403,33 @@ fn put_mastership(mastership: &Mastership) -> pb::Elect {
     }
 }
 
-pub(super) fn get_mastership(elect: &pb::Elect) -> Result<Mastership, FieldError> {
+pub(super) fn get_mastership(elect: &pb::Elect) -> Result<Mastership, InvalidField> {
     let voters: BTreeSet<NodeId> = elect.voters.iter().map(|voter| NodeId(*voter)).collect();
     if voters.len() != elect.voters.len() || voters.contains(&NodeId(0)) {
-        return Err(FieldError::Voters(elect.voters.clone()));
+        return Err(InvalidField::Voters(elect.voters.clone()));
     }
-    let generation =
-        elect.generation.as_ref().ok_or(FieldError::Absurd("the election names no generation"))?;
-    let floor = elect.floor.clone().ok_or(FieldError::Absurd("the election has no floor"))?;
+    let generation = elect
+        .generation
+        .as_ref()
+        .ok_or(InvalidField::Absurd("the election names no generation"))?;
+    let floor = elect.floor.clone().ok_or(InvalidField::Absurd("the election has no floor"))?;
     check_position(&floor)?;
     Ok(Mastership {
         epoch: Epoch(elect.epoch),
-        master: some_node(elect.master).ok_or(FieldError::Absurd("node 0 cannot be master"))?,
+        master: some_node(elect.master).ok_or(InvalidField::Absurd("node 0 cannot be master"))?,
         boot: BootId(elect.boot),
         voters: voters.into_iter().collect(),
         generation: get_generation(generation)?,
         floor,
         floor_holder: some_node(elect.floor_holder)
-            .ok_or(FieldError::Absurd("no node is named that has the floor"))?,
+            .ok_or(InvalidField::Absurd("no node is named that has the floor"))?,
         why: elect.why.clone(),
         reported: elect.reported.iter().filter_map(|node| some_node(*node)).collect(),
     })
 }
 
-fn check_position(position: &replication::Position) -> Result<(), FieldError> {
-    let tip = position.tip.as_ref().ok_or(FieldError::Absurd("the floor has no tip"))?;
+fn check_position(position: &replication::Position) -> Result<(), InvalidField> {
+    let tip = position.tip.as_ref().ok_or(InvalidField::Absurd("the floor has no tip"))?;
     get_chain("the floor's base hash", &position.base_hash)?;
     get_chain("the floor's chain", &tip.chain)?;
     Ok(())
@@ -445,10 +447,10 @@ fn put_generation(record: &GenerationRecord) -> pb::GenerationRecord {
     }
 }
 
-fn get_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, FieldError> {
+fn get_generation(record: &pb::GenerationRecord) -> Result<GenerationRecord, InvalidField> {
     let number = Generation(record.number);
     if number.0 == 0 {
-        return Err(FieldError::Absurd("generations are numbered from 1"));
+        return Err(InvalidField::Absurd("generations are numbered from 1"));
     }
     // The first generation has no cut.
     let cut_chain = match &record.cut_chain[..] {
@@ -497,7 +499,7 @@ fn put_pack(pack: &Pack) -> pb::PackState {
     }
 }
 
-fn get_pack(pack: &pb::PackState) -> Result<Pack, FieldError> {
+fn get_pack(pack: &pb::PackState) -> Result<Pack, InvalidField> {
     let base_hash = match &pack.base_hash[..] {
         [] => None,
         hash => Some(get_chain("the new base hash", hash)?),
@@ -505,7 +507,7 @@ fn get_pack(pack: &pb::PackState) -> Result<Pack, FieldError> {
     let builds = pack.builds.iter().map(|base| Ok((NodeId(base.node), get_build(base)?)));
     Ok(Pack {
         id: id_or(pack.id, pack.started_wall_us),
-        builds: builds.collect::<Result<BTreeMap<_, _>, FieldError>>()?,
+        builds: builds.collect::<Result<BTreeMap<_, _>, InvalidField>>()?,
         generation: Generation(pack.generation),
         started_epoch: Epoch(pack.started_epoch),
         started_wall_us: pack.started_wall_us,
@@ -532,7 +534,7 @@ fn put_build(pack: &Pack, node: NodeId, built: &BuiltBase) -> pb::PackBase {
     }
 }
 
-pub(super) fn get_build(base: &pb::PackBase) -> Result<BuiltBase, FieldError> {
+pub(super) fn get_build(base: &pb::PackBase) -> Result<BuiltBase, InvalidField> {
     Ok(BuiltBase {
         base_hash: get_chain("the base hash", &base.base_hash)?,
         block_root: get_root(&base.block_root)?,
@@ -540,7 +542,7 @@ pub(super) fn get_build(base: &pb::PackBase) -> Result<BuiltBase, FieldError> {
     })
 }
 
-fn put_odd_build((node, odd): (&NodeId, &OddBuild)) -> pb::OddBuild {
+fn put_odd_build((node, odd): (&NodeId, &OutvotedBuild)) -> pb::OddBuild {
     pb::OddBuild {
         node: node.0,
         generation: odd.generation.0,
@@ -549,13 +551,13 @@ fn put_odd_build((node, odd): (&NodeId, &OddBuild)) -> pb::OddBuild {
     }
 }
 
-fn get_odd_build(odd: &pb::OddBuild) -> Result<(NodeId, OddBuild), FieldError> {
+fn get_odd_build(odd: &pb::OddBuild) -> Result<(NodeId, OutvotedBuild), InvalidField> {
     let base_hash = get_chain("an outvoted base's hash", &odd.base_hash)?;
     let generation = Generation(odd.generation);
-    Ok((NodeId(odd.node), OddBuild { generation, base_hash, wall_us: odd.wall_us }))
+    Ok((NodeId(odd.node), OutvotedBuild { generation, base_hash, wall_us: odd.wall_us }))
 }
 
-pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<Seal, FieldError> {
+pub(super) fn get_seal(seal: &pb::PackSeal) -> Result<Seal, InvalidField> {
     Ok(Seal {
         pack_seq: Seq(seal.pack_seq),
         cut_seq: Seq(seal.cut_seq),

@@ -10,7 +10,7 @@
 use packmaster_proto::control as pb;
 
 use super::apply::NUMBER_MAX;
-use super::codec::FieldError;
+use super::codec::InvalidField;
 use super::refusal::Refusal;
 use super::settings::DURABILITY;
 use super::state::{LostTail, State};
@@ -82,18 +82,18 @@ impl State {
     }
 }
 
-pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, FieldError> {
+pub(super) fn get_loss(lost: &pb::TailLost) -> Result<LostTail, InvalidField> {
     let counts = [lost.transactions, lost.after_seq, lost.to_seq, lost.epoch];
     if counts.iter().any(|number| *number >= NUMBER_MAX) || lost.transactions == 0 {
-        return Err(FieldError::Absurd("the loss has impossible numbers"));
+        return Err(InvalidField::Absurd("the loss has impossible numbers"));
     }
     if lost.after_seq.saturating_add(lost.transactions) > lost.to_seq {
-        return Err(FieldError::Absurd(
+        return Err(InvalidField::Absurd(
             "the loss counts more transactions than there are between its seqs",
         ));
     }
     if lost.kept.is_empty() || lost.kept.len() > NAME_MAX {
-        return Err(FieldError::Absurd("the loss names no file that has the transactions now"));
+        return Err(InvalidField::Absurd("the loss names no file that has the transactions now"));
     }
     Ok(LostTail {
         node: NodeId(lost.node),

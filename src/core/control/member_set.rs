@@ -12,12 +12,12 @@ use packmaster_proto::control as pb;
 use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, clip, refuse_if};
 use super::refusal::Refusal;
-use super::state::{Configured, Member, Role, State};
+use super::state::{Member, MemberConfig, Role, State};
 use crate::types::NodeId;
 
-impl Configured {
-    fn of(member: &Member) -> Configured {
-        Configured {
+impl MemberConfig {
+    fn of(member: &Member) -> MemberConfig {
+        MemberConfig {
             name: member.name.clone(),
             durus: member.durus.clone(),
             peer: member.peer.clone(),
@@ -37,7 +37,7 @@ impl Member {
 
     /// Records the values of a new member as those of its configuration.
     pub(super) fn with_own_configuration(self) -> Member {
-        let configured = Some(Configured::of(&self));
+        let configured = Some(MemberConfig::of(&self));
         Member { configured, moved: false, ..self }
     }
 
@@ -124,7 +124,7 @@ impl Member {
     /// Describes the values in effect that differ from this member's configuration; empty if none do.
     pub fn differs_from_configuration(&self) -> String {
         let Some(reported) = self.configured.clone() else { return String::new() };
-        let Configured { name, durus, peer, http, priority, may_be_master } = reported;
+        let MemberConfig { name, durus, peer, http, priority, may_be_master } = reported;
         let configured =
             Member { name, durus, peer, http, priority, may_be_master, ..self.clone() };
         configured.changes(self)

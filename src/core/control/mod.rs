@@ -82,5 +82,9 @@ pub use rescue::{disk_of, is_successor};
 pub use settings::{ARCHIVE, ARCHIVE_RECIPIENT, ARCHIVE_URL, Settings, check as check_setting};
 pub(crate) use state::{BuiltBase, Fencing, LastPackEnd, Pack, Seal};
 pub use state::{
-    Configured, GenerationRecord, Mastership, Member, Phase, Reason, Role, State, VOTES_MIN,
+    GenerationRecord, Mastership, Member, MemberConfig, Phase, Reason, Role, State, VOTES_MIN,
 };
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::MemberConfig as Configured;

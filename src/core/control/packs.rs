@@ -6,7 +6,7 @@ use super::DecisionKind;
 use super::apply::{AUTOMATIC, CommandResult, HistoryDetails, NUMBER_MAX, clip, refuse_if};
 use super::codec::{get_build, get_chain, get_seal};
 use super::refusal::Refusal;
-use super::state::{LastPackEnd, OddBuild, Pack, PackAgain, State, VOTES_MIN};
+use super::state::{LastPackEnd, OutvotedBuild, Pack, PackToRestart, State, VOTES_MIN};
 use crate::mutants::{self, Mutant};
 use crate::types::bytes_text;
 use crate::types::{Generation, NodeId, PackId, Seq};
@@ -39,7 +39,7 @@ impl State {
         let about =
             HistoryDetails { kind: DecisionKind::PackInterrupted, why: &why, ..Default::default() };
         self.record(at, HistoryDetails { asked_by: &pack.asked_by, ..about });
-        self.pack_again = Some(PackAgain { id: pack.id, asked_by: pack.asked_by });
+        self.pack_again = Some(PackToRestart { id: pack.id, asked_by: pack.asked_by });
         self.packs_changed = self.applied;
     }
 
@@ -191,7 +191,7 @@ impl State {
         let others: Vec<String> = right.iter().map(|(node, _)| self.name_of(*node)).collect();
         for (node, built) in wrong {
             let base_hash = built.base_hash;
-            let odd = OddBuild { generation, base_hash, wall_us: at };
+            let odd = OutvotedBuild { generation, base_hash, wall_us: at };
             let known = self.odd_builds.get(&node);
             if known
                 .is_some_and(|known| (known.generation, known.base_hash) == (generation, base_hash))

@@ -1,6 +1,6 @@
 //! The reason why a command or request was refused.
 
-use super::codec::FieldError;
+use super::codec::InvalidField;
 use super::settings::SettingError;
 
 /// Why a command or a request of an administrator was refused: a sentence for the history, the log and the screen,
@@ -23,8 +23,8 @@ impl From<&str> for Refusal {
     }
 }
 
-impl From<FieldError> for Refusal {
-    fn from(error: FieldError) -> Refusal {
+impl From<InvalidField> for Refusal {
+    fn from(error: InvalidField) -> Refusal {
         Refusal(error.to_string())
     }
 }

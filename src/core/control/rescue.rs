@@ -15,7 +15,7 @@ use prost::Message;
 
 use super::DecisionKind;
 use super::apply::{HistoryDetails, clip};
-use super::codec::{FieldError, get_member};
+use super::codec::{InvalidField, get_member};
 use super::state::{GenerationRecord, Mastership, Member, Role, State};
 use crate::replication::wire::{Position, put_position};
 use crate::types::{BootId, Epoch, NodeId, Oid};
@@ -46,8 +46,8 @@ impl State {
     }
 
     /// The state before the first command, with the members of a configuration.
-    pub fn first(members: impl Iterator<Item = pb::Member>) -> Result<State, FieldError> {
-        let members: Result<Vec<Member>, FieldError> =
+    pub fn first(members: impl Iterator<Item = pb::Member>) -> Result<State, InvalidField> {
+        let members: Result<Vec<Member>, InvalidField> =
             members.map(|member| get_member(&member)).collect();
         Ok(State::new(members?))
     }
@@ -61,13 +61,13 @@ impl State {
         file: &Position,
         generation: GenerationRecord,
         (index, wall_us): (u64, u64),
-    ) -> Result<State, FieldError> {
+    ) -> Result<State, InvalidField> {
         let id: [u8; 16] =
-            rescue.id[..].try_into().map_err(|_| FieldError::DiskUuid(rescue.id.len()))?;
+            rescue.id[..].try_into().map_err(|_| InvalidField::DiskUuid(rescue.id.len()))?;
         let own = self
             .members
             .get_mut(&node)
-            .ok_or(FieldError::Absurd("this node is not among the members"))?;
+            .ok_or(InvalidField::Absurd("this node is not among the members"))?;
         (own.role, own.may_be_master) = (Role::Voter, true);
         for member in self.members.values_mut() {
             member.disk_uuid = Some(disk_of(id, member.id, node));

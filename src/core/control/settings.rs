@@ -71,7 +71,7 @@ impl Kind {
 
 /// One setting, as `ctl config show` presents it and as `check` checks it.
 #[derive(Debug)]
-pub struct Definition {
+pub struct SettingDefinition {
     pub name: &'static str,
     /// The command level that has introduced the setting (`levels`). A new setting needs a new level, since an older
     /// member would refuse its name while the others apply it.
@@ -118,7 +118,7 @@ settings! {
         => pack_bytes: u64 = |given| given.number();
     "pack.hours", level 0, Kind::Hours, "UTC hours", "",
         "hours in which packs may start automatically, such as 22-5 or 1-3,12-13; empty: all"
-        => hours: Hours = |given| given.hours();
+        => hours: HoursOfDay = |given| given.hours();
     "pack.min_distance", level 0, Kind::Duration, "time", "1h",
         "shortest time between the end of a pack and the next automatic one"
         => min_distance_ms: u64 = |given| given.number() * 1000;
@@ -153,7 +153,7 @@ settings! {
     "repair.replace_after", level 0, Kind::Duration, "time", "10m",
         "how long the old disk must have been silent before a new one is admitted automatically; 0s: at once"
         => replace_after_ms: Option<u64> =
-            |given| (SettingText { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
+            |given| (SettingLookup { name: REPLACED_DISK, ..given }.word() == AUTOMATIC).then(|| given.number() * 1000);
     DURABILITY, level 0, Kind::Choice(&DURABILITIES), "", "majority",
         "which nodes must have a commit on disk before its client gets the answer. majority: more than half of the \
          voters. all: every voter; survives the loss of all disks but one, but commits wait while any voter is down. \
@@ -183,43 +183,50 @@ impl Settings {
 
 /// One setting among the texts of all.
 #[derive(Clone, Copy)]
-struct SettingText<'a> {
+struct SettingLookup<'a> {
     name: &'static str,
     texts: &'a BTreeMap<String, String>,
 }
 
-impl SettingText<'_> {
+impl SettingLookup<'_> {
     fn convert<T>(self, convert: fn(Self) -> T) -> T {
         convert(self)
     }
 
     /// None if it is not set and has no default.
-    fn value(self) -> Option<Value> {
+    fn value(self) -> Option<SettingValue> {
         let known = definition(self.name).expect("asked by a name of the table");
-        let set = self.texts.get(self.name).and_then(|text| Value::parse(known.kind, text));
-        set.or_else(|| Value::parse(known.kind, known.default))
+        let set = self.texts.get(self.name).and_then(|text| SettingValue::parse(known.kind, text));
+        set.or_else(|| SettingValue::parse(known.kind, known.default))
     }
 
     /// A number, bytes or seconds; 0 without a value.
     fn number(self) -> u64 {
-        let Some(Value::Number(number) | Value::Duration(number)) = self.value() else { return 0 };
+        let Some(SettingValue::Number(number) | SettingValue::Duration(number)) = self.value()
+        else {
+            return 0;
+        };
         number
     }
 
     fn word(self) -> &'static str {
-        if let Some(Value::Choice(word)) = self.value() { word } else { "" }
+        if let Some(SettingValue::Choice(word)) = self.value() { word } else { "" }
     }
 
     fn text(self) -> String {
-        if let Some(Value::Text(text)) = self.value() { text } else { String::new() }
+        if let Some(SettingValue::Text(text)) = self.value() { text } else { String::new() }
     }
 
-    fn hours(self) -> Hours {
-        if let Some(Value::Hours(hours)) = self.value() { hours } else { Hours::default() }
+    fn hours(self) -> HoursOfDay {
+        if let Some(SettingValue::Hours(hours)) = self.value() {
+            hours
+        } else {
+            HoursOfDay::default()
+        }
     }
 }
 
-pub(super) fn definition(name: &str) -> Option<&'static Definition> {
+pub(super) fn definition(name: &str) -> Option<&'static SettingDefinition> {
     TABLE.iter().find(|definition| definition.name == name)
 }
 
@@ -243,7 +250,7 @@ fn names() -> String {
 
 /// [`check`] for what a person has typed. The result is proposed, since every version reads it alike.
 pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
-    if let Some(Definition { name, kind: Kind::Duration, .. }) = definition(name)
+    if let Some(SettingDefinition { name, kind: Kind::Duration, .. }) = definition(name)
         && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =
             parse::duration(value)
     {
@@ -258,8 +265,8 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if value.trim() == DEFAULT {
         return Ok(None);
     }
-    let Definition { name, kind, .. } = *known;
-    let parsed = Value::parse(kind, value);
+    let SettingDefinition { name, kind, .. } = *known;
+    let parsed = SettingValue::parse(kind, value);
     if matches!(kind, Kind::Place | Kind::Recipients) {
         let text = parsed.ok_or(SettingError::Secret { name, kind })?.text();
         return Ok(Some(text).filter(|text| !text.is_empty()));
@@ -270,43 +277,43 @@ pub fn check(name: &str, value: &str) -> Result<Option<String>, SettingError> {
 
 /// The parsed value of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Value {
+enum SettingValue {
     Number(u64),
     /// Seconds.
     Duration(u64),
-    Hours(Hours),
+    Hours(HoursOfDay),
     Choice(&'static str),
     Text(String),
 }
 
-impl Value {
-    fn parse(kind: Kind, text: &str) -> Option<Value> {
+impl SettingValue {
+    fn parse(kind: Kind, text: &str) -> Option<SettingValue> {
         let text = text.trim();
         match kind {
             Kind::Number { min, max } => {
                 let number = text.parse().ok().filter(|number| (min..=max).contains(number));
-                number.map(Value::Number)
+                number.map(SettingValue::Number)
             }
-            Kind::Bytes => parse::bytes(text).ok().map(Value::Number),
-            Kind::Duration => parse_seconds(text).map(Value::Duration),
-            Kind::Hours => Hours::parse(text).map(Value::Hours),
-            Kind::Place => parse_place(text).map(Value::Text),
-            Kind::Recipients => parse_recipients(text).map(Value::Text),
+            Kind::Bytes => parse::bytes(text).ok().map(SettingValue::Number),
+            Kind::Duration => parse_seconds(text).map(SettingValue::Duration),
+            Kind::Hours => HoursOfDay::parse(text).map(SettingValue::Hours),
+            Kind::Place => parse_place(text).map(SettingValue::Text),
+            Kind::Recipients => parse_recipients(text).map(SettingValue::Text),
             Kind::Choice(words) => {
-                words.iter().find(|word| **word == text).map(|word| Value::Choice(word))
+                words.iter().find(|word| **word == text).map(|word| SettingValue::Choice(word))
             }
         }
     }
 
     fn text(&self) -> String {
         match self {
-            Value::Number(number) => number.to_string(),
-            Value::Duration(seconds) => {
+            SettingValue::Number(number) => number.to_string(),
+            SettingValue::Duration(seconds) => {
                 humantime::format_duration(Duration::from_secs(*seconds)).to_string()
             }
-            Value::Hours(hours) => hours.text(),
-            Value::Text(text) => text.clone(),
-            Value::Choice(word) => word.to_string(),
+            SettingValue::Hours(hours) => hours.text(),
+            SettingValue::Text(text) => text.clone(),
+            SettingValue::Choice(word) => word.to_string(),
         }
     }
 }
@@ -344,13 +351,13 @@ fn parse_seconds(text: &str) -> Option<u64> {
 
 /// Hours of the day in UTC. An empty list means every hour.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Hours(Vec<(u8, u8)>);
+pub struct HoursOfDay(Vec<(u8, u8)>);
 
-impl Hours {
+impl HoursOfDay {
     /// Reads "22-5,12-13": each range goes from a full hour until just before another one.
-    fn parse(text: &str) -> Option<Hours> {
+    fn parse(text: &str) -> Option<HoursOfDay> {
         if text.is_empty() || text == "always" {
-            return Some(Hours::default());
+            return Some(HoursOfDay::default());
         }
         let span = |span: &str| {
             let (from, to) = span.split_once('-')?;
@@ -358,7 +365,7 @@ impl Hours {
             let (from, to) = (hour(from, 23)?, hour(to, 24)?);
             (from != to % 24 || (from, to) == (0, 24)).then_some((from, to))
         };
-        text.trim_end_matches(',').split(',').map(span).collect::<Option<Vec<_>>>().map(Hours)
+        text.trim_end_matches(',').split(',').map(span).collect::<Option<Vec<_>>>().map(HoursOfDay)
     }
 
     fn text(&self) -> String {
@@ -388,8 +395,13 @@ mod tests {
     #[test]
     fn every_default_is_canonical() {
         for known in TABLE.iter().filter(|known| known.name != "keep.generations") {
-            let value = Value::parse(known.kind, known.default).expect(known.name);
-            assert_eq!(Value::parse(known.kind, &value.text()), Some(value), "{}", known.name);
+            let value = SettingValue::parse(known.kind, known.default).expect(known.name);
+            assert_eq!(
+                SettingValue::parse(known.kind, &value.text()),
+                Some(value),
+                "{}",
+                known.name
+            );
         }
         let unset = set(&[]);
         assert_eq!((unset.garbage_share, unset.pack_bytes, unset.rate), (0, 0, 0), "off");
@@ -459,7 +471,7 @@ mod tests {
         let inside: Vec<u64> = (0..24).filter(|hour| hours.contain(at(*hour))).collect();
         assert_eq!(inside, [0, 1, 2, 3, 4, 12, 22, 23]);
         assert!(hours.contain(at(24 * 20_000 + 23)), "on any day");
-        assert!((0..24).all(|hour| Hours::default().contain(at(hour))));
+        assert!((0..24).all(|hour| HoursOfDay::default().contain(at(hour))));
         assert!((0..24).all(|hour| set(&[("pack.hours", "0-24")]).hours.contain(at(hour))));
     }
 

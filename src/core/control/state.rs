@@ -71,12 +71,12 @@ pub struct Member {
     /// Whether the peer address has changed since the member joined. Other nodes' configurations may have the old one.
     pub moved: bool,
     /// The configuration that the member reported last (see `member_set`).
-    pub configured: Option<Configured>,
+    pub configured: Option<MemberConfig>,
 }
 
 /// The part of a member's configuration that administrators can change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Configured {
+pub struct MemberConfig {
     /// The name in its configuration and its certificate.
     pub name: String,
     /// The address for Durus clients.
@@ -242,7 +242,7 @@ impl Pack {
 
 /// A pack that an election cancelled, and that starts again automatically.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PackAgain {
+pub struct PackToRestart {
     /// Identity of the cancelled pack.
     pub id: PackId,
     pub asked_by: String,
@@ -250,7 +250,7 @@ pub struct PackAgain {
 
 /// A node whose base was outvoted. Its disk or memory returned other bytes than those of two other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct OddBuild {
+pub struct OutvotedBuild {
     /// The generation that was being built.
     pub generation: Generation,
     pub base_hash: Chain,
@@ -367,14 +367,14 @@ pub struct State {
     pub(super) history: VecDeque<HistoryEntry>,
     pub(super) decisions: u64,
     pub(super) fenced_wall_us: u64,
-    pub(super) pack_again: Option<PackAgain>,
+    pub(super) pack_again: Option<PackToRestart>,
     /// Raft indexes of the last command that began or ended a pack, of the last pause or resume, and of the last change
     /// of each setting; 0 or absent: none. A new change must name the last one it knows of.
     pub(super) packs_changed: u64,
     pub(super) pause_changed: u64,
     pub(super) settings_changed: BTreeMap<String, u64>,
     /// Nodes whose newest base was outvoted.
-    pub(super) odd_builds: BTreeMap<NodeId, OddBuild>,
+    pub(super) odd_builds: BTreeMap<NodeId, OutvotedBuild>,
     pub(super) rested: LastPackEnd,
     pub(super) garbage_permille: u64,
     /// Epochs in which durability was `local` at some time, with their masters. The oldest are forgotten.
@@ -509,7 +509,7 @@ impl State {
     }
 
     /// The pack that an election cancelled and that must start again.
-    pub fn pack_again(&self) -> Option<&PackAgain> {
+    pub fn pack_again(&self) -> Option<&PackToRestart> {
         self.pack_again.as_ref()
     }
 
@@ -535,7 +535,7 @@ impl State {
     }
 
     /// The nodes whose newest base was outvoted, ascending.
-    pub fn odd_builds(&self) -> impl Iterator<Item = (NodeId, &OddBuild)> {
+    pub fn odd_builds(&self) -> impl Iterator<Item = (NodeId, &OutvotedBuild)> {
         self.odd_builds.iter().map(|(node, odd)| (*node, odd))
     }
 

@@ -71,7 +71,7 @@ pub enum IdentityError {
 
 /// The contents of the identity file: the cluster, node and disk that a data directory belongs to.
 #[derive(Debug, PartialEq, Deserialize, Serialize)]
-struct Identity {
+struct IdentityFile {
     /// The format version of the whole directory (see `versions`).
     format: u32,
     cluster: String,
@@ -85,7 +85,7 @@ struct Identity {
 
 /// The part of an identity that every later format keeps.
 #[derive(Deserialize)]
-struct FormatOnly {
+struct IdentityFormatField {
     format: u32,
 }
 
@@ -152,7 +152,7 @@ fn exists(disk: &dyn Disk) -> Result<bool, DiskError> {
 }
 
 fn text_of(cluster: &str, node: NodeId, known: DiskIdentity) -> String {
-    let identity = Identity {
+    let identity = IdentityFile {
         format: DIRECTORY_FORMAT,
         cluster: cluster.to_string(),
         node: node.0,
@@ -189,7 +189,7 @@ pub fn is_born(disk: &dyn Disk) -> Result<bool, IdentityError> {
 }
 
 /// Reads the identity from the two files. Also returns whether the first file needs a repair.
-fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
+fn parsed(disk: &dyn Disk) -> Result<(IdentityFile, bool), IdentityError> {
     match (parsed_file(disk, NAME), parsed_file(disk, SECOND)) {
         (Ok((first, _)), Ok((second, _))) if first.disk_uuid != second.disk_uuid => {
             Err(IdentityError::Mixed)
@@ -203,7 +203,7 @@ fn parsed(disk: &dyn Disk) -> Result<(Identity, bool), IdentityError> {
 }
 
 /// Reads the identity from one file. Also returns whether its human-readable lines are damaged.
-fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), IdentityError> {
+fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), IdentityError> {
     if !disk.exists(name)? {
         return Err(IdentityError::Damaged("it is missing".into()));
     }
@@ -214,7 +214,7 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
     let copy = copied(&bytes);
     let mended = copy.as_ref().is_some_and(|copy| !bytes.starts_with(copy.as_bytes()));
     // Trust a newer format only with a valid checksum: a changed digit is damage, which the other file repairs.
-    if let Some(Ok(FormatOnly { format })) = copy.as_deref().map(toml::from_str)
+    if let Some(Ok(IdentityFormatField { format })) = copy.as_deref().map(toml::from_str)
         && format > DIRECTORY_FORMAT
     {
         return Err(IdentityError::Newer(format));
@@ -224,7 +224,7 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(Identity, bool), Identity
         let text = String::from_utf8_lossy(&bytes).into_owned();
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()
     });
-    let identity: Identity = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
+    let identity: IdentityFile = toml::from_str(&text).map_err(|error| damaged(error.message()))?;
     if !(OLDEST_DIRECTORY_FORMAT..=DIRECTORY_FORMAT).contains(&identity.format) {
         return Err(damaged(&format!("no version has written format {}", identity.format)));
     }

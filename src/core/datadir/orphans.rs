@@ -6,7 +6,7 @@ pub const FOLDER: &str = "orphans/";
 pub const HEAD_BYTES: u32 = 64 << 10;
 
 /// The header of a file with transactions that were cut off.
-pub struct Cut {
+pub struct OrphanFileHeader {
     /// Length of the header in bytes.
     pub header: u64,
     /// The generation of the file from which the transactions were cut off.
@@ -21,9 +21,9 @@ pub struct Cut {
     pub at_wall_us: u64,
 }
 
-impl Cut {
+impl OrphanFileHeader {
     /// Parses the header at the start of a file; None if the file holds something else.
-    pub fn parse(head: &[u8]) -> Option<Cut> {
+    pub fn parse(head: &[u8]) -> Option<OrphanFileHeader> {
         let end = head.windows(2).position(|two| two == b"\n\n")?;
         let text = str::from_utf8(&head[..end]).ok()?;
         let field =
@@ -33,7 +33,7 @@ impl Cut {
             words.find(|word| *word == part)?;
             words.next()?.parse::<u64>().ok()
         };
-        Some(Cut {
+        Some(OrphanFileHeader {
             header: end as u64 + 2,
             generation: field("generation")?.parse().ok()?,
             after: (tip("after", "seq")?, tip("after", "offset")?),

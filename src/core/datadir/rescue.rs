@@ -139,7 +139,7 @@ pub fn prefix(rescue: &Rescue) -> String {
 }
 
 /// The node that creates the new cluster, as its configuration describes it.
-pub struct Rescued {
+pub struct RescueNodeConfig {
     /// The name of the cluster.
     pub cluster: String,
     /// The node's id, which stays the same.
@@ -151,7 +151,11 @@ pub struct Rescued {
 }
 
 /// Carries out the decision of `ctl rescue apply`, if there is one.
-pub fn carry_out(disk: &Arc<dyn Disk>, me: &Rescued, log: &Logger) -> Result<(), RescueError> {
+pub fn carry_out(
+    disk: &Arc<dyn Disk>,
+    me: &RescueNodeConfig,
+    log: &Logger,
+) -> Result<(), RescueError> {
     let Some(rescue) = decided(&**disk)? else { return Ok(()) };
     let id: [u8; 16] = rescue.id[..].try_into().expect("checked above");
     let prefix = prefix(&rescue);
@@ -204,7 +208,7 @@ fn put_aside(
     disk: &dyn Disk,
     prefix: &str,
     rescue: &Rescue,
-    me: &Rescued,
+    me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
     check_identity(disk, me)?;
     // A node removes files of later generations than its own, as leftovers of a pack.
@@ -225,7 +229,7 @@ fn put_aside(
 }
 
 /// Refuses the directory of another node.
-pub fn check_identity(disk: &dyn Disk, me: &Rescued) -> Result<(), RescueError> {
+pub fn check_identity(disk: &dyn Disk, me: &RescueNodeConfig) -> Result<(), RescueError> {
     match identity::look(disk)? {
         Some((cluster, node)) if (&cluster, node) != (&me.cluster, me.node) => {
             Err(IdentityError::Other { cluster, node: node.0 }.into())
@@ -303,6 +307,10 @@ fn write_raft_log(
     };
     Ok(raft_log.append(&record)?)
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::RescueNodeConfig as Rescued;
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Inspects a surviving node: its data directory if it is stopped, or its status if it is running.
 
 use super::identity;
-use super::orphans::{Cut, FOLDER, HEAD_BYTES};
+use super::orphans::{FOLDER, HEAD_BYTES, OrphanFileHeader};
 use crate::admin::model::{NodeStatus, Phase, Status};
 use crate::admin::rfc3339;
 use crate::admin::words::NodeRole;
@@ -54,7 +54,7 @@ pub struct Survivor {
 /// Whether a survivor is running or stopped.
 pub enum RunState {
     /// The node is stopped, and its directory was read.
-    Stopped(Box<Directory>),
+    Stopped(Box<StoppedNodeFiles>),
     /// The node is running, and was asked for its status.
     Running {
         /// The path of the data directory on the node's host.
@@ -65,7 +65,7 @@ pub enum RunState {
 }
 
 /// The content of a stopped node's data directory.
-pub struct Directory {
+pub struct StoppedNodeFiles {
     /// The name of the data file with the newest data.
     pub file: String,
     /// The opened data file, if it is usable.
@@ -108,7 +108,7 @@ impl Survivor {
     }
 
     /// The node's data directory; None if the node is running.
-    pub fn directory(&self) -> Option<&Directory> {
+    pub fn directory(&self) -> Option<&StoppedNodeFiles> {
         match &self.is {
             RunState::Stopped(directory) => Some(directory),
             RunState::Running { .. } => None,
@@ -216,7 +216,7 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
         had,
         cluster: state.as_ref().map(known_of),
         cluster_name,
-        is: RunState::Stopped(Box::new(Directory { file, shelf, state, is_decided })),
+        is: RunState::Stopped(Box::new(StoppedNodeFiles { file, shelf, state, is_decided })),
     })
 }
 
@@ -226,7 +226,7 @@ fn orphans(disk: &dyn Disk) -> Result<Vec<(String, Seq)>, DiskError> {
         let file = disk.open(&name)?;
         let mut head = vec![0; file.len()?.min(HEAD_BYTES.into()) as usize];
         file.read_at(0, &mut head)?;
-        found.extend(Cut::parse(&head).map(|cut| (name, Seq(cut.to))));
+        found.extend(OrphanFileHeader::parse(&head).map(|cut| (name, Seq(cut.to))));
     }
     Ok(found)
 }

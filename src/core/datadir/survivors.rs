@@ -7,7 +7,7 @@ use std::fmt::Write;
 use packmaster_proto::control::Rescue;
 use serde_json::json;
 
-use super::survivor::{ClusterKnowledge, Directory, Refusal, RunState, Survivor, refused};
+use super::survivor::{ClusterKnowledge, Refusal, RunState, StoppedNodeFiles, Survivor, refused};
 use crate::admin::rfc3339;
 use crate::control::State;
 use crate::replication::quorum::majority;
@@ -48,7 +48,7 @@ struct MissingTransaction {
 }
 
 /// What an administrator adds to a decision.
-pub struct Consent {
+pub struct RescueConsent {
     /// A random value that becomes the id of the new cluster.
     pub id: [u8; 16],
     /// The loss that the administrator has accepted, as entered.
@@ -108,10 +108,10 @@ impl Survivors {
     pub fn decision(
         &self,
         chosen: &Survivor,
-        Consent { id, figure, asked_by }: Consent,
+        RescueConsent { id, figure, asked_by }: RescueConsent,
         oids_ahead: u64,
     ) -> Result<Rescue, Refusal> {
-        let Some(Directory { file, shelf: Some(shelf), .. }) = chosen.directory() else {
+        let Some(StoppedNodeFiles { file, shelf: Some(shelf), .. }) = chosen.directory() else {
             return Err(refused(format!(
                 "{} is not a directory with a usable data file",
                 chosen.place

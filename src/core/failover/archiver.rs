@@ -11,7 +11,7 @@ use crate::types::NodeId;
 
 /// How suitable a node is as archiver, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Fitness {
+enum ArchiverFitness {
     Silent,
     Behind,
     Failed,
@@ -20,31 +20,31 @@ enum Fitness {
     Fit,
 }
 
-impl Fitness {
-    fn of(view: &View<'_>, id: NodeId) -> Fitness {
+impl ArchiverFitness {
+    fn of(view: &View<'_>, id: NodeId) -> ArchiverFitness {
         let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else {
-            return Fitness::Silent;
+            return ArchiverFitness::Silent;
         };
         if !beat.in_step || beat.quarantined.is_some() {
-            Fitness::Behind
+            ArchiverFitness::Behind
         } else if beat.archive_failed {
-            Fitness::Failed
+            ArchiverFitness::Failed
         } else if view.state.maintenance().is_drained(id) {
-            Fitness::Drained
+            ArchiverFitness::Drained
         } else if view.state.master().is_some_and(|(master, _)| master == id) {
-            Fitness::Master
+            ArchiverFitness::Master
         } else {
-            Fitness::Fit
+            ArchiverFitness::Fit
         }
     }
 
     fn text(self) -> &'static str {
         match self {
-            Fitness::Silent => "does not answer",
-            Fitness::Behind => "is not in sync",
-            Fitness::Failed => "could not write to the archive",
-            Fitness::Drained => "is drained",
-            Fitness::Master | Fitness::Fit => "is the master",
+            ArchiverFitness::Silent => "does not answer",
+            ArchiverFitness::Behind => "is not in sync",
+            ArchiverFitness::Failed => "could not write to the archive",
+            ArchiverFitness::Drained => "is drained",
+            ArchiverFitness::Master | ArchiverFitness::Fit => "is the master",
         }
     }
 }
@@ -56,9 +56,12 @@ impl Controller {
         if view.state.setting(ARCHIVE_URL).is_none() {
             return;
         }
-        let present = view.state.archiver().map(|id| (Fitness::of(view, id), id));
-        let all = view.state.data_members().map(|member| (Fitness::of(view, member.id), member.id));
-        let best = all.filter(|(fitness, _)| *fitness > Fitness::Behind).max();
+        let present = view.state.archiver().map(|id| (ArchiverFitness::of(view, id), id));
+        let all = view
+            .state
+            .data_members()
+            .map(|member| (ArchiverFitness::of(view, member.id), member.id));
+        let best = all.filter(|(fitness, _)| *fitness > ArchiverFitness::Behind).max();
         let Some((_, node)) = best.filter(|best| present.is_none_or(|present| best.0 > present.0))
         else {
             self.archiver_unfit = None;
@@ -67,8 +70,8 @@ impl Controller {
         let since = *self.archiver_unfit.get_or_insert(view.now);
         let mut why = format!("{} writes to the archive", name(view, node));
         if let Some((fitness, id)) = present {
-            let waits =
-                fitness > Fitness::Silent && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
+            let waits = fitness > ArchiverFitness::Silent
+                && view.now.since_ms(since) < ARCHIVER_PATIENCE_MS;
             if waits || mutants::broken(Mutant::ArchiverNotReplaced) {
                 return;
             }

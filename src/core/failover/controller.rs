@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use super::election::{self, ElectionOutcome, Report};
 use super::health::FailureVotes;
-use super::hold_down::HoldDown;
-use super::maintenance::PlannedWork;
+use super::hold_down::ElectionRateLimiter;
+use super::maintenance::MaintenanceTimers;
 pub use super::maintenance::may_drain;
-use super::packs::Packs;
+use super::packs::PackScheduler;
 pub use super::packs::preflight;
 pub use super::progress::PromoteRequest;
-use super::progress::{OpeningProgress, PromoteStep, Promotion};
+use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
-use super::stalls::{self, Stalls};
+use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
 pub use super::view::View;
 use crate::control::Phase;
-use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, Retry};
+use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
 use crate::policy::quorums::reports_needed;
@@ -74,9 +74,9 @@ pub struct Controller {
     reports: BTreeMap<NodeId, Report>,
     /// The fence that `reports` answer, and when this leader first saw it.
     fence: Option<(Epoch, Now)>,
-    asked: BTreeMap<NodeId, Retry>,
-    proposed: Option<(Kind, Retry)>,
-    promote: Option<Promotion>,
+    asked: BTreeMap<NodeId, RetryTimer>,
+    proposed: Option<(Kind, RetryTimer)>,
+    promote: Option<PendingPromotion>,
     /// The present election, until its master opens.
     election: Option<OpeningProgress>,
     /// Since when a node has reported that it left this epoch, although the epoch is open.
@@ -85,16 +85,16 @@ pub struct Controller {
     pub(super) opened: Option<(Epoch, Now)>,
     /// Since when clients have been waiting for a master.
     pub(super) outage: Option<Now>,
-    pub(super) packs: Packs,
-    pub(super) planned: PlannedWork,
-    pub(super) stalls: Stalls,
+    pub(super) packs: PackScheduler,
+    pub(super) planned: MaintenanceTimers,
+    pub(super) stalls: StallFailoverState,
     alarmed: Option<String>,
     /// Why no master can be elected: data may be missing, and no report that is still expected can prove otherwise.
     blocked: Option<String>,
     /// Limits how often an epoch is ended so that a recovered node counts again.
-    pub(super) recovered: HoldDown,
+    pub(super) recovered: ElectionRateLimiter,
     /// Limits how often a dropped voter counts again.
-    pub(super) admitted: HoldDown,
+    pub(super) admitted: ElectionRateLimiter,
     /// Since when another node would be a better archiver.
     pub(super) archiver_unfit: Option<Now>,
 }
@@ -107,12 +107,12 @@ impl Controller {
 
     /// Asks for a promote. `epoch` and `now` are those of the request.
     pub fn ask_promote(&mut self, asked: PromoteRequest, epoch: Epoch, now: Now) {
-        self.promote = Some(Promotion::new(asked, epoch, now));
+        self.promote = Some(PendingPromotion::new(asked, epoch, now));
     }
 
     /// The last promote that this leader was asked for, for its heartbeats.
     pub fn promote_progress(&self) -> Option<PromoteProgress> {
-        self.promote.as_ref().map(Promotion::progress)
+        self.promote.as_ref().map(PendingPromotion::progress)
     }
 
     /// Why no master can be elected, for this leader's heartbeats.
@@ -517,7 +517,7 @@ impl Controller {
                 && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
         });
         if !again {
-            self.proposed = Some((kind.clone(), Retry::since(view.now)));
+            self.proposed = Some((kind.clone(), RetryTimer::since(view.now)));
             out.push(ControllerAction::Propose(kind));
         }
     }

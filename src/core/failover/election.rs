@@ -31,7 +31,7 @@ use packmaster_proto::control::{Elect, GenerationRecord, Quarantine, Reason};
 use crate::control::{Fencing, State};
 use crate::mutants::{self, Mutant};
 use crate::plausible::EPOCH_AHEAD_MAX;
-use crate::policy::eligible::{Candidate, best, is_meant_to_lead, position_counts};
+use crate::policy::eligible::{CandidateRank, best, is_meant_to_lead, position_counts};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::majority;
 use crate::replication::wire::{Position, put_chain, put_position, put_root};
@@ -157,10 +157,11 @@ pub fn decide(
         };
         let master = state.mastership().is_some_and(|before| before.master == id);
         let order = order(&position.tip);
-        Candidate { order, requested, master, ..candidate(state, id, report) }
+        CandidateRank { order, requested, master, ..candidate(state, id, report) }
             .during(state.maintenance())
     };
-    let candidates: Vec<Candidate> = candidates.map(|(id, report)| compared(*id, report)).collect();
+    let candidates: Vec<CandidateRank> =
+        candidates.map(|(id, report)| compared(*id, report)).collect();
     let Some((winner, report)) =
         best(&candidates, fence.reason).map(|chosen| (&chosen.node, counted[&chosen.node]))
     else {
@@ -278,13 +279,13 @@ fn order(tip: &Tip) -> (Epoch, Seq) {
     if mutants::broken(Mutant::GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
 }
 
-fn candidate(state: &State, node: NodeId, report: &Report) -> Candidate {
-    Candidate {
+fn candidate(state: &State, node: NodeId, report: &Report) -> CandidateRank {
+    CandidateRank {
         node,
         order: report.position.tip.order(),
         failing: report.failing,
         priority: state.member(node).map_or(0, |member| member.priority),
-        ..Candidate::default()
+        ..CandidateRank::default()
     }
 }
 

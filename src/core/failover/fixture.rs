@@ -8,7 +8,7 @@ use packmaster_proto::control::{Beat, Reason};
 use packmaster_proto::{control as pb, replication};
 
 use super::controller::{Controller, ControllerAction, Timing, View};
-use super::health::Health;
+use super::health::PeerHealthTable;
 use crate::control::legacy::decided_on;
 use crate::control::{ApplyOutcome, Member, Role, State, command};
 use crate::types::{NodeId, Now};
@@ -16,7 +16,7 @@ use crate::types::{NodeId, Now};
 /// 2026-11-25, 03:00 UTC.
 pub(super) const NIGHT_US: u64 = 1_795_575_600_000_000;
 /// Node 1 is the open master and the Raft leader.
-pub(super) struct Fixture {
+pub(super) struct ControllerFixture {
     pub(super) state: State,
     pub(super) index: u64,
     pub(super) beats: BTreeMap<NodeId, Beat>,
@@ -28,12 +28,12 @@ pub(super) fn bytes20(fill: u8) -> Bytes {
     Bytes::from(vec![fill; 20])
 }
 
-impl Fixture {
-    pub(super) fn new() -> Fixture {
-        Fixture::of(3)
+impl ControllerFixture {
+    pub(super) fn new() -> ControllerFixture {
+        ControllerFixture::of(3)
     }
 
-    pub(super) fn of(nodes: u64) -> Fixture {
+    pub(super) fn of(nodes: u64) -> ControllerFixture {
         let member = |id: u64| Member {
             id: NodeId(id),
             name: format!("n{id}"),
@@ -58,7 +58,7 @@ impl Fixture {
         let now = Now { mono_us: 1_000_000, wall_us: NIGHT_US };
         let state = State::new((1..=nodes).map(member));
         let controller = Controller::default();
-        let mut fixture = Fixture { state, index: 0, beats, controller, now };
+        let mut fixture = ControllerFixture { state, index: 0, beats, controller, now };
         fixture.beat(1).open = true;
         fixture.elect(1);
         fixture.decide();
@@ -116,7 +116,7 @@ impl Fixture {
 
     pub(super) fn view<T>(&mut self, look: impl FnOnce(&mut Controller, &View<'_>) -> T) -> T {
         let others = self.state.members().map(|member| member.id).filter(|id| id.0 != 1);
-        let mut health = Health::new(others, self.now);
+        let mut health = PeerHealthTable::new(others, self.now);
         for (id, beat) in &self.beats {
             health.on_heartbeat(*id, beat.clone(), self.now);
         }

@@ -22,7 +22,7 @@ use packmaster_proto::control::{FlowReport, Keepalive, Lane};
 use serde::{Deserialize, Serialize};
 
 use super::timing::Timing;
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Now, Seq};
 
@@ -37,40 +37,40 @@ const REQUEST_VALID_MS: u64 = 1000;
 
 /// After how many milliseconds a link is suspected, and after how many it counts as stalled.
 #[derive(Clone, Copy)]
-pub struct FlowLimits {
+pub struct StallTimeouts {
     pub stalled_ms: u64,
     suspected_ms: u64,
 }
 
-impl FlowLimits {
+impl StallTimeouts {
     /// The limits for this timing; None if stall detection is off. A longer limit for silence also applies to a stall.
-    pub fn of(timing: &Timing) -> Option<FlowLimits> {
+    pub fn of(timing: &Timing) -> Option<StallTimeouts> {
         let stalled_ms = timing
             .stall_ms?
             .max(timing.silence_ms)
             .max(10 * timing.beat_ms.max(timing.raft_tick_ms));
-        Some(FlowLimits { stalled_ms, suspected_ms: stalled_ms * 3 / 10 })
+        Some(StallTimeouts { stalled_ms, suspected_ms: stalled_ms * 3 / 10 })
     }
 }
 
 /// What this node has noticed about the links from all peers.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Flow {
-    links: BTreeMap<NodeId, Link>,
+pub struct StallDetector {
+    links: BTreeMap<NodeId, LinkStallState>,
     /// When the first and the last unanswered request were sent to the master.
     waiting: Option<(Now, Now)>,
 }
 
 /// The link from one process of a peer. Times only grow while the peer is heard.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Link {
+struct LinkStallState {
     boot: u64,
     /// Time since anything arrived on the lanes `Control`, `Live` and `Requests`.
     quiet_ms: [u64; 3],
     /// For how long a probe has been awaited.
     probe_ms: Option<u64>,
-    probe_arrived: Retry,
-    probe_sent: Retry,
+    probe_arrived: RetryTimer,
+    probe_sent: RetryTimer,
     /// If the peer is the master and this node is behind it: this node's position, and for how many milliseconds that
     /// position has not changed.
     behind: Option<(ReceivedPosition, u64)>,
@@ -92,14 +92,14 @@ pub enum DataNeed {
 }
 
 /// What this node knows of a peer that it has just heard.
-pub struct Observation {
+pub struct PeerObservation {
     pub boot: u64,
     pub need: DataNeed,
     /// Some node suspects a link, or has clients that wait.
     pub is_in_doubt: bool,
 }
 
-impl Link {
+impl LinkStallState {
     fn blocked_ms(&self) -> u64 {
         let quiet_ms =
             self.quiet_ms.into_iter().filter(|_| !mutants::broken(Mutant::QuietLaneIgnored));
@@ -118,7 +118,7 @@ impl Link {
     }
 }
 
-impl Flow {
+impl StallDetector {
     /// Records that a message other than a pulse has arrived on this lane.
     pub fn on_message(&mut self, from: NodeId, lane: Lane) {
         if let Some(link) = self.links.get_mut(&from) {
@@ -133,7 +133,7 @@ impl Flow {
         }
         link.on_arrived(keepalive.lane());
         if keepalive.is_partial || !keepalive.padding.is_empty() {
-            (link.probe_ms, link.probe_arrived) = (None, Retry::since(now));
+            (link.probe_ms, link.probe_arrived) = (None, RetryTimer::since(now));
         }
         if keepalive.is_partial && keepalive.lane() == Lane::Live {
             link.behind = None;
@@ -144,14 +144,14 @@ impl Flow {
     pub fn advance(
         &mut self,
         peer: NodeId,
-        observed: &Observation,
+        observed: &PeerObservation,
         elapsed_ms: u64,
-        limits: FlowLimits,
+        limits: StallTimeouts,
         now: Now,
     ) {
         let link = self.links.entry(peer).or_default();
         if link.boot != observed.boot {
-            *link = Link { boot: observed.boot, ..Link::default() };
+            *link = LinkStallState { boot: observed.boot, ..LinkStallState::default() };
         }
         link.quiet_ms = link.quiet_ms.map(|ms| ms + elapsed_ms);
         let asks = observed.is_in_doubt
@@ -201,10 +201,10 @@ impl Flow {
     pub fn report(
         &self,
         is_heard: impl Fn(NodeId) -> bool,
-        limits: FlowLimits,
+        limits: StallTimeouts,
         now: Now,
     ) -> FlowReport {
-        let peers = |fits: &dyn Fn(&Link) -> bool| {
+        let peers = |fits: &dyn Fn(&LinkStallState) -> bool| {
             let links = self.links.iter().filter(|(peer, link)| fits(link) && is_heard(**peer));
             links.map(|(peer, _)| peer.0).collect()
         };
@@ -224,18 +224,19 @@ mod tests {
     use super::*;
 
     const PEER: NodeId = NodeId(2);
-    const FINE: Observation = Observation { boot: 7, need: DataNeed::Nothing, is_in_doubt: false };
+    const FINE: PeerObservation =
+        PeerObservation { boot: 7, need: DataNeed::Nothing, is_in_doubt: false };
 
     #[derive(Default)]
     struct Fixture {
-        flow: Flow,
+        flow: StallDetector,
         now: Now,
     }
 
     impl Fixture {
         /// Returns whether the link is stalled after this time, in which short messages arrive on all lanes.
-        fn is_stalled_after(&mut self, ms: u64, observed: &Observation) -> bool {
-            let limits = FlowLimits::of(&Timing::default()).unwrap();
+        fn is_stalled_after(&mut self, ms: u64, observed: &PeerObservation) -> bool {
+            let limits = StallTimeouts::of(&Timing::default()).unwrap();
             for _ in 0..ms / 100 {
                 self.now.mono_us += 100_000;
                 self.flow.advance(PEER, observed, 100, limits, self.now);
@@ -250,10 +251,12 @@ mod tests {
     #[test]
     fn a_slave_that_gets_no_part_of_what_it_lacks_is_stalled_also_during_the_election() {
         let mut fixture = Fixture::default();
-        let lacks = |bytes| Observation { need: DataNeed::DataAfter((Seq(9), bytes)), ..FINE };
+        let lacks = |bytes| PeerObservation { need: DataNeed::DataAfter((Seq(9), bytes)), ..FINE };
         assert!((0..5).all(|bytes| !fixture.is_stalled_after(2000, &lacks(bytes))));
         assert!(fixture.is_stalled_after(1000, &lacks(4)));
-        assert!(fixture.is_stalled_after(1000, &Observation { need: DataNeed::AsBefore, ..FINE }));
+        assert!(
+            fixture.is_stalled_after(1000, &PeerObservation { need: DataNeed::AsBefore, ..FINE })
+        );
         assert!(!fixture.is_stalled_after(100, &FINE));
     }
 
@@ -261,15 +264,17 @@ mod tests {
     fn a_link_stays_stalled_until_a_probe_arrives_or_the_peer_restarts() {
         for restarts in [false, true] {
             let mut fixture = Fixture::default();
-            assert!(!fixture.is_stalled_after(100, &Observation { is_in_doubt: true, ..FINE }));
+            assert!(!fixture.is_stalled_after(100, &PeerObservation { is_in_doubt: true, ..FINE }));
             assert!(fixture.is_stalled_after(60_000, &FINE));
             if !restarts {
                 let probe = fixture.flow.take_probe(PEER, fixture.now).unwrap();
                 fixture.flow.on_keepalive(PEER, &probe, fixture.now);
             }
             assert!(
-                !fixture
-                    .is_stalled_after(100, &Observation { boot: 7 + u64::from(restarts), ..FINE })
+                !fixture.is_stalled_after(
+                    100,
+                    &PeerObservation { boot: 7 + u64::from(restarts), ..FINE }
+                )
             );
         }
     }
@@ -277,6 +282,6 @@ mod tests {
     #[test]
     fn a_longer_limit_for_silence_wins() {
         let timing = Timing { silence_ms: 20_000, ..Timing::default() };
-        assert_eq!(FlowLimits::of(&timing).unwrap().stalled_ms, 20_000);
+        assert_eq!(StallTimeouts::of(&timing).unwrap().stalled_ms, 20_000);
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use packmaster_proto::control::{Beat, PeerView, Pulse};
 use serde::{Deserialize, Serialize};
 
-use super::processes::{Processes, succeeds_master};
-use super::silence::{Pulses, WorstDelay};
+use super::processes::{PeerRestartTracker, succeeds_master};
+use super::silence::{KeepaliveTiming, WorstDelay};
 use super::timing::Timing;
 use super::watch::{Watch, WatchAction};
 use crate::control::State;
@@ -35,8 +35,8 @@ pub struct Peer {
     pub promised: u64,
     /// (epoch, seq): the greatest seq that the peer has durably, in the history of that epoch's master.
     pub acked: (u64, u64),
-    processes: Processes,
-    pulses: Option<Pulses>,
+    processes: PeerRestartTracker,
+    pulses: Option<KeepaliveTiming>,
     /// At the last tick the peer had been silent for longer than its pulses allow, and nothing has arrived since.
     overdue: bool,
 }
@@ -53,7 +53,7 @@ impl Peer {
 
 /// What this node has seen of all other members.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Health {
+pub struct PeerHealthTable {
     peers: BTreeMap<NodeId, Peer>,
     own_delays: WorstDelay,
     watch: Watch,
@@ -61,17 +61,17 @@ pub struct Health {
 
 /// How a node looks to one observer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PeerStatus {
+pub enum PeerLiveness {
     Alive,
     Refused,
     Silent { ms: u64 },
 }
 
-impl Health {
+impl PeerHealthTable {
     /// Creates the initial state, in which all peers count as heard from at `now`.
-    pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> Health {
+    pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> PeerHealthTable {
         let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
-        Health {
+        PeerHealthTable {
             peers: peers.into_iter().map(fresh).collect(),
             own_delays: WorstDelay::default(),
             watch: Watch::default(),
@@ -124,7 +124,9 @@ impl Health {
                 .for_each(|(pulses, took_ms)| pulses.on_answer(took_ms, now));
             return self.on_heard(id, now);
         }
-        peer.pulses.get_or_insert_with(|| Pulses::new(now)).on_pulse(pulse.after_ms.into(), now);
+        peer.pulses
+            .get_or_insert_with(|| KeepaliveTiming::new(now))
+            .on_pulse(pulse.after_ms.into(), now);
         peer.overdue = false;
         self.watch.on_sign(id, now);
     }
@@ -165,8 +167,9 @@ impl Health {
         self.own_delays.note(late_ms, now);
         let mut news = Vec::new();
         for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !peer.overdue) {
-            let exceeded =
-                |pulses: &Pulses| pulses.exceeded_ms(peer.heard, &self.own_delays, timing, now);
+            let exceeded = |pulses: &KeepaliveTiming| {
+                pulses.exceeded_ms(peer.heard, &self.own_delays, timing, now)
+            };
             if let Some(limit_ms) = peer.pulses.as_ref().and_then(exceeded) {
                 peer.overdue = true;
                 news.push((*id, limit_ms));
@@ -273,13 +276,13 @@ impl Health {
     }
 
     /// How the peer looks to this node.
-    pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerStatus {
+    pub fn peer_status(&self, id: NodeId, silence_ms: u64, now: Now) -> PeerLiveness {
         match self.peers.get(&id) {
-            Some(peer) if peer.refused.is_some() => PeerStatus::Refused,
+            Some(peer) if peer.refused.is_some() => PeerLiveness::Refused,
             Some(peer) if now.since_ms(peer.heard) >= silence_ms => {
-                PeerStatus::Silent { ms: now.since_ms(peer.heard) }
+                PeerLiveness::Silent { ms: now.since_ms(peer.heard) }
             }
-            _ => PeerStatus::Alive,
+            _ => PeerLiveness::Alive,
         }
     }
 
@@ -312,20 +315,20 @@ impl Health {
         whom: NodeId,
         silence_ms: u64,
         now: Now,
-    ) -> Option<PeerStatus> {
+    ) -> Option<PeerLiveness> {
         let view = self.view_of(observer, whom, now)?;
         let silent_ms = view.silent_ms;
         Some(match view.refused {
-            true => PeerStatus::Refused,
-            false if silent_ms >= silence_ms => PeerStatus::Silent { ms: silent_ms },
-            false => PeerStatus::Alive,
+            true => PeerLiveness::Refused,
+            false if silent_ms >= silence_ms => PeerLiveness::Silent { ms: silent_ms },
+            false => PeerLiveness::Alive,
         })
     }
 
     /// Whether this node, `me`, and the peer hear each other.
     pub fn is_mutual(&self, me: NodeId, peer: NodeId, silence_ms: u64, now: Now) -> bool {
         let deaf = self.count(me, me, &[peer], silence_ms, now).silent > 0;
-        self.peer_status(peer, silence_ms, now) == PeerStatus::Alive && !deaf
+        self.peer_status(peer, silence_ms, now) == PeerLiveness::Alive && !deaf
     }
 
     /// Whether `others` can elect a Raft leader among themselves. Only those that take part count, and they must hear
@@ -338,11 +341,11 @@ impl Health {
         now: Now,
     ) -> bool {
         let votes = |id: NodeId| {
-            self.peer_status(id, silence_ms, now) == PeerStatus::Alive
+            self.peer_status(id, silence_ms, now) == PeerLiveness::Alive
                 && self.beat(id).is_some_and(|beat| beat.takes_part)
         };
         let hears = |id: NodeId, of: NodeId| {
-            self.status_of(id, of, silence_ms, now) == Some(PeerStatus::Alive)
+            self.status_of(id, of, silence_ms, now) == Some(PeerLiveness::Alive)
         };
         let voters: Vec<NodeId> = others.iter().copied().filter(|id| votes(*id)).collect();
         let heard = |id: NodeId| voters.iter().filter(|of| **of != id && hears(id, **of)).count();
@@ -366,15 +369,15 @@ impl Health {
                 self.status_of(voter, whom, silence_ms, now)
             };
             match look {
-                Some(PeerStatus::Refused) => opinions.refused += 1,
-                Some(PeerStatus::Silent { ms }) => {
+                Some(PeerLiveness::Refused) => opinions.refused += 1,
+                Some(PeerLiveness::Silent { ms }) => {
                     opinions.silent += 1;
                     opinions.silent_ms = opinions.silent_ms.max(ms);
                 }
-                Some(PeerStatus::Alive) if voter == me => {
+                Some(PeerLiveness::Alive) if voter == me => {
                     opinions.overdue += usize::from(self.is_overdue(whom));
                 }
-                Some(PeerStatus::Alive) => {
+                Some(PeerLiveness::Alive) => {
                     let view = self.view_of(voter, whom, now);
                     opinions.overdue += usize::from(view.is_some_and(|view| view.overdue));
                 }
@@ -414,7 +417,7 @@ mod tests {
 
     #[test]
     fn failure_votes_are_counted_and_old_ones_are_not() {
-        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         health.on_up(NodeId(3));
         assert!(health.on_down(NodeId(3), true, at(0)));
         assert!(!health.on_down(NodeId(3), true, at(0)), "no news");
@@ -428,7 +431,7 @@ mod tests {
     /// (Regression: for some milliseconds a restarted node was in step because its last process had been.)
     #[test]
     fn a_new_process_begins_without_the_report_of_the_old_one() {
-        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         for id in [NodeId(2), NodeId(3)] {
             health.on_heartbeat(id, Beat::default(), at(10));
             health.on_down(id, true, at(20));
@@ -445,7 +448,7 @@ mod tests {
     }
 
     /// Whether a heartbeat of node 2 is believed.
-    fn arrives(health: &mut Health, state: &State, beat: &Beat, ms: u64) -> bool {
+    fn arrives(health: &mut PeerHealthTable, state: &State, beat: &Beat, ms: u64) -> bool {
         let is_believed = health.admits(NodeId(2), beat, state, &Timing::default(), at(ms));
         if is_believed {
             health.on_heartbeat(NodeId(2), beat.clone(), at(ms));
@@ -455,7 +458,7 @@ mod tests {
 
     #[test]
     fn a_process_that_may_have_ended_is_believed_only_if_it_keeps_sending() {
-        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let (mut health, state) = (PeerHealthTable::new([NodeId(2)], at(0)), State::new([]));
         let of =
             |boot, promised| Beat { boot, promised, promise_durable: promised, ..Beat::default() };
         let mut arrives =
@@ -472,7 +475,7 @@ mod tests {
 
     #[test]
     fn a_restart_of_the_master_is_proved_by_its_file_or_by_time() {
-        let (mut health, state) = (Health::new([NodeId(2)], at(0)), State::new([]));
+        let (mut health, state) = (PeerHealthTable::new([NodeId(2)], at(0)), State::new([]));
         let ends_in = |epoch| {
             let tip = Some(packmaster_proto::replication::Tip { epoch, ..Default::default() });
             let position =
@@ -489,11 +492,11 @@ mod tests {
 
     #[test]
     fn silence_is_seen_and_any_word_ends_it() {
-        let mut health = Health::new([NodeId(2), NodeId(3)], at(0));
+        let mut health = PeerHealthTable::new([NodeId(2), NodeId(3)], at(0));
         health.on_heartbeat(NodeId(2), beat_about(3, false, 700), at(690));
         let opinions = health.count(NodeId(1), NodeId(3), &IDS, 500, at(700));
         assert_eq!((opinions.silent, opinions.silent_ms), (2, 700));
         health.on_heard(NodeId(3), at(701));
-        assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerStatus::Alive);
+        assert_eq!(health.peer_status(NodeId(3), 500, at(702)), PeerLiveness::Alive);
     }
 }

@@ -9,9 +9,9 @@ use crate::types::{Epoch, NodeId, Now};
 
 /// For each node: its process, and in which epoch and when the leader last asked for such an election.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct HoldDown(BTreeMap<NodeId, (u64, Epoch, Now)>);
+pub(super) struct ElectionRateLimiter(BTreeMap<NodeId, (u64, Epoch, Now)>);
 
-impl HoldDown {
+impl ElectionRateLimiter {
     /// Whether the leader may ask for such an election now; if so, records that it does. Within one epoch it may ask
     /// again, since a proposal can be lost.
     pub(super) fn take(&mut self, node: NodeId, boot: u64, every_ms: u64, view: &View<'_>) -> bool {

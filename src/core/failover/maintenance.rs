@@ -11,17 +11,17 @@ use packmaster_proto::control::{
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, View, name};
-use super::hold_down::HoldDown;
+use super::hold_down::ElectionRateLimiter;
 use super::progress::lacks_little;
 use crate::control::Refusal;
-use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, Retry, SCHEDULE_MISSED_MS};
+use crate::delays::{DRAIN_AGAIN_MS, IDLE_MS, PROPOSE_AGAIN_MS, RetryTimer, SCHEDULE_MISSED_MS};
 use crate::types::{NodeId, Now};
 
 /// What the leader remembers of planned work.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct PlannedWork {
-    expiry: Retry,
-    handed_over: HoldDown,
+pub(super) struct MaintenanceTimers {
+    expiry: RetryTimer,
+    handed_over: ElectionRateLimiter,
     /// The master's newest transaction, and since when it is the newest.
     newest: Option<(u64, Now)>,
 }
@@ -65,7 +65,7 @@ impl Controller {
     }
 }
 
-impl PlannedWork {
+impl MaintenanceTimers {
     fn drained(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
         let transfer_target = view

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::controller::{Controller, ControllerAction, View, name};
 use crate::control::PackObstacle;
 use crate::control::{LastPackEnd, Member, Pack, Phase, Refusal, Role, Settings};
-use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, Retry};
+use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
 use crate::policy::{disk_space, eligible};
 use crate::replication::quorum::majority;
 use crate::types::{NodeId, Now, PackId};
@@ -28,8 +28,8 @@ const AUTOMATIC: &str = "automatic";
 
 /// What this leader remembers about packs.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Packs {
-    running: ActivePack,
+pub(super) struct PackScheduler {
+    running: ActivePackSchedule,
     /// The end of the last pack, and when this leader first saw it.
     rested: Option<(LastPackEnd, Now)>,
     /// The last reported reason why a pack that is due does not begin.
@@ -40,7 +40,7 @@ pub(super) struct Packs {
 
 /// What the leader remembers about the pack in progress.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct ActivePack {
+struct ActivePackSchedule {
     /// The pack; None if there is none.
     of: Option<PackId>,
     turns: BTreeMap<NodeId, BuildTurn>,
@@ -51,19 +51,19 @@ struct ActivePack {
     no_transfer_target: Option<Now>,
     /// Since when the master has been told to hold commits for the handover.
     hands_over: Option<Now>,
-    hold_told: Retry,
+    hold_told: RetryTimer,
 }
 
 /// One node's turn to build the base: when the leader last told it to build, and its last progress.
 #[derive(Debug, Serialize, Deserialize)]
 struct BuildTurn {
-    told: Retry,
+    told: RetryTimer,
     /// The last progress of the node, and when it was made.
     at: (String, u64),
     since: Now,
 }
 
-impl ActivePack {
+impl ActivePackSchedule {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
     fn transfer_target(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
@@ -103,7 +103,7 @@ impl Controller {
         // Another pack of the same generation may have begun since the last call. Nothing of the old one counts for it.
         let of = view.state.pack().map(|pack| pack.id);
         if self.packs.running.of != of {
-            self.packs.running = ActivePack { of, ..ActivePack::default() };
+            self.packs.running = ActivePackSchedule { of, ..ActivePackSchedule::default() };
         }
         let since = self.packs.damaged.unwrap_or(view.now);
         self.packs.damaged = removes_damage(view).then_some(since);
@@ -298,7 +298,7 @@ impl Controller {
     ) -> bool {
         let now = view.now;
         let turn = self.packs.running.turns.entry(node).or_insert_with(|| BuildTurn {
-            told: Retry::default(),
+            told: RetryTimer::default(),
             at: progress(view, pack, node),
             since: now,
         });

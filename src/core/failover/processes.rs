@@ -16,25 +16,25 @@ const REPLACED_MAX: usize = 8;
 
 /// The processes of one peer, as its heartbeats show them.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Processes {
+pub struct PeerRestartTracker {
     believed: Option<u64>,
     replaced: VecDeque<u64>,
     /// The process of the last heartbeat that has arrived, whether that heartbeat was accepted or not.
-    newest: Option<HeartbeatRun>,
+    newest: Option<HeartbeatStreak>,
 }
 
 /// An uninterrupted series of heartbeats from one process.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct HeartbeatRun {
+struct HeartbeatStreak {
     boot: u64,
     first: Now,
     last: Now,
 }
 
-impl Processes {
+impl PeerRestartTracker {
     pub fn on_arrived(&mut self, boot: u64, now: Now) {
         let first = self.newest.filter(|run| run.boot == boot).map_or(now, |run| run.first);
-        self.newest = Some(HeartbeatRun { boot, first, last: now });
+        self.newest = Some(HeartbeatStreak { boot, first, last: now });
     }
 
     pub fn on_believed(&mut self, boot: u64) {

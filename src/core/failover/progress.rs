@@ -19,16 +19,16 @@ pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
 
 /// How far something has come, and when it last made progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Progress {
+struct LastProgress {
     bytes: u64,
     at: Now,
 }
 
-impl Progress {
+impl LastProgress {
     /// Notes progress of at least `bytes_min`. Returns whether there was some in the last `patience_ms`.
     fn note_progress(&mut self, bytes: u64, bytes_min: u64, patience_ms: u64, now: Now) -> bool {
         if bytes >= self.bytes.saturating_add(bytes_min.max(1)) {
-            *self = Progress { bytes, at: now };
+            *self = LastProgress { bytes, at: now };
         }
         now.since_ms(self.at) < patience_ms
     }
@@ -42,12 +42,12 @@ pub(super) struct OpeningProgress {
     pub(super) epoch: Epoch,
     /// When this leader first saw the election.
     since: Now,
-    moved: Progress,
+    moved: LastProgress,
 }
 
 impl OpeningProgress {
     pub(super) fn new(epoch: Epoch, now: Now) -> OpeningProgress {
-        OpeningProgress { epoch, since: now, moved: Progress { bytes: 0, at: now } }
+        OpeningProgress { epoch, since: now, moved: LastProgress { bytes: 0, at: now } }
     }
 
     /// Why another master must be elected; None if the elected master may continue.
@@ -108,12 +108,12 @@ pub struct PromoteRequest {
 
 /// A requested promote that waits for its target to catch up with the master.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Promotion {
+pub(super) struct PendingPromotion {
     pub(super) asked: PromoteRequest,
     /// The epoch and the time of the request. It concerns only this epoch's master.
     epoch: Epoch,
     since: Now,
-    near: Option<Progress>,
+    near: Option<LastProgress>,
     lacks_bytes: u64,
     called_off: Option<String>,
 }
@@ -137,16 +137,16 @@ pub(super) enum PromoteStep {
 }
 
 /// How much of the master's file the target is missing.
-struct Distance {
+struct PromoteTargetLag {
     lacks_bytes: u64,
     lacks_transactions: u64,
     /// The end of all data that the target has, including incomplete transactions.
     there: u64,
 }
 
-impl Promotion {
-    pub(super) fn new(asked: PromoteRequest, epoch: Epoch, now: Now) -> Promotion {
-        Promotion { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
+impl PendingPromotion {
+    pub(super) fn new(asked: PromoteRequest, epoch: Epoch, now: Now) -> PendingPromotion {
+        PendingPromotion { asked, epoch, since: now, near: None, lacks_bytes: 0, called_off: None }
     }
 
     pub(super) fn progress(&self) -> PromoteProgress {
@@ -170,7 +170,7 @@ impl Promotion {
             let why = format!("there was another election (epoch {})", view.state.epoch());
             return self.cancel(why);
         }
-        let distance = Distance::of(view, self.asked.target, master);
+        let distance = PromoteTargetLag::of(view, self.asked.target, master);
         if let Some(distance) = &distance {
             self.lacks_bytes = distance.lacks_bytes;
             if distance.is_small() {
@@ -179,7 +179,7 @@ impl Promotion {
         }
         let (there, now) = (distance.map_or(0, |distance| distance.there), view.now);
         let is_new = self.near.is_none();
-        let near = self.near.get_or_insert(Progress { bytes: there, at: now });
+        let near = self.near.get_or_insert(LastProgress { bytes: there, at: now });
         let patience_ms = view.timing.promote_patience_ms;
         let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
         if !near.note_progress(there, bytes_min, patience_ms, now) {
@@ -202,14 +202,14 @@ impl Promotion {
     }
 }
 
-impl Distance {
+impl PromoteTargetLag {
     fn is_small(&self) -> bool {
         self.lacks_bytes <= PROMOTE_LACKS_BYTES
             && self.lacks_transactions <= PROMOTE_LACKS_TRANSACTIONS
     }
 
     /// The target's distance from the master; None if unknown, or if the target has another generation.
-    fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<Distance> {
+    fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<PromoteTargetLag> {
         let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
         let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
         let (from, to) = (at(theirs)?, at(ours)?);
@@ -217,7 +217,7 @@ impl Distance {
             return None;
         }
         let there = from.tip.offset;
-        Some(Distance {
+        Some(PromoteTargetLag {
             lacks_bytes: ours.file_bytes.max(to.tip.offset).saturating_sub(there),
             lacks_transactions: ours.written_seq.saturating_sub(from.tip.seq.0),
             there: there + theirs.incoming_bytes,
@@ -227,7 +227,7 @@ impl Distance {
 
 /// Whether clients would hardly notice it if an election waited for this slave, which must be in sync.
 pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bool {
-    Distance::of(view, slave, master).is_none_or(|distance| distance.is_small())
+    PromoteTargetLag::of(view, slave, master).is_none_or(|distance| distance.is_small())
 }
 
 #[cfg(test)]

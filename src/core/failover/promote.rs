@@ -2,7 +2,7 @@
 
 use super::view::View;
 use crate::control::{Phase, Refusal, Role};
-use crate::policy::eligible::{Applicant, eligible, undrained};
+use crate::policy::eligible::{EligibilityFacts, eligible, undrained};
 use crate::types::NodeId;
 
 /// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
@@ -47,7 +47,7 @@ pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), R
     }
     undrained(target, &member.name, view.state.maintenance())
         .map_err(|why| format!("{}: {why}", member.name))?;
-    match eligible(&Applicant::of(member, view.state), beat) {
+    match eligible(&EligibilityFacts::of(member, view.state), beat) {
         Err(why) if !force => Err(format!("{}: {why}", member.name).into()),
         _ => Ok(()),
     }

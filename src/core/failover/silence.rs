@@ -56,7 +56,7 @@ impl<const PERIOD_MS: u64> WorstDelay<PERIOD_MS> {
 
 /// The timing of the keepalives of one peer since this node's connection to it was last lost.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Pulses {
+pub struct KeepaliveTiming {
     first: Now,
     last: Now,
     delays: WorstDelay,
@@ -64,10 +64,10 @@ pub struct Pulses {
     recent: Option<WorstDelay<4000>>,
 }
 
-impl Pulses {
+impl KeepaliveTiming {
     /// Starts the measurement when the first pulse arrives.
-    pub fn new(now: Now) -> Pulses {
-        Pulses {
+    pub fn new(now: Now) -> KeepaliveTiming {
+        KeepaliveTiming {
             first: now,
             last: now,
             delays: WorstDelay { since: now, ..WorstDelay::default() },
@@ -135,8 +135,8 @@ mod tests {
     }
 
     /// Pulses for that many seconds. The second one is late.
-    fn pulses(seconds: u64, late_ms: u64) -> Pulses {
-        let mut pulses = Pulses::new(at(0));
+    fn pulses(seconds: u64, late_ms: u64) -> KeepaliveTiming {
+        let mut pulses = KeepaliveTiming::new(at(0));
         for nth in 1..=seconds * 1000 / PULSE_EVERY_MS {
             pulses.on_pulse(0, at(nth * PULSE_EVERY_MS + late_ms));
         }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     /// After how much silence the peer is overdue, if ever.
-    fn limit_ms(pulses: &Pulses, own: &WorstDelay, timing: &Timing) -> Option<u64> {
+    fn limit_ms(pulses: &KeepaliveTiming, own: &WorstDelay, timing: &Timing) -> Option<u64> {
         let last_ms = pulses.last.mono_us / 1000;
         (0..2000)
             .find(|ms| pulses.exceeded_ms(pulses.last, own, timing, at(last_ms + ms)).is_some())

@@ -8,10 +8,10 @@ use packmaster_proto::control::Reason;
 use serde::{Deserialize, Serialize};
 
 use super::controller::{Controller, ControllerAction, View, name};
-use super::flow::FlowLimits;
+use super::flow::StallTimeouts;
 use crate::control::{Fencing, Settings};
 use crate::mutants::{self, Mutant};
-use crate::policy::eligible::{Applicant, eligible};
+use crate::policy::eligible::{EligibilityFacts, eligible};
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::{Durability, majority};
 use crate::types::{Epoch, NodeId, Now};
@@ -23,7 +23,7 @@ const HELPED_MS: u64 = 2000;
 
 /// What the Raft leader remembers about stalls.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Stalls {
+pub(super) struct StallFailoverState {
     /// The elections since the last one that helped: their count, the epoch that the newest of them ended, and its
     /// time.
     elections: Option<(usize, Epoch, Now)>,
@@ -34,7 +34,7 @@ pub(super) struct Stalls {
     acknowledged: (u64, Now),
 }
 
-impl Stalls {
+impl StallFailoverState {
     fn note_master(&mut self, works: bool, epoch: Epoch, now: Now) {
         let since = self.works_since.filter(|(of, _)| *of == epoch).map_or(now, |(_, since)| since);
         self.works_since = works.then_some((epoch, since));
@@ -67,7 +67,7 @@ impl Controller {
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
-        let Some(limits) = FlowLimits::of(view.timing) else { return false };
+        let Some(limits) = StallTimeouts::of(view.timing) else { return false };
         let stalls = &mut self.stalls;
         let acknowledged = view.beat(master).map_or(0, |beat| beat.acknowledged_seq);
         if acknowledged != stalls.acknowledged.0 {
@@ -121,7 +121,7 @@ fn can_others_work(view: &View<'_>, master: NodeId) -> bool {
     let can_lead = |id: NodeId| {
         let member = view.state.member(id).zip(view.beat(id));
         member.is_some_and(|(member, beat)| {
-            eligible(&Applicant::of(member, view.state), beat).is_ok()
+            eligible(&EligibilityFacts::of(member, view.state), beat).is_ok()
         })
     };
     let can_work = |id: NodeId| {
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn elections_that_do_not_help_become_rare() {
-        let (mut stalls, mut epoch) = (Stalls::default(), 1);
+        let (mut stalls, mut epoch) = (StallFailoverState::default(), 1);
         let elections = (0..1000).filter(|second| {
             let is_held =
                 stalls.take_election(Epoch(epoch), Now { mono_us: second * 1_000_000, wall_us: 0 });
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_fault_that_follows_an_election_that_has_helped_is_a_new_one() {
         let at = |second: u64| Now { mono_us: second * 1_000_000, wall_us: 0 };
-        let mut stalls = Stalls::default();
+        let mut stalls = StallFailoverState::default();
         for epoch in 1..10 {
             stalls.note_master(true, Epoch(epoch), at(6 * epoch));
             stalls.note_master(true, Epoch(epoch), at(6 * epoch + 2));

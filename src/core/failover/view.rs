@@ -2,10 +2,10 @@
 
 use packmaster_proto::control::Beat;
 
-use super::health::{Health, PeerStatus};
+use super::health::{PeerHealthTable, PeerLiveness};
 use super::timing::Timing;
 use crate::control::State;
-use crate::policy::eligible::{Candidate, is_meant_to_lead, is_ready};
+use crate::policy::eligible::{CandidateRank, is_meant_to_lead, is_ready};
 use crate::policy::links::Links;
 use crate::types::{NodeId, Now};
 
@@ -14,7 +14,7 @@ pub struct View<'a> {
     pub me: NodeId,
     pub now: Now,
     pub state: &'a State,
-    pub health: &'a Health,
+    pub health: &'a PeerHealthTable,
     pub own_heartbeat: &'a Beat,
     pub timing: &'a Timing,
 }
@@ -25,9 +25,9 @@ impl View<'_> {
         if id == self.me { Some(self.own_heartbeat) } else { self.health.beat(id) }
     }
 
-    pub(super) fn peer_status(&self, id: NodeId) -> PeerStatus {
+    pub(super) fn peer_status(&self, id: NodeId) -> PeerLiveness {
         if id == self.me {
-            PeerStatus::Alive
+            PeerLiveness::Alive
         } else {
             self.health.peer_status(id, self.timing.silence_ms, self.now)
         }
@@ -35,7 +35,7 @@ impl View<'_> {
 
     /// Whether the node answers at present, and has sent a heartbeat.
     pub fn is_alive(&self, id: NodeId) -> bool {
-        self.peer_status(id) == PeerStatus::Alive && self.beat(id).is_some()
+        self.peer_status(id) == PeerLiveness::Alive && self.beat(id).is_some()
     }
 
     pub(super) fn links<'a>(&'a self) -> Links<impl Fn(NodeId) -> Option<&'a Beat>> {
@@ -84,7 +84,8 @@ impl View<'_> {
         // Positions do not count, since the node has everything before it takes over.
         let candidate = |node: NodeId| {
             let priority = self.state.member(node).map_or(0, |member| member.priority);
-            Candidate { node, priority, ..Candidate::default() }.during(self.state.maintenance())
+            CandidateRank { node, priority, ..CandidateRank::default() }
+                .during(self.state.maintenance())
         };
         let ready = self.state.voters().into_iter().filter(can_take_over);
         ready.map(candidate).max().map(|best| best.node)

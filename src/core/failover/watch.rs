@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{PULSE_EVERY_MS, Retry};
+use crate::delays::{PULSE_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::types::{NodeId, Now};
 
@@ -48,8 +48,8 @@ pub enum WatchAction {
 /// Probes a silent master, and decides when the master is overdue.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Watch {
-    master: Option<Master>,
-    verdict: Option<Verdict>,
+    master: Option<WatchedMaster>,
+    verdict: Option<OverdueMaster>,
     /// What needless elections have added to the limit, and when that was last raised.
     added: (u64, Now),
     due_us: Option<u64>,
@@ -57,7 +57,7 @@ pub struct Watch {
 
 /// The watched master, and the questions that it has not answered.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Master {
+struct WatchedMaster {
     id: NodeId,
     is_busy: bool,
     /// Number of unanswered questions in the present silence, and when the last one was sent.
@@ -65,12 +65,12 @@ struct Master {
     /// The oldest question without an answer.
     asked: Option<Now>,
     has_answered: bool,
-    measured: Retry,
+    measured: RetryTimer,
 }
 
 /// A master that this node has found overdue.
 #[derive(Debug, Serialize, Deserialize)]
-struct Verdict {
+struct OverdueMaster {
     id: NodeId,
     /// If the master is back before this time, an election was needless.
     soon_us: u64,
@@ -82,7 +82,7 @@ impl Watch {
     pub fn set_master(&mut self, id: Option<NodeId>, now: Now) {
         self.due_us = None;
         if self.master.as_ref().map(|master| master.id) != id {
-            self.master = id.map(|id| Master { id, ..Master::default() });
+            self.master = id.map(|id| WatchedMaster { id, ..WatchedMaster::default() });
         }
         let Some(verdict) = &self.verdict else { return };
         if verdict.is_back
@@ -99,7 +99,7 @@ impl Watch {
         self.added.0 >> (now.since_ms(self.added.1) / HALF_LIFE_MS).min(63)
     }
 
-    fn master(&mut self, id: NodeId) -> Option<&mut Master> {
+    fn master(&mut self, id: NodeId) -> Option<&mut WatchedMaster> {
         self.master.as_mut().filter(|master| master.id == id)
     }
 
@@ -142,7 +142,7 @@ impl Watch {
             let in_vain = master.suspicion.map_or(0, |(before, _)| before + u64::from(is_on_time));
             if in_vain == QUESTIONS {
                 let limit_ms = now.since_ms(signs.last);
-                self.verdict = Some(Verdict {
+                self.verdict = Some(OverdueMaster {
                     id: master.id,
                     soon_us: now.mono_us + limit_ms * 1000,
                     is_back: false,
@@ -157,7 +157,7 @@ impl Watch {
                 return None;
             }
         }
-        master.measured = Retry::since(now);
+        master.measured = RetryTimer::since(now);
         master.asked.get_or_insert(now);
         Some(WatchAction::Ask)
     }

@@ -29,7 +29,7 @@ use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
 use super::handlers::scrub::Scrub;
 use super::handlers::{admin, copies, heartbeats};
-use crate::admin::dispatch::{Handler, handler_of};
+use crate::admin::dispatch::{AdminHandlerKind, handler_of};
 use crate::control::{ApplyOutcome, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
@@ -334,33 +334,33 @@ impl Core {
     fn on_request(&mut self, request: u64, message: AdminRequest) {
         let cx = &mut self.cx;
         let reply = match handler_of(&message) {
-            Handler::Scrub => {
+            AdminHandlerKind::Scrub => {
                 admin::reply(message.id, self.scrub.ask_scrub(self.generations.is_rebasing(), cx))
             }
-            Handler::WayBack => admin::reply(message.id, Ok(way_back::release(cx))),
-            Handler::Archive => {
+            AdminHandlerKind::WayBack => admin::reply(message.id, Ok(way_back::release(cx))),
+            AdminHandlerKind::Archive => {
                 archive::answer(&message, cx).expect("the request is about the archive")
             }
-            Handler::Top { for_ms } => {
+            AdminHandlerKind::Top { for_ms } => {
                 return self.clients.ask_top(request, message.id, for_ms, cx);
             }
-            Handler::Copies => {
+            AdminHandlerKind::Copies => {
                 let files = |extent, cx: &Context| self.generations.given(extent, cx);
                 return self
                     .copies
                     .on_copying(request, &message, &files, cx)
                     .expect("the request is about files");
             }
-            Handler::AnyNode | Handler::Leader => {
+            AdminHandlerKind::AnyNode | AdminHandlerKind::Leader => {
                 let own = full_heartbeat(self);
                 return self.admin.on_admin(request, message, &own, &mut self.cx);
             }
-            Handler::Session
-            | Handler::Salvage
-            | Handler::RestorePlan
-            | Handler::Enrolment
-            | Handler::Telemetry
-            | Handler::Recorder => {
+            AdminHandlerKind::Session
+            | AdminHandlerKind::Salvage
+            | AdminHandlerKind::RestorePlan
+            | AdminHandlerKind::Enrolment
+            | AdminHandlerKind::Telemetry
+            | AdminHandlerKind::Recorder => {
                 crate::admin::refusal(message.id, "this node cannot answer that request")
             }
         };
@@ -483,7 +483,7 @@ impl Core {
         self.cx.note_refused(from, refused);
     }
 
-    fn on_reply(&mut self, from: NodeId, reply: requests::Reply) {
+    fn on_reply(&mut self, from: NodeId, reply: requests::ReplyEnvelope) {
         self.cx.peers.flow_mut().on_answer();
         if reply.boot != self.cx.setup.boot {
             self.proxies.on_reply(from, reply, &mut self.cx);

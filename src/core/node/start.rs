@@ -59,7 +59,7 @@ use crate::node::state::{Consensus, Context, LocalFile, Losses, Peers, Setup, Vo
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
-use crate::storage::synced::{self, Note};
+use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, again, disk_space, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
@@ -298,7 +298,7 @@ pub fn untouched_file(core: Core) -> Option<Shelf> {
 fn write_again(
     disk: &dyn Disk,
     shelf: &Shelf,
-    ended: Option<Note>,
+    ended: Option<SyncedPosition>,
     log: &slog::Logger,
 ) -> Result<(), DiskError> {
     let (generation, end) = (shelf.generation(), shelf.tip().offset);

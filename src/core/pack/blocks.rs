@@ -31,13 +31,13 @@ type Hash = [u8; HASH_LEN];
 
 /// The hashes of all blocks of one base.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Blocks {
+pub struct BaseBlockHashes {
     base_len: u64,
     block_bytes: u64,
     hashes: Vec<Hash>,
 }
 
-impl Blocks {
+impl BaseBlockHashes {
     /// SHA-1 of the length of the base, the size of a block (both 8 bytes, big-endian) and all hashes.
     pub fn root(&self) -> BlockRoot {
         let mut sha = Sha1::new();
@@ -83,7 +83,7 @@ impl Blocks {
     }
 
     /// The ranges of the blocks whose hashes differ in `other`.
-    pub fn differing(&self, other: &Blocks) -> Vec<(u64, u64)> {
+    pub fn differing(&self, other: &BaseBlockHashes) -> Vec<(u64, u64)> {
         let differs =
             |block: &u64| other.hashes.get(*block as usize) != self.hashes.get(*block as usize);
         let place = |block: u64| (self.offset(block), self.offset(block) + self.len(block));
@@ -99,7 +99,7 @@ impl Blocks {
 }
 
 /// Computes the list of block hashes from consecutive bytes of a base.
-pub struct Lister {
+pub struct BlockHasher {
     block_bytes: u64,
     done: u64,
     /// The running hash of the last block, which is not complete yet.
@@ -107,11 +107,11 @@ pub struct Lister {
     hashes: Vec<Hash>,
 }
 
-impl Lister {
+impl BlockHasher {
     /// Begins at the start of a base. Panics if `block_bytes` is 0.
-    pub fn new(block_bytes: u64) -> Lister {
+    pub fn new(block_bytes: u64) -> BlockHasher {
         assert!(block_bytes > 0, "blocks without bytes");
-        Lister { block_bytes, done: 0, sha: Sha1::new(), hashes: Vec::new() }
+        BlockHasher { block_bytes, done: 0, sha: Sha1::new(), hashes: Vec::new() }
     }
 
     /// Hashes the next bytes, which need not end at a block's boundary.
@@ -129,18 +129,18 @@ impl Lister {
     }
 
     /// Ends the list. Remaining bytes become a short last block.
-    pub fn finish(mut self) -> Blocks {
+    pub fn finish(mut self) -> BaseBlockHashes {
         if !self.done.is_multiple_of(self.block_bytes) {
             self.hashes.push(self.sha.finalize().into());
         }
-        let Lister { block_bytes, done, hashes, .. } = self;
-        Blocks { base_len: done, block_bytes, hashes }
+        let BlockHasher { block_bytes, done, hashes, .. } = self;
+        BaseBlockHashes { base_len: done, block_bytes, hashes }
     }
 }
 
 /// Why a part of a list was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PartError {
+pub(crate) enum HashListPartError {
     #[error("{base_len} bytes in blocks of {block_bytes}")]
     Count { base_len: u64, block_bytes: u64 },
     #[error("{bytes} bytes of hashes from block {first} on")]
@@ -150,19 +150,19 @@ pub(crate) enum PartError {
 /// A list that arrives from another node in parts. Memory is used only for hashes that have arrived, not for the
 /// announced number.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Parts {
+pub(crate) struct PartialHashList {
     base_len: u64,
     block_bytes: u64,
     count: u64,
     hashes: Vec<Hash>,
 }
 
-impl Parts {
-    pub fn new(base_len: u64, block_bytes: u64) -> Result<Parts, PartError> {
+impl PartialHashList {
+    pub fn new(base_len: u64, block_bytes: u64) -> Result<PartialHashList, HashListPartError> {
         let count = base_len.checked_div(block_bytes).map_or(0, |_| base_len.div_ceil(block_bytes));
         match count {
-            0 | BLOCKS_MAX.. => Err(PartError::Count { base_len, block_bytes }),
-            _ => Ok(Parts { base_len, block_bytes, count, hashes: Vec::new() }),
+            0 | BLOCKS_MAX.. => Err(HashListPartError::Count { base_len, block_bytes }),
+            _ => Ok(PartialHashList { base_len, block_bytes, count, hashes: Vec::new() }),
         }
     }
 
@@ -172,36 +172,41 @@ impl Parts {
     }
 
     /// Adds the part that begins with block `first`. True when the list is complete.
-    pub fn take(&mut self, base_len: u64, first: u64, hashes: &[u8]) -> Result<bool, PartError> {
+    pub fn take(
+        &mut self,
+        base_len: u64,
+        first: u64,
+        hashes: &[u8],
+    ) -> Result<bool, HashListPartError> {
         let (parts, rest) = hashes.as_chunks::<HASH_LEN>();
         let fits = base_len == self.base_len && first == self.next() && rest.is_empty();
         if !fits || parts.is_empty() || self.next() + parts.len() as u64 > self.count {
-            return Err(PartError::Unfit { bytes: hashes.len(), first });
+            return Err(HashListPartError::Unfit { bytes: hashes.len(), first });
         }
         self.hashes.extend_from_slice(parts);
         Ok(self.next() == self.count)
     }
 
     /// Returns the complete list. To be called when `take` has returned true.
-    pub fn whole(self) -> Blocks {
-        let Parts { base_len, block_bytes, hashes, .. } = self;
-        Blocks { base_len, block_bytes, hashes }
+    pub fn whole(self) -> BaseBlockHashes {
+        let PartialHashList { base_len, block_bytes, hashes, .. } = self;
+        BaseBlockHashes { base_len, block_bytes, hashes }
     }
 }
 
 // ---- jobs ----
 
 /// The job that computes the block hashes of the first `base_len` bytes of a file.
-pub struct List {
+pub struct HashBlocksJob {
     name: String,
     base_len: u64,
     file: Option<Arc<dyn DiskFile>>,
-    lister: Lister,
+    lister: BlockHasher,
 }
 
-impl List {
-    pub(crate) fn new(name: String, base_len: u64, block_bytes: u64) -> List {
-        List { name, base_len, file: None, lister: Lister::new(block_bytes) }
+impl HashBlocksJob {
+    pub(crate) fn new(name: String, base_len: u64, block_bytes: u64) -> HashBlocksJob {
+        HashBlocksJob { name, base_len, file: None, lister: BlockHasher::new(block_bytes) }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
@@ -212,14 +217,14 @@ impl List {
         if self.lister.done < self.base_len {
             return Ok(Step::More { permille: between(0, 1000, self.lister.done, self.base_len) });
         }
-        let lister = std::mem::replace(&mut self.lister, Lister::new(1));
+        let lister = std::mem::replace(&mut self.lister, BlockHasher::new(1));
         Ok(Step::Done(JobOutcome::Listed(lister.finish())))
     }
 }
 
 /// The result of checking an unfinished copy.
 #[derive(Serialize, Deserialize)]
-pub struct Checked {
+pub struct CopyCheckResult {
     /// The copy, open so that the fetch can continue.
     pub file: Arc<dyn DiskFile>,
     /// For each block, whether it is valid.
@@ -228,17 +233,17 @@ pub struct Checked {
 
 /// Compares a copy with the list, and writes valid blocks again. The copy may have gaps and incomplete blocks, or end
 /// early.
-pub struct Check {
+pub struct CheckCopyJob {
     name: String,
-    blocks: Arc<Blocks>,
+    blocks: Arc<BaseBlockHashes>,
     file: Option<Arc<dyn DiskFile>>,
     have: Vec<bool>,
 }
 
-impl Check {
+impl CheckCopyJob {
     /// Prepares to compare the file `name` with the hashes in `blocks`.
-    pub fn new(name: String, blocks: Arc<Blocks>) -> Check {
-        Check { name, blocks, file: None, have: Vec::new() }
+    pub fn new(name: String, blocks: Arc<BaseBlockHashes>) -> CheckCopyJob {
+        CheckCopyJob { name, blocks, file: None, have: Vec::new() }
     }
 
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
@@ -264,19 +269,19 @@ impl Check {
         }
         file.sync()?;
         let have = std::mem::take(&mut self.have);
-        Ok(Step::Done(JobOutcome::Checked(Checked { file, have })))
+        Ok(Step::Done(JobOutcome::Checked(CopyCheckResult { file, have })))
     }
 }
 
 /// Reads bytes for another node.
 #[derive(Serialize, Deserialize)]
-pub struct Read {
+pub struct ReadBlockJob {
     pub(crate) name: String,
     pub(crate) offset: u64,
     pub(crate) len: u64,
 }
 
-impl Read {
+impl ReadBlockJob {
     pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
         let mut bytes = vec![0; self.len as usize];
         disk.open(&self.name)?.read_at(self.offset, &mut bytes)?;
@@ -295,6 +300,13 @@ fn opened(
     }
 }
 
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    BaseBlockHashes as Blocks, BlockHasher as Lister, CheckCopyJob as Check,
+    CopyCheckResult as Checked, HashBlocksJob as List, ReadBlockJob as Read,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -305,8 +317,8 @@ mod tests {
         (0..len).map(|at| (at * 7 % 251) as u8).collect()
     }
 
-    fn list(bytes: &[u8], block_bytes: u64) -> Blocks {
-        let mut lister = Lister::new(block_bytes);
+    fn list(bytes: &[u8], block_bytes: u64) -> BaseBlockHashes {
+        let mut lister = BlockHasher::new(block_bytes);
         lister.push(bytes);
         lister.finish()
     }
@@ -318,7 +330,7 @@ mod tests {
             let whole = list(&bytes, 10);
             assert_eq!(whole.count(), len.div_ceil(10) as u64);
             for piece in [1, 3, 10, 17] {
-                let mut lister = Lister::new(10);
+                let mut lister = BlockHasher::new(10);
                 bytes.chunks(piece).for_each(|piece| lister.push(piece));
                 assert_eq!(lister.finish(), whole);
             }
@@ -327,7 +339,7 @@ mod tests {
                 .unwrap()
                 .write_at(0, &[&bytes[..], b"what follows"].concat())
                 .unwrap();
-            let job = Job::List(List::new("base".into(), len as u64, 10));
+            let job = Job::List(HashBlocksJob::new("base".into(), len as u64, 10));
             let Ok(JobOutcome::Listed(listed)) = job.run(&disk) else { panic!("no list") };
             assert_eq!((listed.root(), &listed), (whole.root(), &whole));
         }
@@ -349,7 +361,7 @@ mod tests {
     #[test]
     fn a_list_can_be_transferred_in_parts() {
         let whole = list(&base(95), 10);
-        let mut parts = Parts::new(95, 10).unwrap();
+        let mut parts = PartialHashList::new(95, 10).unwrap();
         assert_eq!(parts.take(95, 0, &whole.part(0, 4)), Ok(false));
         // The same part again, a gap, another base, too many hashes, an incomplete hash.
         assert!(parts.take(95, 0, &whole.part(0, 4)).is_err());
@@ -360,7 +372,7 @@ mod tests {
         assert_eq!(parts.take(95, parts.next(), &whole.part(4, 100)), Ok(true));
         assert_eq!(parts.whole(), whole);
         for (base_len, block_bytes) in [(0, 10), (10, 0), (u64::MAX, 1)] {
-            assert!(Parts::new(base_len, block_bytes).is_err());
+            assert!(PartialHashList::new(base_len, block_bytes).is_err());
         }
     }
 
@@ -375,11 +387,12 @@ mod tests {
         put(3, &bytes[30..40]);
         put(4, &bytes[40..43]); // incomplete
         put(6, &bytes[50..60]); // the bytes of another block
-        let check = || match Job::Check(Check::new("copy".into(), blocks.clone())).run(&disk) {
+        let check = || match Job::Check(CheckCopyJob::new("copy".into(), blocks.clone())).run(&disk)
+        {
             Ok(JobOutcome::Checked(checked)) => checked,
             _ => panic!("no check"),
         };
-        let there = |checked: &Checked| -> Vec<usize> {
+        let there = |checked: &CopyCheckResult| -> Vec<usize> {
             (0..10).filter(|block| checked.have[*block]).collect()
         };
         let checked = check();

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use sha1::{Digest, Sha1};
 
-use super::blocks::Lister;
-use super::output::Output;
-use super::walk::{History, Records, Walk};
+use super::blocks::BlockHasher;
+use super::output::PackOutputWriter;
+use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
     Built, JobError, JobOutcome, Mark, MarkResult, STEP_BYTES, STEP_OBJECTS, Step, between,
 };
@@ -42,13 +42,13 @@ pub struct Build {
     read: u64,
     /// False for a plain file of stock Durus.
     has_seal: bool,
-    past: Option<EarlierState>,
+    past: Option<RestoreBuildParams>,
     stage: BuildStage,
 }
 
 /// The extra parameters of a build for a restore.
 #[derive(Clone, Copy)]
-pub struct EarlierState {
+pub struct RestoreBuildParams {
     /// The transaction after which the objects are taken, and its chain. None: the end of a file of any history.
     pub state: Option<(Seq, Chain)>,
     /// The transaction of the present file after which the new one continues.
@@ -61,21 +61,21 @@ pub struct EarlierState {
 enum BuildStage {
     /// For a file to which nothing is written: opens it, and then reads all of it.
     Start(String),
-    Read(Box<History>),
+    Read(Box<HistoryScan>),
     Mark(Mark),
     /// Writes the objects that the root reaches as of F.
-    Walk(Box<Base>, Walk),
+    Walk(Box<BaseWriter>, ReachabilityWalk),
     /// Writes the other kept objects, ascending.
-    Rest(Box<Base>, Box<roaring::treemap::IntoIter>),
+    Rest(Box<BaseWriter>, Box<roaring::treemap::IntoIter>),
     Map {
-        base: Box<Base>,
+        base: Box<BaseWriter>,
         stitch: Stitch,
         shape: MapShape,
         slot: u64,
     },
     Hash {
-        base: Box<Base>,
-        hash: Hashes,
+        base: Box<BaseWriter>,
+        hash: BaseReadBackHasher,
         reader: Reader,
         at: u64,
     },
@@ -83,21 +83,21 @@ enum BuildStage {
 }
 
 /// Hashes of the base while it is read back.
-struct Hashes {
+struct BaseReadBackHasher {
     whole: Sha1,
-    blocks: Option<Lister>,
+    blocks: Option<BlockHasher>,
     /// The value that `whole` must have, as computed by the second pass of a restore.
     wanted: Option<Chain>,
 }
 
 /// A base while it is written: the source of its records, the output file, and the new offsets.
-struct Base {
-    history: Box<History>,
-    records: Records,
+struct BaseWriter {
+    history: Box<HistoryScan>,
+    records: IndexedRecordReader,
     /// None: only objects that the root reaches are kept.
     kept: Option<RoaringTreemap>,
     removed: RoaringTreemap,
-    out: Output,
+    out: PackOutputWriter,
     /// The offsets of the objects in the new file.
     index: OidMap,
 }
@@ -110,7 +110,12 @@ impl Build {
     }
 
     /// Builds the base of a restore: the objects that the root reaches in an earlier state of `file`.
-    pub fn restore(file: String, generation: Generation, past: EarlierState, to: String) -> Build {
+    pub fn restore(
+        file: String,
+        generation: Generation,
+        past: RestoreBuildParams,
+        to: String,
+    ) -> Build {
         Build { generation, past: Some(past), ..Build::whole(file, to) }
     }
 
@@ -170,7 +175,7 @@ impl Build {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
                 let until = self.past.and_then(|past| past.state).map(|(seq, _)| seq);
-                let mut history = History::new(disk, &file, until)?;
+                let mut history = HistoryScan::new(disk, &file, until)?;
                 history.takes_foreign = self.past.is_some() && until.is_none();
                 self.stage = BuildStage::Read(Box::new(history));
                 0
@@ -206,7 +211,7 @@ impl Build {
         }
     }
 
-    fn read(&mut self, mut history: Box<History>, disk: &dyn Disk) -> Result<u32, JobError> {
+    fn read(&mut self, mut history: Box<HistoryScan>, disk: &dyn Disk) -> Result<u32, JobError> {
         if !history.step()? {
             let (part, whole) = history.position();
             self.stage = BuildStage::Read(history);
@@ -221,7 +226,7 @@ impl Build {
             return Err(JobError::NoSuchSeq { name: history.file.name().to_owned(), wanted });
         }
         self.read = history.position().0;
-        let mut base = Base::begin(history, None, RoaringTreemap::new(), disk, &self.to)?;
+        let mut base = BaseWriter::begin(history, None, RoaringTreemap::new(), disk, &self.to)?;
         if self.past.is_none() {
             self.generation = base.history.generation().next();
             // No commits wait for this disk, so the operating system can decide when to write.
@@ -231,8 +236,8 @@ impl Build {
         Ok(500)
     }
 
-    fn begin_walk(&mut self, base: Base) {
-        let mut walk = Walk::default();
+    fn begin_walk(&mut self, base: BaseWriter) {
+        let mut walk = ReachabilityWalk::default();
         walk.add(Oid::ROOT, &base.history.index);
         self.stage = BuildStage::Walk(Box::new(base), walk);
     }
@@ -243,7 +248,7 @@ impl Build {
                 let MarkResult { kept, dead, history, .. } = marked;
                 let history = history.expect("this job has made the mark");
                 self.read = mark.moved();
-                self.begin_walk(Base::begin(history, Some(kept), dead, disk, &self.to)?);
+                self.begin_walk(BaseWriter::begin(history, Some(kept), dead, disk, &self.to)?);
                 Ok(500)
             }
             Step::More { permille } => {
@@ -254,7 +259,11 @@ impl Build {
         }
     }
 
-    fn walk(&mut self, mut base: Box<Base>, mut walk: Walk) -> Result<u32, JobError> {
+    fn walk(
+        &mut self,
+        mut base: Box<BaseWriter>,
+        mut walk: ReachabilityWalk,
+    ) -> Result<u32, JobError> {
         let (mut objects, mut bytes) = (0, 0);
         while objects < STEP_OBJECTS && bytes < STEP_BYTES {
             let next = walk.next(&base.history.index, &mut base.records)?;
@@ -275,7 +284,7 @@ impl Build {
 
     fn rest(
         &mut self,
-        mut base: Box<Base>,
+        mut base: Box<BaseWriter>,
         mut rest: Box<roaring::treemap::IntoIter>,
     ) -> Result<u32, JobError> {
         let (mut objects, mut bytes) = (0, 0);
@@ -296,7 +305,7 @@ impl Build {
         Ok(permille)
     }
 
-    fn begin_map(&mut self, mut base: Box<Base>) -> Result<(), JobError> {
+    fn begin_map(&mut self, mut base: Box<BaseWriter>) -> Result<(), JobError> {
         let start = base.out.end();
         let last = base.index.last();
         let shape = MapShape::new(start, last).filter(|shape| shape.slots <= MAP_SLOTS_MAX);
@@ -311,7 +320,7 @@ impl Build {
 
     fn map(
         &mut self,
-        mut base: Box<Base>,
+        mut base: Box<BaseWriter>,
         mut stitch: Stitch,
         shape: MapShape,
         mut slot: u64,
@@ -339,7 +348,11 @@ impl Build {
             }
         }
         let reader = Reader::new(base.out.file.clone(), base.out.end());
-        let hash = Hashes { whole: Sha1::new(), blocks: self.block_bytes.map(Lister::new), wanted };
+        let hash = BaseReadBackHasher {
+            whole: Sha1::new(),
+            blocks: self.block_bytes.map(BlockHasher::new),
+            wanted,
+        };
         self.stage = BuildStage::Hash { base, hash, reader, at: 0 };
         Ok(900)
     }
@@ -347,8 +360,8 @@ impl Build {
     /// Hashes the next piece of the file. Returns the finished base, or else the progress in permille.
     fn hash(
         &mut self,
-        base: Box<Base>,
-        mut hash: Hashes,
+        base: Box<BaseWriter>,
+        mut hash: BaseReadBackHasher,
         mut reader: Reader,
         at: u64,
         disk: &dyn Disk,
@@ -374,19 +387,19 @@ impl Build {
     }
 }
 
-impl Base {
+impl BaseWriter {
     fn begin(
-        history: Box<History>,
+        history: Box<HistoryScan>,
         kept: Option<RoaringTreemap>,
         removed: RoaringTreemap,
         disk: &dyn Disk,
         to: &str,
-    ) -> Result<Base, JobError> {
-        let mut out = Output::new(disk.create(to)?);
+    ) -> Result<BaseWriter, JobError> {
+        let mut out = PackOutputWriter::new(disk.create(to)?);
         out.push(PREFIX)?;
         out.push(&[0; 8])?;
         let records = history.records();
-        Ok(Base { history, records, kept, removed, out, index: OidMap::new() })
+        Ok(BaseWriter { history, records, kept, removed, out, index: OidMap::new() })
     }
 
     /// Begins the second pass. It shares the source's index with the first, but each read checks the record's oid.
@@ -424,14 +437,15 @@ impl Base {
     fn finish(
         mut self,
         before: Chain,
-        mut blocks: Option<Lister>,
+        mut blocks: Option<BlockHasher>,
         generation: Option<Generation>,
-        past: Option<EarlierState>,
+        past: Option<RestoreBuildParams>,
         disk: &dyn Disk,
     ) -> Result<Built, JobError> {
         let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
-        let mark =
-            |past: EarlierState| TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq));
+        let mark = |past: RestoreBuildParams| {
+            TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq))
+        };
         let mut chain = before;
         if let Some(generation) = generation {
             let info = SealInfo { generation, cut: cut.seq, previous_chain: cut.chain };

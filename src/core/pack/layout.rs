@@ -10,7 +10,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::JobError;
-use super::walk::{Records, Walk, place};
+use super::walk::{IndexedRecordReader, ReachabilityWalk, place};
 use crate::shelf::{Moment, OffsetMap, OidMap, Progress, Scan, ScanItem, ScanState, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
@@ -26,7 +26,7 @@ const STEP_BYTES: u64 = 4 << 20;
 pub struct Objects {
     file: Arc<dyn DiskFile>,
     index: OidMap,
-    records: Records,
+    records: IndexedRecordReader,
     reached: ScanState,
 }
 
@@ -58,7 +58,7 @@ impl Objects {
             progress(scan.position().0, scan.position().1);
         }
         let reached = scan.reached().unwrap_or_default();
-        let records = Records::new(file.clone(), reached.end);
+        let records = IndexedRecordReader::new(file.clone(), reached.end);
         Ok(Objects { file, index, records, reached })
     }
 
@@ -116,7 +116,7 @@ impl Objects {
     pub fn lost_in(&mut self, newer: &Arc<dyn DiskFile>) -> Result<Option<Oid>, JobError> {
         let mut left = self.reachable()?;
         let mut scan = Scan::new(newer.clone(), None)?;
-        let mut there = Records::new(newer.clone(), scan.position().1);
+        let mut there = IndexedRecordReader::new(newer.clone(), scan.position().1);
         loop {
             let mut found = Vec::new();
             let progress = scan.step(STEP_BYTES, &mut |what| match what {
@@ -147,8 +147,8 @@ impl Objects {
     /// Follows all references from the root, and returns the visited objects. `dangling` is called for each reference
     /// to a missing object, with the referring object and the missing oid.
     pub fn walk(&self, dangling: &mut dyn FnMut(Oid, Oid)) -> Result<RoaringTreemap, JobError> {
-        let mut records = Records::new(self.file.clone(), self.records.end());
-        let mut walk = Walk::default();
+        let mut records = IndexedRecordReader::new(self.file.clone(), self.records.end());
+        let mut walk = ReachabilityWalk::default();
         walk.add(Oid::ROOT, &self.index);
         while let Some((oid, raw)) = walk.next(&self.index, &mut records)? {
             let refs = refs(&raw[16..]).into_iter().flatten();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::walk::{History, Records, Walk};
+use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
 use super::{JobError, JobOutcome, STEP_BYTES, STEP_OBJECTS, Step, between};
 use crate::shelf::DamageMap;
 use crate::storage::Disk;
@@ -30,7 +30,7 @@ pub struct MarkResult {
     pub kept_bytes: u64,
     /// The file as read so far, which only jobs use. None in a replay, which runs no jobs.
     #[serde(skip)]
-    pub(super) history: Option<Box<History>>,
+    pub(super) history: Option<Box<HistoryScan>>,
     /// The objects that the root reaches as of P. The next field is the length of their records.
     reached: RoaringTreemap,
     reached_bytes: u64,
@@ -56,13 +56,13 @@ pub struct Mark {
 enum MarkStage {
     Start,
     /// Reads the file up to P.
-    Read(Box<History>),
+    Read(Box<HistoryScan>),
     /// Walks from the root as of P.
-    Reach(Box<History>, Walk, Records),
+    Reach(Box<HistoryScan>, ReachabilityWalk, IndexedRecordReader),
     /// Continues reading up to F.
-    ReadOn(Box<History>, RoaringTreemap),
+    ReadOn(Box<HistoryScan>, RoaringTreemap),
     /// Walks from the objects that were stored or referred to since P.
-    Close(Box<History>, RoaringTreemap, Walk, Records),
+    Close(Box<HistoryScan>, RoaringTreemap, ReachabilityWalk, IndexedRecordReader),
     Over,
 }
 
@@ -116,8 +116,8 @@ impl Mark {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
                 let history = match self.damage_map.take() {
-                    Some(damage_map) => History::around(disk, &self.file, self.p, damage_map)?,
-                    None => History::new(disk, &self.file, Some(self.p))?,
+                    Some(damage_map) => HistoryScan::around(disk, &self.file, self.p, damage_map)?,
+                    None => HistoryScan::new(disk, &self.file, Some(self.p))?,
                 };
                 self.stage = MarkStage::Read(Box::new(history));
                 0
@@ -136,7 +136,7 @@ impl Mark {
         Ok(Step::More { permille })
     }
 
-    fn read(&mut self, mut history: Box<History>) -> Result<u32, JobError> {
+    fn read(&mut self, mut history: Box<HistoryScan>) -> Result<u32, JobError> {
         let reached = history.step()?;
         let (part, whole) = history.position();
         self.moved = part;
@@ -147,7 +147,7 @@ impl Mark {
         if !history.index.contains(Oid::ROOT) {
             return Err(JobError::NoRoot { p: self.p });
         }
-        let mut walk = Walk::default();
+        let mut walk = ReachabilityWalk::default();
         walk.add(Oid::ROOT, &history.index);
         let records = history.records();
         self.stage = MarkStage::Reach(history, walk, records);
@@ -156,9 +156,9 @@ impl Mark {
 
     fn reach(
         &mut self,
-        history: Box<History>,
-        mut walk: Walk,
-        mut records: Records,
+        history: Box<HistoryScan>,
+        mut walk: ReachabilityWalk,
+        mut records: IndexedRecordReader,
     ) -> Result<u32, JobError> {
         let over = walk_some(&history, &mut walk, &mut records, &mut self.reached_bytes)?;
         self.count(&history, &records);
@@ -174,7 +174,7 @@ impl Mark {
 
     fn continue_reading(
         &mut self,
-        mut history: Box<History>,
+        mut history: Box<HistoryScan>,
         reached: RoaringTreemap,
     ) -> Result<u32, JobError> {
         history.aim(self.f)?;
@@ -182,7 +182,7 @@ impl Mark {
             self.stage = MarkStage::ReadOn(history, reached);
             return Ok(850);
         }
-        let mut walk = Walk::beyond(reached.clone());
+        let mut walk = ReachabilityWalk::beyond(reached.clone());
         for oid in history.touched.iter().flatten() {
             walk.add(Oid(oid), &history.index);
         }
@@ -193,10 +193,10 @@ impl Mark {
 
     fn close(
         &mut self,
-        history: Box<History>,
+        history: Box<HistoryScan>,
         reached: RoaringTreemap,
-        mut walk: Walk,
-        mut records: Records,
+        mut walk: ReachabilityWalk,
+        mut records: IndexedRecordReader,
     ) -> Result<Option<MarkResult>, JobError> {
         let over = walk_some(&history, &mut walk, &mut records, &mut self.touched_bytes)?;
         self.count(&history, &records);
@@ -221,16 +221,16 @@ impl Mark {
         }))
     }
 
-    fn count(&mut self, history: &History, records: &Records) {
+    fn count(&mut self, history: &HistoryScan, records: &IndexedRecordReader) {
         self.moved = history.position().0 - self.skipped + self.walked + records.read;
     }
 }
 
 /// Performs one bounded part of a walk. Returns true when the walk is over.
 fn walk_some(
-    history: &History,
-    walk: &mut Walk,
-    records: &mut Records,
+    history: &HistoryScan,
+    walk: &mut ReachabilityWalk,
+    records: &mut IndexedRecordReader,
     visited_bytes: &mut u64,
 ) -> Result<bool, JobError> {
     let (mut objects, mut bytes) = (0, 0);

@@ -28,14 +28,14 @@ mod walk;
 
 use std::sync::Arc;
 
-pub use blocks::{BLOCK_BYTES, Blocks};
-pub use build::{Build, EarlierState};
+pub use blocks::{BLOCK_BYTES, BaseBlockHashes};
+pub use build::{Build, RestoreBuildParams};
 use bytes::Bytes;
 pub use mark::{Mark, MarkResult};
 pub use pace::Pace;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-pub use verify_blocks::{BlockVerifier, Proof, Verification};
+pub use verify_blocks::{BlockVerdict, BlockVerifier, Proof};
 
 use crate::shelf::{
     DamageInfo, IndexSummary, IndexWriter, Opened, ShelfError, ShelfLoader, Verify, VerifySummary,
@@ -61,11 +61,11 @@ pub enum Job {
     /// `Open` after its first step.
     Opening(Box<ShelfLoader>),
     /// Hashes the blocks of a base.
-    List(blocks::List),
+    List(blocks::HashBlocksJob),
     /// Finds the valid blocks of an unfinished copy of a base.
-    Check(blocks::Check),
+    Check(blocks::CheckCopyJob),
     /// Reads bytes for another node.
-    Read(blocks::Read),
+    Read(blocks::ReadBlockJob),
     /// Verifies a file that is in use.
     Verify {
         /// The file, and how far it is verified.
@@ -110,16 +110,16 @@ pub enum JobOutcome {
     Built(Built),
     /// The result of [`Job::Open`].
     Opened(Box<Opened>),
-    /// The result of [`Job::List`].
-    Listed(Blocks),
-    /// The result of [`Job::Check`].
-    Checked(blocks::Checked),
-    /// The result of [`Job::Read`].
+    /// The result of [`Job::HashBlocksJob`].
+    Listed(BaseBlockHashes),
+    /// The result of [`Job::CheckCopyJob`].
+    Checked(blocks::CopyCheckResult),
+    /// The result of [`Job::ReadBlockJob`].
     Read(Bytes),
     /// The result of [`Job::Verify`].
     Verified(VerifySummary),
     /// The result of [`Job::Judge`].
-    Judged(Verification),
+    Judged(BlockVerdict),
     /// The result of [`Job::Restore`].
     Restore(reconstruct::ReconstructOutcome),
     /// The result of [`Job::Index`].
@@ -136,7 +136,7 @@ pub struct Built {
     /// Length of the file: base, offset map and seal.
     pub base_len: u64,
     /// The hashes of its blocks, if requested.
-    pub blocks: Option<Arc<Blocks>>,
+    pub blocks: Option<Arc<BaseBlockHashes>>,
     /// The tip after the seal.
     pub tip: Tip,
     /// Objects that existed as of F and are not in the base.
@@ -315,8 +315,13 @@ fn between(from: u32, to: u32, part: u64, whole: u64) -> u32 {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    BlockVerifier as Judge, EarlierState as Past, MarkResult as Marked, Verification as Judged,
+    BlockVerdict as Judged, BlockVerifier as Judge, MarkResult as Marked,
+    RestoreBuildParams as Past,
 };
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::BaseBlockHashes as Blocks;
 
 #[cfg(test)]
 mod tests;

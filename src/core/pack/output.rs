@@ -13,7 +13,7 @@ const WRITE_BYTES: u64 = 1 << 20;
 const SYNC_EVERY: u64 = 256 << 10;
 
 /// A file that is written from its beginning to its end.
-pub(super) struct Output {
+pub(super) struct PackOutputWriter {
     pub file: Arc<dyn DiskFile>,
     /// Offset of the first byte in `buf`.
     at: u64,
@@ -26,9 +26,9 @@ pub(super) struct Output {
     second_pass: Option<(Sha1, u64)>,
 }
 
-impl Output {
-    pub fn new(file: Arc<dyn DiskFile>) -> Output {
-        Output {
+impl PackOutputWriter {
+    pub fn new(file: Arc<dyn DiskFile>) -> PackOutputWriter {
+        PackOutputWriter {
             file,
             at: 0,
             buf: Vec::new(),

@@ -49,18 +49,18 @@ impl LostRanges {
 }
 
 /// The part of a job that reads up to `DamageMap::last`.
-pub(super) struct DamagedScan {
+pub(super) struct DamageSkippingScan {
     damage_map: Arc<DamageMap>,
     /// A view of the file that returns the damaged blocks without verifying their checksums.
     file: Arc<dyn DiskFile>,
-    stage: Stage,
+    stage: DamageScanStage,
     lost: LostRanges,
     /// The greatest offset that was reached.
     at: u64,
 }
 
-/// The stage that a [`DamagedScan`] is in, with the working state of that stage.
-enum Stage {
+/// The stage that a [`DamageSkippingScan`] is in, with the working state of that stage.
+enum DamageScanStage {
     /// Scans the base with its seal.
     Base(Box<Scan>),
     /// The base is unverified, but its records are in undamaged blocks.
@@ -89,11 +89,11 @@ enum Stage {
     Over,
 }
 
-impl DamagedScan {
+impl DamageSkippingScan {
     pub fn new(
         file: Arc<dyn DiskFile>,
         damage_map: Arc<DamageMap>,
-    ) -> Result<DamagedScan, JobError> {
+    ) -> Result<DamageSkippingScan, JobError> {
         if damage_map.blocks.len() > BLOCKS_MAX {
             let (name, blocks) = (file.name().to_owned(), damage_map.blocks.len() as u64);
             return Err(JobError::TooDamaged { name, blocks });
@@ -105,8 +105,9 @@ impl DamagedScan {
         }
         let file: Arc<dyn DiskFile> =
             Arc::new(ReadOnly(FrozenDamage { file, blocks, len: damage_map.len }));
-        let stage = Stage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
-        Ok(DamagedScan { damage_map, file, stage, lost: LostRanges::default(), at: 0 })
+        let stage =
+            DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
+        Ok(DamageSkippingScan { damage_map, file, stage, lost: LostRanges::default(), at: 0 })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
@@ -120,14 +121,14 @@ impl DamagedScan {
 
     /// Reads one part. Returns the lost ranges once all parts are read.
     pub fn step(&mut self, index: &mut OidMap) -> Result<Option<LostRanges>, JobError> {
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Over) {
-            Stage::Base(scan) => self.base(scan, index)?,
-            Stage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,
-            Stage::Map { block } => self.map(block, index)?,
-            Stage::Stretch { gap, scan } => self.stretch(gap, scan, index)?,
-            Stage::Gap { gap, valid } => self.gap(gap, valid)?,
-            Stage::Places { done } => self.places(done, index),
-            Stage::Over => return Ok(Some(std::mem::take(&mut self.lost))),
+        self.stage = match std::mem::replace(&mut self.stage, DamageScanStage::Over) {
+            DamageScanStage::Base(scan) => self.base(scan, index)?,
+            DamageScanStage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,
+            DamageScanStage::Map { block } => self.map(block, index)?,
+            DamageScanStage::Stretch { gap, scan } => self.stretch(gap, scan, index)?,
+            DamageScanStage::Gap { gap, valid } => self.gap(gap, valid)?,
+            DamageScanStage::Places { done } => self.places(done, index),
+            DamageScanStage::Over => return Ok(Some(std::mem::take(&mut self.lost))),
         };
         Ok(None)
     }
@@ -158,9 +159,13 @@ impl DamagedScan {
         }
     }
 
-    fn base(&mut self, mut scan: Box<Scan>, index: &mut OidMap) -> Result<Stage, JobError> {
+    fn base(
+        &mut self,
+        mut scan: Box<Scan>,
+        index: &mut OidMap,
+    ) -> Result<DamageScanStage, JobError> {
         match self.scan_to(&mut scan, self.damage_map.base.chain, index) {
-            Ok(false) => Ok(Stage::Base(scan)),
+            Ok(false) => Ok(DamageScanStage::Base(scan)),
             Ok(true) => Ok(self.towards(0)),
             Err(error) if !self.damage_map.is_in_base() => Err(error.into()),
             // A damaged length can lead past the end of the base.
@@ -172,10 +177,10 @@ impl DamagedScan {
                 self.lose(0..self.damage_map.base.offset);
                 let map_at = self.damage_map.map.shape().start;
                 if self.lost.touches(0, map_at) {
-                    return Ok(Stage::Map { block: 0 });
+                    return Ok(DamageScanStage::Map { block: 0 });
                 }
                 let reader = Reader::new(self.file.clone(), map_at);
-                Ok(Stage::BaseRecords { reader, at: PREFIX.len() as u64 + 8 })
+                Ok(DamageScanStage::BaseRecords { reader, at: PREFIX.len() as u64 + 8 })
             }
         }
     }
@@ -185,7 +190,7 @@ impl DamagedScan {
         mut reader: Reader,
         mut at: u64,
         index: &mut OidMap,
-    ) -> Result<Stage, JobError> {
+    ) -> Result<DamageScanStage, JobError> {
         let until = reader.end().min(at + STEP_BYTES);
         while at < until {
             let head = reader.bytes(at, 16)?;
@@ -193,10 +198,14 @@ impl DamagedScan {
             index.insert(Oid(oid), at);
             at = (at + 8).saturating_add(len);
         }
-        Ok(if at < reader.end() { Stage::BaseRecords { reader, at } } else { self.towards(0) })
+        Ok(if at < reader.end() {
+            DamageScanStage::BaseRecords { reader, at }
+        } else {
+            self.towards(0)
+        })
     }
 
-    fn map(&self, block: u64, index: &mut OidMap) -> Result<Stage, JobError> {
+    fn map(&self, block: u64, index: &mut OidMap) -> Result<DamageScanStage, JobError> {
         let Some(oids) = self.damage_map.map.oids_of_block(block) else {
             return Ok(self.towards(0));
         };
@@ -206,15 +215,15 @@ impl DamagedScan {
         {
             index.insert(Oid(oid), slots.as_ref().map_or(NOWHERE, |slots| slots[nth]));
         }
-        Ok(Stage::Map { block: block + 1 })
+        Ok(DamageScanStage::Map { block: block + 1 })
     }
 
     /// The stage that scans up to `gap`, from the end of the base or of the previous gap.
-    fn towards(&self, gap: usize) -> Stage {
+    fn towards(&self, gap: usize) -> DamageScanStage {
         let DamageMap { base, gaps, .. } = &*self.damage_map;
-        let Some(next) = gaps.get(gap) else { return Stage::Places { done: 0 } };
+        let Some(next) = gaps.get(gap) else { return DamageScanStage::Places { done: 0 } };
         let tip = gaps[..gap].last().map_or(*base, |before| before.after);
-        Stage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
+        DamageScanStage::Stretch { gap, scan: Box::new(self.scan_from(tip, 0, next.from)) }
     }
 
     fn stretch(
@@ -222,22 +231,26 @@ impl DamagedScan {
         gap: usize,
         mut scan: Box<Scan>,
         index: &mut OidMap,
-    ) -> Result<Stage, JobError> {
+    ) -> Result<DamageScanStage, JobError> {
         let Gap { from, chains, .. } = &self.damage_map.gaps[gap];
         Ok(if self.scan_to(&mut scan, chains[from], index)? {
-            Stage::Gap { gap, valid: Vec::new() }
+            DamageScanStage::Gap { gap, valid: Vec::new() }
         } else {
-            Stage::Stretch { gap, scan }
+            DamageScanStage::Stretch { gap, scan }
         })
     }
 
-    fn gap(&mut self, nth: usize, mut valid: Vec<Option<Epoch>>) -> Result<Stage, JobError> {
+    fn gap(
+        &mut self,
+        nth: usize,
+        mut valid: Vec<Option<Epoch>>,
+    ) -> Result<DamageScanStage, JobError> {
         let damage_map = self.damage_map.clone();
         let gap = &damage_map.gaps[nth];
         if valid.len() < gap.ends.len() {
             valid.push(self.epoch_if_valid(gap, valid.len())?);
             self.at = self.at.max(gap.ends[valid.len() - 1]);
-            return Ok(Stage::Gap { gap: nth, valid });
+            return Ok(DamageScanStage::Gap { gap: nth, valid });
         }
         let (mut epoch, mut unproved) = (gap.after.epoch, Vec::new());
         for (tx, found) in valid.into_iter().enumerate().rev() {
@@ -279,10 +292,10 @@ impl DamagedScan {
         self.lost.ranges.extend(parts);
     }
 
-    fn places(&self, done: usize, index: &mut OidMap) -> Stage {
+    fn places(&self, done: usize, index: &mut OidMap) -> DamageScanStage {
         let rest = &self.damage_map.places[done..];
         if rest.is_empty() || mutants::broken(Mutant::HiddenVersionSkipped) {
-            return Stage::Over;
+            return DamageScanStage::Over;
         }
         let some = &rest[..rest.len().min(STEP_PLACES)];
         for (oid, offset) in some {
@@ -290,7 +303,7 @@ impl DamagedScan {
                 index.insert(*oid, *offset);
             }
         }
-        Stage::Places { done: done + some.len() }
+        DamageScanStage::Places { done: done + some.len() }
     }
 }
 

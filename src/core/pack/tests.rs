@@ -373,7 +373,7 @@ fn restore_of_many(disk: &MemDisk) -> Job {
     let large = vec![7; 400_000];
     commit(&mut shelf, &[(0, b"", &[1, 2]), (1, &large, &[3]), (2, &large, &[]), (3, &large, &[])]);
     let cut = shelf.tip();
-    let past = EarlierState { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
+    let past = RestoreBuildParams { state: Some((cut.seq, cut.chain)), cut, time_us: 1 };
     Job::Build(Build::restore("f".into(), Generation(2), past, "g".into()))
 }
 

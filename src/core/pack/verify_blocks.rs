@@ -15,7 +15,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::blocks::Blocks;
+use super::blocks::BaseBlockHashes;
 use super::{JobError, JobOutcome, STEP_BYTES, Step};
 use crate::shelf::{Span, blocks_of};
 use crate::storage::block_repair::read_unchecked;
@@ -27,7 +27,7 @@ const READ: u64 = 64 << 10;
 
 /// One step of a check. The steps use a common value, the *current chain*.
 #[derive(Clone, Serialize, Deserialize)]
-enum Item {
+enum ProofStep {
     /// Sets the current chain.
     Begin(Chain),
     /// Sets the current chain to the SHA-1 of these bytes.
@@ -37,7 +37,7 @@ enum Item {
     /// The current chain must be this one.
     End(Chain),
     /// A block of the base must have the hash in the list.
-    Block { blocks: Arc<Blocks>, block: u64 },
+    Block { blocks: Arc<BaseBlockHashes>, block: u64 },
     /// An earlier step has failed. These bytes are only read, to find damaged blocks.
     Look { from: u64, to: u64 },
 }
@@ -46,51 +46,51 @@ enum Item {
 /// it.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Proof {
-    items: VecDeque<Item>,
+    items: VecDeque<ProofStep>,
 }
 
 impl Proof {
     /// Adds the transactions of a span.
     pub fn span(&mut self, span: &Span) {
-        self.items.push_back(Item::Begin(span.before));
+        self.items.push_back(ProofStep::Begin(span.before));
         let mut from = span.from;
         for end in &span.ends {
-            self.items.push_back(Item::Transaction { from, to: *end });
+            self.items.push_back(ProofStep::Transaction { from, to: *end });
             from = *end;
         }
-        self.items.push_back(Item::End(span.after.chain));
+        self.items.push_back(ProofStep::End(span.after.chain));
     }
 
     /// Adds the blocks of the base that overlap the 4 KiB blocks at these offsets.
-    pub fn blocks(&mut self, blocks: &Arc<Blocks>, starts: impl Iterator<Item = u64>) {
+    pub fn blocks(&mut self, blocks: &Arc<BaseBlockHashes>, starts: impl Iterator<Item = u64>) {
         let size = blocks.block_bytes();
         let of = |from: u64| {
             let to = (from + CHECK_BLOCK).min(blocks.base_len());
             from / size..to.div_ceil(size)
         };
         let all: BTreeSet<u64> = starts.flat_map(of).collect();
-        let item = |block| Item::Block { blocks: blocks.clone(), block };
+        let item = |block| ProofStep::Block { blocks: blocks.clone(), block };
         self.items.extend(all.into_iter().map(item));
     }
 
     /// Adds the whole base, with the chain of its seal.
     pub fn base(&mut self, seal_begin: u64, base_end: u64, base_hash: Chain) {
-        self.items.push_back(Item::Whole { from: 0, to: seal_begin });
-        self.items.push_back(Item::Transaction { from: seal_begin, to: base_end });
-        self.items.push_back(Item::End(base_hash));
+        self.items.push_back(ProofStep::Whole { from: 0, to: seal_begin });
+        self.items.push_back(ProofStep::Transaction { from: seal_begin, to: base_end });
+        self.items.push_back(ProofStep::End(base_hash));
     }
 
     /// The ranges of bytes that are covered, in order.
     pub fn ranges(&self) -> Vec<(u64, u64)> {
-        let range = |item: &Item| match item {
-            Item::Whole { from, to } | Item::Transaction { from, to } | Item::Look { from, to } => {
-                Some((*from, *to))
-            }
-            Item::Block { blocks, block } => {
+        let range = |item: &ProofStep| match item {
+            ProofStep::Whole { from, to }
+            | ProofStep::Transaction { from, to }
+            | ProofStep::Look { from, to } => Some((*from, *to)),
+            ProofStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
                 Some((from, from + blocks.len(*block)))
             }
-            Item::Begin(_) | Item::End(_) => None,
+            ProofStep::Begin(_) | ProofStep::End(_) => None,
         };
         self.items.iter().filter_map(range).collect()
     }
@@ -98,7 +98,7 @@ impl Proof {
 
 /// The result of a check.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
-pub struct Verification {
+pub struct BlockVerdict {
     /// The bytes in question were verified to be correct.
     pub right: bool,
     /// Offsets of other blocks that were read and have a wrong checksum.
@@ -113,7 +113,7 @@ pub struct Verification {
 pub struct BlockVerifier {
     name: String,
     file: Option<Arc<dyn DiskFile>>,
-    items: VecDeque<Item>,
+    items: VecDeque<ProofStep>,
     /// The suspect blocks: offset and length. They are read at the beginning.
     ours: BTreeMap<u64, u64>,
     /// Bytes that replace blocks of the file, by offset.
@@ -171,60 +171,64 @@ impl BlockVerifier {
         while self.moved < until {
             let Some(item) = self.items.front().cloned() else { return Ok(self.done(&*file)) };
             match self.see_to(&item, &*file)? {
-                HashProgress::Part => {}
-                HashProgress::Right => {
+                HashCheckOutcome::Part => {}
+                HashCheckOutcome::Right => {
                     self.items.pop_front();
                     (self.at, self.hash) = (None, Sha1::new());
                 }
-                HashProgress::Wrong => self.look_only(),
+                HashCheckOutcome::Wrong => self.look_only(),
             }
         }
         Ok(Step::More { permille: 0 })
     }
 
-    fn see_to(&mut self, item: &Item, file: &dyn DiskFile) -> Result<HashProgress, DiskError> {
-        let seen = |right| if right { HashProgress::Right } else { HashProgress::Wrong };
+    fn see_to(
+        &mut self,
+        item: &ProofStep,
+        file: &dyn DiskFile,
+    ) -> Result<HashCheckOutcome, DiskError> {
+        let seen = |right| if right { HashCheckOutcome::Right } else { HashCheckOutcome::Wrong };
         Ok(match item {
-            Item::Begin(chain) => {
+            ProofStep::Begin(chain) => {
                 self.chain = *chain;
-                HashProgress::Right
+                HashCheckOutcome::Right
             }
-            Item::End(chain) => seen(self.chain == *chain),
-            Item::Whole { from, to } => {
+            ProofStep::End(chain) => seen(self.chain == *chain),
+            ProofStep::Whole { from, to } => {
                 if !self.continue_hashing(*from, *to, file)? {
-                    return Ok(HashProgress::Part);
+                    return Ok(HashCheckOutcome::Part);
                 }
                 self.chain = self.hashed();
-                HashProgress::Right
+                HashCheckOutcome::Right
             }
-            Item::Transaction { from, to } => {
+            ProofStep::Transaction { from, to } => {
                 // The length is before the hashed bytes, and the chain after them.
                 let (begin, end) = (from + 8, to - Chain::LEN as u64);
                 if self.at.is_none() {
                     let length = self.read(*from, 8, file)?;
                     if length != (to - begin).to_be_bytes() {
-                        return Ok(HashProgress::Wrong);
+                        return Ok(HashCheckOutcome::Wrong);
                     }
                     self.hash.update(self.chain.0);
                 }
                 if !self.continue_hashing(begin, end, file)? {
-                    return Ok(HashProgress::Part);
+                    return Ok(HashCheckOutcome::Part);
                 }
                 let stored = self.read(end, Chain::LEN as u64, file)?;
                 self.chain = self.hashed();
                 seen(stored[..] == self.chain.0)
             }
-            Item::Block { blocks, block } => {
+            ProofStep::Block { blocks, block } => {
                 let from = blocks.offset(*block);
                 let bytes = self.read(from, blocks.len(*block), file)?;
                 seen(blocks.proves(*block, &bytes))
             }
-            Item::Look { from, to } => {
+            ProofStep::Look { from, to } => {
                 let at = self.at.unwrap_or(*from);
                 let len = READ.min(to - at);
                 self.read(at, len, file)?;
                 self.at = Some(at + len);
-                if at + len == *to { HashProgress::Right } else { HashProgress::Part }
+                if at + len == *to { HashCheckOutcome::Right } else { HashCheckOutcome::Part }
             }
         })
     }
@@ -302,14 +306,14 @@ impl BlockVerifier {
     /// Marks the check as failed, and reads the remaining ranges only to find other damaged blocks.
     fn look_only(&mut self) {
         let rest = Proof { items: std::mem::take(&mut self.items) }.ranges();
-        self.items = rest.into_iter().map(|(from, to)| Item::Look { from, to }).collect();
+        self.items = rest.into_iter().map(|(from, to)| ProofStep::Look { from, to }).collect();
         (self.wrong, self.at) = (true, None);
     }
 
     fn done(&mut self, file: &dyn DiskFile) -> Step {
         let right = !self.wrong;
         let mut judged =
-            Verification { right, rot: std::mem::take(&mut self.rot), ..Verification::default() };
+            BlockVerdict { right, rot: std::mem::take(&mut self.rot), ..BlockVerdict::default() };
         // Only these blocks: other damaged ones may not be covered completely by the hashes.
         for offset in self.ours.keys().filter(|_| right) {
             let bytes = &self.patches[offset];
@@ -326,7 +330,7 @@ impl BlockVerifier {
 }
 
 /// The result of hashing a part of a range: more remains, or the hash matches, or it does not.
-enum HashProgress {
+enum HashCheckOutcome {
     Part,
     Right,
     Wrong,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::skip_damage::{DamagedScan, LostRanges};
+use super::skip_damage::{DamageSkippingScan, LostRanges};
 use super::{JobError, STEP_BYTES};
 use crate::shelf::{self, DamageMap, OidMap, Progress, Scan, ScanItem, ShelfError, Torn, u64_at};
 use crate::storage::{Disk, DiskFile};
@@ -20,7 +20,7 @@ const BLOCKS: usize = 512;
 const LONG_KEEP_MAX: usize = 1 << 20;
 
 /// A file that is read and verified from its beginning up to some seq.
-pub(super) struct History {
+pub(super) struct HistoryScan {
     pub file: Arc<dyn DiskFile>,
     scan: Scan,
     /// The offsets of all objects, as of the end of what was read.
@@ -32,18 +32,18 @@ pub(super) struct History {
     /// Whether transactions that stock Durus wrote after the last seal count too.
     pub takes_foreign: bool,
     /// Reads a damaged file up to where `scan` begins.
-    passage: Option<DamagedScan>,
+    passage: Option<DamageSkippingScan>,
     lost: LostRanges,
 }
 
-impl History {
-    pub fn new(disk: &dyn Disk, name: &str, until: Option<Seq>) -> Result<History, JobError> {
+impl HistoryScan {
+    pub fn new(disk: &dyn Disk, name: &str, until: Option<Seq>) -> Result<HistoryScan, JobError> {
         let file = disk.open(name)?;
         let scan = match until {
             Some(_) => Scan::new(file.clone(), until)?,
             None => Scan::still(file.clone())?,
         };
-        Ok(History::of(scan, until, None))
+        Ok(HistoryScan::of(scan, until, None))
     }
 
     /// Like `new`, for a file with damage before `until`.
@@ -52,16 +52,25 @@ impl History {
         name: &str,
         until: Seq,
         damage_map: Arc<DamageMap>,
-    ) -> Result<History, JobError> {
-        let passage = DamagedScan::new(disk.open(name)?, damage_map)?;
+    ) -> Result<HistoryScan, JobError> {
+        let passage = DamageSkippingScan::new(disk.open(name)?, damage_map)?;
         let mut scan = passage.onward()?;
         scan.go_on(Some(until))?;
-        Ok(History::of(scan, Some(until), Some(passage)))
+        Ok(HistoryScan::of(scan, Some(until), Some(passage)))
     }
 
-    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<DamagedScan>) -> History {
+    fn of(scan: Scan, wanted: Option<Seq>, passage: Option<DamageSkippingScan>) -> HistoryScan {
         let (file, index, lost) = (scan.file(), OidMap::new(), LostRanges::default());
-        History { file, scan, index, touched: None, wanted, takes_foreign: false, passage, lost }
+        HistoryScan {
+            file,
+            scan,
+            index,
+            touched: None,
+            wanted,
+            takes_foreign: false,
+            passage,
+            lost,
+        }
     }
 
     /// Extends the read to `until`, using the file's present length, and records all oids stored or referred to.
@@ -87,7 +96,7 @@ impl History {
     /// Bytes read and bytes in the file.
     pub fn position(&self) -> (u64, u64) {
         let (at, end) = self.scan.position();
-        (self.passage.as_ref().map_or(at, DamagedScan::position), end)
+        (self.passage.as_ref().map_or(at, DamageSkippingScan::position), end)
     }
 
     /// Reads one part. True when the wanted seq is reached.
@@ -98,7 +107,7 @@ impl History {
             }
             return Ok(false);
         }
-        let History { scan, index, touched, .. } = self;
+        let HistoryScan { scan, index, touched, .. } = self;
         let progress = scan.step(STEP_BYTES, &mut |found| {
             place(index, &found);
             if let (ScanItem::Chained { bytes, records, .. }, Some(touched)) =
@@ -137,8 +146,11 @@ impl History {
     }
 
     /// Access to the records that were read.
-    pub fn records(&self) -> Records {
-        Records { lost: self.lost.clone(), ..Records::new(self.file.clone(), self.position().0) }
+    pub fn records(&self) -> IndexedRecordReader {
+        IndexedRecordReader {
+            lost: self.lost.clone(),
+            ..IndexedRecordReader::new(self.file.clone(), self.position().0)
+        }
     }
 }
 
@@ -156,10 +168,10 @@ pub(super) fn place(index: &mut OidMap, found: &ScanItem<'_>) {
 }
 
 /// Reads records at the offsets that an index gives.
-pub(super) struct Records {
+pub(super) struct IndexedRecordReader {
     file: Arc<dyn DiskFile>,
     end: u64,
-    blocks: Vec<Block>,
+    blocks: Vec<CachedFileBlock>,
     /// The buffer for a record that spans several blocks.
     long: Vec<u8>,
     lost: LostRanges,
@@ -167,19 +179,26 @@ pub(super) struct Records {
     pub read: u64,
 }
 
-/// A block of the file in the cache of `Records`.
+/// A block of the file in the cache of `IndexedRecordReader`.
 #[derive(Clone, Default)]
-struct Block {
+struct CachedFileBlock {
     number: u64,
     /// Empty if no block is here yet.
     bytes: Vec<u8>,
 }
 
-impl Records {
+impl IndexedRecordReader {
     /// Creates a reader for the first `end` bytes of a file.
-    pub fn new(file: Arc<dyn DiskFile>, end: u64) -> Records {
-        let blocks = vec![Block::default(); BLOCKS];
-        Records { file, end, blocks, long: Vec::new(), lost: LostRanges::default(), read: 0 }
+    pub fn new(file: Arc<dyn DiskFile>, end: u64) -> IndexedRecordReader {
+        let blocks = vec![CachedFileBlock::default(); BLOCKS];
+        IndexedRecordReader {
+            file,
+            end,
+            blocks,
+            long: Vec::new(),
+            lost: LostRanges::default(),
+            read: 0,
+        }
     }
 
     pub fn end(&self) -> u64 {
@@ -249,16 +268,16 @@ impl Records {
 
 /// Follows references, and always visits the smallest known oid first.
 #[derive(Default)]
-pub(super) struct Walk {
+pub(super) struct ReachabilityWalk {
     waiting: OidQueue,
     /// All existing objects that were visited or will be.
     pub seen: RoaringTreemap,
 }
 
-impl Walk {
+impl ReachabilityWalk {
     /// A walk that stops at the objects in `seen`.
-    pub fn beyond(seen: RoaringTreemap) -> Walk {
-        Walk { waiting: OidQueue::default(), seen }
+    pub fn beyond(seen: RoaringTreemap) -> ReachabilityWalk {
+        ReachabilityWalk { waiting: OidQueue::default(), seen }
     }
 
     /// Adds `oid` to the objects to visit, unless it was seen or does not exist.
@@ -272,7 +291,7 @@ impl Walk {
     pub fn next<'a>(
         &mut self,
         index: &OidMap,
-        records: &'a mut Records,
+        records: &'a mut IndexedRecordReader,
     ) -> Result<Option<(Oid, &'a [u8])>, JobError> {
         let Some(oid) = self.waiting.pop() else { return Ok(None) };
         let oid = Oid(oid);

@@ -6,7 +6,7 @@
 //! reason.
 //!
 //! **The order.** Elections, the choice of a transfer target for a working master, and the status compare nodes as
-//! [`Candidate`]s. The first difference decides:
+//! [`CandidateRank`]s. The first difference decides:
 //!
 //! 1. the greater position (epoch, then seq), unless [`position_counts`] says that it does not matter;
 //! 2. a node that reports no failure;
@@ -28,7 +28,7 @@ use crate::types::{Chain, Epoch, Generation, NodeId, Seq};
 
 /// Why a node cannot become master. The texts are ends of sentences such as "n2 cannot be master: ...".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Ineligible {
+pub enum IneligibleReason {
     #[error("it does not answer")]
     Silent,
     #[error("it is a learner, not a voter")]
@@ -67,7 +67,7 @@ pub type AgreedFile = Option<(Generation, Option<Chain>)>;
 
 /// What the cluster has decided about a member, as far as it matters for becoming master.
 #[derive(Clone, Copy)]
-pub struct Applicant {
+pub struct EligibilityFacts {
     pub role: Role,
     /// The member is among the settled voters.
     pub is_counted: bool,
@@ -77,9 +77,9 @@ pub struct Applicant {
     pub file: AgreedFile,
 }
 
-impl Applicant {
-    pub fn of(member: &Member, state: &State) -> Applicant {
-        Applicant {
+impl EligibilityFacts {
+    pub fn of(member: &Member, state: &State) -> EligibilityFacts {
+        EligibilityFacts {
             role: member.role,
             is_counted: state.voters().contains(&member.id),
             may_be_master: member.may_be_master,
@@ -103,41 +103,53 @@ pub fn is_ready(beat: &Beat) -> bool {
 ///
 /// `beat` is its newest heartbeat; the caller checks first that it is recent enough. A node that only lags is eligible,
 /// since it fetches what it lacks before it opens.
-pub fn eligible(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
+pub fn eligible(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
     electable(member, beat)?;
-    if beat.failing.is_empty() { Ok(()) } else { Err(Ineligible::Failing(beat.failing.clone())) }
+    if beat.failing.is_empty() {
+        Ok(())
+    } else {
+        Err(IneligibleReason::Failing(beat.failing.clone()))
+    }
 }
 
 /// Fails if the node is drained. A drained node is never promoted, since it would hand over again.
-pub fn undrained(id: NodeId, name: &str, maintenance: &Maintenance) -> Result<(), Ineligible> {
-    if maintenance.is_drained(id) { Err(Ineligible::Drained(name.to_owned())) } else { Ok(()) }
+pub fn undrained(
+    id: NodeId,
+    name: &str,
+    maintenance: &Maintenance,
+) -> Result<(), IneligibleReason> {
+    if maintenance.is_drained(id) {
+        Err(IneligibleReason::Drained(name.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether an election can choose `member`. In contrast to [`eligible`], a node that reports a failure can be elected,
 /// if no better one has its position.
-pub fn electable(member: &Applicant, beat: &Beat) -> Result<(), Ineligible> {
+pub fn electable(member: &EligibilityFacts, beat: &Beat) -> Result<(), IneligibleReason> {
     match member.role {
-        Role::Witness => return Err(Ineligible::Witness),
-        Role::Learner => return Err(Ineligible::Learner),
-        Role::Voter if !member.is_counted => return Err(Ineligible::NotCounted),
-        Role::Voter if !member.may_be_master => return Err(Ineligible::Barred),
+        Role::Witness => return Err(IneligibleReason::Witness),
+        Role::Learner => return Err(IneligibleReason::Learner),
+        Role::Voter if !member.is_counted => return Err(IneligibleReason::NotCounted),
+        Role::Voter if !member.may_be_master => return Err(IneligibleReason::Barred),
         Role::Voter => {}
     }
     if let Some(quarantine) = &beat.quarantined {
         let why = quarantine.why.clone();
         return Err(if quarantine.is_recovery() {
-            Ineligible::Recovering(why)
+            IneligibleReason::Recovering(why)
         } else {
-            Ineligible::Quarantined(why)
+            IneligibleReason::Quarantined(why)
         });
     }
     if let Some(&BadBlocks { blocks, offset, .. }) =
         harmful_damage(beat).filter(|_| !member.is_alone)
     {
-        return Err(Ineligible::Damaged { blocks, offset });
+        return Err(IneligibleReason::Damaged { blocks, offset });
     }
     if beat.leaving {
-        return Err(Ineligible::Leaving);
+        return Err(IneligibleReason::Leaving);
     }
     right_file(beat, member.file)
 }
@@ -159,18 +171,18 @@ pub fn harmful_damage(beat: &Beat) -> Option<&BadBlocks> {
 }
 
 /// Checks that the node has the agreed generation and base. Otherwise its position is not comparable: it must rebase.
-fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), Ineligible> {
+fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), IneligibleReason> {
     let Some(position) = &beat.position else {
-        return Err(Ineligible::NoPosition);
+        return Err(IneligibleReason::NoPosition);
     };
     // Before the first election there is no agreed file. The node that has data brings it in.
     let Some((Generation(current), base)) = file else { return Ok(()) };
     let has = position.generation;
     match has.cmp(&current) {
-        Ordering::Less => Err(Ineligible::OldGeneration { has, current }),
-        Ordering::Greater => Err(Ineligible::UnknownGeneration { has, current }),
+        Ordering::Less => Err(IneligibleReason::OldGeneration { has, current }),
+        Ordering::Greater => Err(IneligibleReason::UnknownGeneration { has, current }),
         Ordering::Equal if base.is_none_or(|base| position.base_hash == base.0[..]) => Ok(()),
-        Ordering::Equal => Err(Ineligible::OtherBase(current)),
+        Ordering::Equal => Err(IneligibleReason::OtherBase(current)),
     }
 }
 
@@ -187,13 +199,13 @@ pub fn position_counts(reason: Reason, requested: bool, failing: bool) -> bool {
 
 /// The properties by which possible masters are compared. The greatest candidate wins (see the module comment).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Candidate {
+pub struct CandidateRank {
     pub node: NodeId,
     /// Epoch and seq of its position. Only this matters for safety.
     pub order: (Epoch, Seq),
     /// The node reports a failure, such as a full disk.
     pub failing: bool,
-    /// The node is drained or paused (see [`Candidate::during`]).
+    /// The node is drained or paused (see [`CandidateRank::during`]).
     pub passed_over: bool,
     /// The fence names this node.
     pub requested: bool,
@@ -202,9 +214,9 @@ pub struct Candidate {
     pub master: bool,
 }
 
-impl Ord for Candidate {
-    fn cmp(&self, other: &Candidate) -> Ordering {
-        let key = |candidate: &Candidate| {
+impl Ord for CandidateRank {
+    fn cmp(&self, other: &CandidateRank) -> Ordering {
+        let key = |candidate: &CandidateRank| {
             (
                 candidate.order,
                 !candidate.failing,
@@ -219,14 +231,14 @@ impl Ord for Candidate {
     }
 }
 
-impl PartialOrd for Candidate {
-    fn partial_cmp(&self, other: &Candidate) -> Option<Ordering> {
+impl PartialOrd for CandidateRank {
+    fn partial_cmp(&self, other: &CandidateRank) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// The winner of an election for `reason`.
-pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
+pub fn best(candidates: &[CandidateRank], reason: Reason) -> Option<&CandidateRank> {
     // A new generation must begin on a node that has everything. And after a master that did not open, clients have
     // waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
@@ -235,15 +247,15 @@ pub fn best(candidates: &[Candidate], reason: Reason) -> Option<&Candidate> {
     candidates.iter().filter(|candidate| !(has_choice && candidate.passed_over)).max()
 }
 
-impl Candidate {
+impl CandidateRank {
     /// Fills in `passed_over`. A paused node may stay master, and may be promoted.
-    pub fn during(self, maintenance: &Maintenance) -> Candidate {
+    pub fn during(self, maintenance: &Maintenance) -> CandidateRank {
         let stays_slave = maintenance.is_paused(self.node) && !self.master && !self.requested;
-        Candidate { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
+        CandidateRank { passed_over: stays_slave || maintenance.is_drained(self.node), ..self }
     }
 
     /// Why `winner` is preferred to this node. `winner_name` is its name.
-    pub fn loses_because(&self, winner: &Candidate, winner_name: &str) -> String {
+    pub fn loses_because(&self, winner: &CandidateRank, winner_name: &str) -> String {
         if self.passed_over && !winner.passed_over {
             "it is drained or paused, and elected only if no other node can be".to_owned()
         } else if self.order != winner.order {
@@ -279,9 +291,9 @@ mod tests {
 
     use super::*;
 
-    fn member() -> Applicant {
+    fn member() -> EligibilityFacts {
         let file = Some((Generation(2), Some(Chain([7; 20]))));
-        Applicant {
+        EligibilityFacts {
             role: Role::Voter,
             is_counted: true,
             may_be_master: true,
@@ -296,7 +308,7 @@ mod tests {
         Beat { position: Some(position), ..Default::default() }
     }
 
-    fn why_not(member: &Applicant, beat: &Beat) -> String {
+    fn why_not(member: &EligibilityFacts, beat: &Beat) -> String {
         eligible(member, beat).unwrap_err().to_string()
     }
 
@@ -307,9 +319,9 @@ mod tests {
 
     #[test]
     fn membership_rules_come_first() {
-        let learner = Applicant { role: Role::Learner, ..member() };
+        let learner = EligibilityFacts { role: Role::Learner, ..member() };
         assert_eq!(why_not(&learner, &beat()), "it is a learner, not a voter");
-        let barred = Applicant { may_be_master: false, ..member() };
+        let barred = EligibilityFacts { may_be_master: false, ..member() };
         assert!(why_not(&barred, &beat()).contains("may_be_master"));
     }
 
@@ -340,22 +352,22 @@ mod tests {
 
     #[test]
     fn before_the_first_election_any_file_is_accepted() {
-        assert_eq!(eligible(&Applicant { file: None, ..member() }, &beat()), Ok(()));
+        assert_eq!(eligible(&EligibilityFacts { file: None, ..member() }, &beat()), Ok(()));
     }
 
-    fn candidate(node: u64, order: (u64, u64)) -> Candidate {
+    fn candidate(node: u64, order: (u64, u64)) -> CandidateRank {
         let (node, order) = (NodeId(node), (Epoch(order.0), Seq(order.1)));
-        Candidate { node, order, ..Default::default() }
+        CandidateRank { node, order, ..Default::default() }
     }
 
-    fn winner(candidates: &[Candidate]) -> u64 {
+    fn winner(candidates: &[CandidateRank]) -> u64 {
         candidates.iter().max().expect("a candidate").node.0
     }
 
     #[test]
     fn the_first_difference_decides() {
         let behind =
-            Candidate { requested: true, priority: 9, master: true, ..candidate(1, (3, 10)) };
+            CandidateRank { requested: true, priority: 9, master: true, ..candidate(1, (3, 10)) };
         let ahead = candidate(2, (3, 11));
         let later_epoch = candidate(3, (4, 1));
         assert_eq!(winner(&[behind, ahead]), 2);
@@ -364,14 +376,14 @@ mod tests {
         assert!(ahead.loses_because(&later_epoch, "n3").contains("later epoch (4)"));
 
         let plain = candidate(1, (3, 10));
-        let wished = Candidate { requested: true, ..candidate(2, (3, 10)) };
-        let preferred = Candidate { priority: 5, ..candidate(3, (3, 10)) };
-        let master = Candidate { master: true, ..candidate(4, (3, 10)) };
+        let wished = CandidateRank { requested: true, ..candidate(2, (3, 10)) };
+        let preferred = CandidateRank { priority: 5, ..candidate(3, (3, 10)) };
+        let master = CandidateRank { master: true, ..candidate(4, (3, 10)) };
         assert_eq!(winner(&[plain, master]), 4);
         assert_eq!(winner(&[plain, master, preferred]), 3);
         assert_eq!(winner(&[plain, master, preferred, wished]), 2);
         assert_eq!(winner(&[candidate(5, (3, 10)), plain]), 1);
-        let failing = Candidate { failing: true, requested: true, ..candidate(6, (3, 10)) };
+        let failing = CandidateRank { failing: true, requested: true, ..candidate(6, (3, 10)) };
         assert_eq!(winner(&[failing, candidate(7, (3, 10))]), 7);
         assert_eq!(winner(&[failing, candidate(7, (3, 9))]), 6);
         assert!(failing.loses_because(&plain, "n1").starts_with("it reports a failure"));

@@ -21,33 +21,33 @@ use crate::control::Settings;
 
 /// A file of an older generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OldGeneration {
+pub struct OldGenerationSize {
     pub generation: u64,
     pub bytes: u64,
 }
 
 /// Another member that has data.
-pub struct OtherMember {
+pub struct MemberGeneration {
     pub name: String,
     /// The generation that the member last reported; None if it was not seen since this node started.
     pub generation: Option<u64>,
     pub answers: bool,
 }
 
-impl OtherMember {
+impl MemberGeneration {
     /// The archive as a pseudo-member: it needs old files like a member that does not answer.
-    pub fn archive(report: Option<&ArchiveReport>) -> OtherMember {
+    pub fn archive(report: Option<&ArchiveReport>) -> MemberGeneration {
         let generation = report.map(|report| report.generation);
-        OtherMember { name: "the archive".into(), generation, answers: false }
+        MemberGeneration { name: "the archive".into(), generation, answers: false }
     }
 }
 
 /// What decides which files a node keeps. Times are in microseconds since 1970.
-pub struct Rules<'a> {
+pub struct RetentionInputs<'a> {
     pub settings: &'a Settings,
     /// From this node's configuration.
     pub keep_generations: u64,
-    pub members: &'a [OtherMember],
+    pub members: &'a [MemberGeneration],
     /// When each generation became current.
     pub since_wall_us: &'a BTreeMap<u64, u64>,
     pub now_wall_us: u64,
@@ -72,7 +72,10 @@ pub enum KeepReason {
 }
 
 /// The reason why each file is kept, in the given order; None if it can be removed.
-pub fn why_kept(files: &[OldGeneration], rules: &Rules<'_>) -> Vec<Option<KeepReason>> {
+pub fn why_kept(
+    files: &[OldGenerationSize],
+    rules: &RetentionInputs<'_>,
+) -> Vec<Option<KeepReason>> {
     let mut newest_first: Vec<usize> = (0..files.len()).collect();
     newest_first.sort_by_key(|nth| std::cmp::Reverse(files[*nth].generation));
     let mut why = vec![None; files.len()];
@@ -85,7 +88,7 @@ pub fn why_kept(files: &[OldGeneration], rules: &Rules<'_>) -> Vec<Option<KeepRe
         }
         let with_it = bytes.saturating_add(file.bytes);
         is_full |= rules.settings.keep_bytes != 0 && with_it > rules.settings.keep_bytes;
-        let needs = |member: &&OtherMember| {
+        let needs = |member: &&MemberGeneration| {
             if is_full {
                 generations == 1 && member.answers && member.generation == Some(file.generation)
             } else {
@@ -114,7 +117,7 @@ pub fn why_kept(files: &[OldGeneration], rules: &Rules<'_>) -> Vec<Option<KeepRe
     why
 }
 
-impl Rules<'_> {
+impl RetentionInputs<'_> {
     fn count(&self) -> u64 {
         self.settings.keep_generations.unwrap_or(self.keep_generations)
     }
@@ -140,13 +143,13 @@ mod tests {
     ) -> Vec<Option<KeepReason>> {
         let texts = settings.iter().map(|(name, text)| (name.to_string(), text.to_string()));
         let settings = Settings::from_texts(&texts.collect());
-        let other = |&(name, generation, answers): &(&str, _, _)| OtherMember {
+        let other = |&(name, generation, answers): &(&str, _, _)| MemberGeneration {
             name: name.to_owned(),
             generation,
             answers,
         };
         let members: Vec<_> = members.iter().map(other).collect();
-        let rules = Rules {
+        let rules = RetentionInputs {
             settings: &settings,
             keep_generations: 1,
             members: &members,
@@ -155,8 +158,8 @@ mod tests {
             ages_wall_us: 6 * DAY_US,
             ways_back: &[],
         };
-        let files: Vec<OldGeneration> =
-            (1..=4).map(|generation| OldGeneration { generation, bytes: 10 }).collect();
+        let files: Vec<OldGenerationSize> =
+            (1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }).collect();
         why_kept(&files, &rules)
     }
 
@@ -181,7 +184,7 @@ mod tests {
     fn neither_a_jump_of_the_clock_nor_a_limit_removes_what_is_still_wanted() {
         let texts = [("keep.age", "3days"), ("keep.bytes", "25")];
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
-        let rules = Rules {
+        let rules = RetentionInputs {
             settings: &Settings::from_texts(&texts.into()),
             keep_generations: 1,
             members: &[],
@@ -191,7 +194,7 @@ mod tests {
             ways_back: &[PreRestoreFiles { restore: 2, generations: 1..=1, until_wall_us: 7 }],
         };
         let files =
-            Vec::from_iter((1..=4).map(|generation| OldGeneration { generation, bytes: 10 }));
+            Vec::from_iter((1..=4).map(|generation| OldGenerationSize { generation, bytes: 10 }));
         let way_back = Some(KeepReason::Restore { until_wall_us: 7 });
         assert_eq!(
             why_kept(&files, &rules),
@@ -229,7 +232,7 @@ mod tests {
         let texts = [("keep.generations", "3"), ("keep.bytes", "25")];
         let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
         let settings = Settings::from_texts(&texts.into_iter().collect());
-        let rules = Rules {
+        let rules = RetentionInputs {
             settings: &settings,
             keep_generations: 1,
             members: &[],
@@ -242,7 +245,7 @@ mod tests {
             let files = bytes
                 .iter()
                 .zip(2..)
-                .map(|(&bytes, generation)| OldGeneration { generation, bytes });
+                .map(|(&bytes, generation)| OldGenerationSize { generation, bytes });
             let why = why_kept(&files.collect::<Vec<_>>(), &rules);
             why.iter().map(Option::is_some).collect::<Vec<_>>()
         };

@@ -26,19 +26,19 @@ pub fn reports_needed(voters: usize, may_shrink: bool) -> usize {
 
 /// The number of voters, and how many of them work.
 #[derive(Clone, Copy, Debug)]
-pub struct Voters {
+pub struct VoterCounts {
     pub all: usize,
     pub working: usize,
 }
 
-impl Voters {
-    pub fn count<T>(all: &[T], works: impl Fn(&T) -> bool) -> Voters {
-        Voters { all: all.len(), working: all.iter().filter(|voter| works(voter)).count() }
+impl VoterCounts {
+    pub fn count<T>(all: &[T], works: impl Fn(&T) -> bool) -> VoterCounts {
+        VoterCounts { all: all.len(), working: all.iter().filter(|voter| works(voter)).count() }
     }
 }
 
 /// How many more nodes may fail at once without stopping commits; None if too many have failed already.
-pub fn survives(raft: Voters, data: Voters, may_shrink: bool) -> Option<usize> {
+pub fn survives(raft: VoterCounts, data: VoterCounts, may_shrink: bool) -> Option<usize> {
     let in_raft = raft.working.checked_sub(majority(raft.all))?;
     let with_data = data.working.checked_sub(reports_needed(data.all, may_shrink).max(1))?;
     Some(in_raft.min(with_data))
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn both_sets_of_voters_limit_the_failures() {
-        let of = |working, all| Voters { all, working };
+        let of = |working, all| VoterCounts { all, working };
         assert_eq!(survives(of(3, 3), of(2, 2), true), Some(1), "two and a witness");
         assert_eq!(survives(of(2, 3), of(2, 2), true), Some(0), "the witness is down");
         assert_eq!(survives(of(3, 3), of(1, 1), true), Some(0), "no second copy");

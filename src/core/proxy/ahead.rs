@@ -26,19 +26,19 @@ const BUDGET_AT_FIRST: i64 = 32 * RECORD_COST;
 const BUDGET_MAX: i64 = 1024 * RECORD_COST;
 
 /// Chooses the objects to fetch ahead, from the references of recent records.
-pub struct FetchAhead {
+pub struct FetchAheadPlanner {
     /// The references of recent records, newest first. Lookups rely on the ascending order in which Durus writes them.
     parents: VecDeque<Vec<Oid>>,
     budget: i64,
 }
 
-impl Default for FetchAhead {
-    fn default() -> FetchAhead {
-        FetchAhead { parents: VecDeque::new(), budget: BUDGET_AT_FIRST }
+impl Default for FetchAheadPlanner {
+    fn default() -> FetchAheadPlanner {
+        FetchAheadPlanner { parents: VecDeque::new(), budget: BUDGET_AT_FIRST }
     }
 }
 
-impl FetchAhead {
+impl FetchAheadPlanner {
     /// Notes the first use of a record by a client since it came from a node.
     pub fn on_used(&mut self, record: &[u8], was_ahead: bool) {
         self.budget = (self.budget + if was_ahead { USE_EARNS } else { 1 }).min(BUDGET_MAX);
@@ -83,7 +83,8 @@ mod tests {
     /// Loads these of the 20 children of each of 1,000 parents. Returns the requests for children, and the records
     /// fetched in vain.
     fn walk(children: std::ops::Range<u64>) -> (usize, usize) {
-        let (mut ahead, mut cached, mut requests) = (FetchAhead::default(), BTreeSet::new(), 0);
+        let (mut ahead, mut cached, mut requests) =
+            (FetchAheadPlanner::default(), BTreeSet::new(), 0);
         for first in (0..1000u64).map(|parent| parent * 20) {
             let references = (first..first + 20).flat_map(u64::to_be_bytes);
             ahead.on_used(&Vec::from_iter([0; 12].into_iter().chain(references)), false);

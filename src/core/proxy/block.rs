@@ -19,11 +19,11 @@ const FREE_MAX: usize = 1 << 16;
 
 /// The oids that the master has given to this proxy, free or lent to sessions.
 #[derive(Default)]
-pub struct Block {
+pub struct ProxyOidPool {
     size: u32,
     /// The free oids in the master's order, which is that of stock Durus.
     free: VecDeque<Oid>,
-    sessions: BTreeMap<u64, Borrower>,
+    sessions: BTreeMap<u64, SessionOidLoan>,
     /// Id, session and count of each request that waits.
     waiting: VecDeque<(u64, u64, u32)>,
     /// The id of the pending request to the master for more oids.
@@ -32,15 +32,15 @@ pub struct Block {
 
 /// The oids that are lent to one session.
 #[derive(Default)]
-struct Borrower {
+struct SessionOidLoan {
     lent: RoaringTreemap,
     /// The id of the session's newest commit, and the oids that it claims. The session may send the same commit twice.
     claim: (u64, Vec<Oid>),
 }
 
-impl Block {
-    pub fn new(size: u32) -> Block {
-        Block { size, ..Block::default() }
+impl ProxyOidPool {
+    pub fn new(size: u32) -> ProxyOidPool {
+        ProxyOidPool { size, ..ProxyOidPool::default() }
     }
 
     /// What must go to the master for a session's request. Only the master knows who may get the oid of a missing root.
@@ -93,7 +93,7 @@ impl Block {
     pub fn on_revived(&mut self, oids: &[Oid]) -> Vec<(u64, Vec<Oid>)> {
         let revived: RoaringTreemap = oids.iter().map(|oid| oid.0).collect();
         self.free.retain(|oid| !revived.contains(oid.0));
-        let take = |(session, borrower): (&u64, &mut Borrower)| {
+        let take = |(session, borrower): (&u64, &mut SessionOidLoan)| {
             let mut held = &borrower.lent & &revived;
             borrower.lent -= &revived;
             held.extend(
@@ -117,10 +117,9 @@ impl Block {
 
     pub fn restore(&mut self, free: Vec<Oid>, lent: Vec<(u64, RoaringTreemap)>) {
         self.free = free.into();
-        self.sessions.extend(
-            lent.into_iter()
-                .map(|(session, lent)| (session, Borrower { lent, ..Borrower::default() })),
-        );
+        self.sessions.extend(lent.into_iter().map(|(session, lent)| {
+            (session, SessionOidLoan { lent, ..SessionOidLoan::default() })
+        }));
     }
 
     /// A request for the master, if a session waits for more oids than are free.
@@ -157,7 +156,7 @@ impl Block {
     }
 }
 
-impl Borrower {
+impl SessionOidLoan {
     fn claim(&mut self, id: u64, commit: &CommitData) -> Vec<Oid> {
         if self.claim.0 != id {
             let used = commit

@@ -13,7 +13,7 @@ use packmaster_proto::proxy::Version;
 use roaring::RoaringTreemap;
 
 use super::CacheStatus;
-use super::ahead::FetchAhead;
+use super::ahead::FetchAheadPlanner;
 use crate::durus::{ReadError, UncommittedTail, View};
 use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
@@ -49,11 +49,11 @@ pub struct LoadAnswer {
 }
 
 /// An LRU cache of object records, limited in bytes.
-pub struct Cache {
+pub struct ProxyRecordCache {
     /// The records, each with a flag that it was fetched ahead and not used yet. A read changes the LRU order.
     records: RefCell<LruCache<Oid, (Bytes, bool)>>,
     /// None: nothing is fetched ahead.
-    ahead: Option<RefCell<FetchAhead>>,
+    ahead: Option<RefCell<FetchAheadPlanner>>,
     bytes: u64,
     bytes_max: u64,
     hits: Cell<u64>,
@@ -64,9 +64,9 @@ fn memory(record: &Bytes) -> u64 {
     record.len() as u64 + ENTRY_BYTES
 }
 
-impl Cache {
-    pub fn new(bytes_max: u64, fetches_ahead: bool) -> Cache {
-        Cache {
+impl ProxyRecordCache {
+    pub fn new(bytes_max: u64, fetches_ahead: bool) -> ProxyRecordCache {
+        ProxyRecordCache {
             ahead: (fetches_ahead && bytes_max > 0).then(RefCell::default),
             records: RefCell::new(LruCache::unbounded()),
             bytes: 0,
@@ -137,14 +137,14 @@ impl Cache {
 }
 
 /// The state that a session reads: the proxy's position, its cache, and the answer to a load that has just arrived.
-pub struct ProxyView<'a> {
+pub struct SessionCacheView<'a> {
     pub position: Position,
-    pub cache: &'a Cache,
+    pub cache: &'a ProxyRecordCache,
     pub arrived: Option<&'a LoadAnswer>,
     pub allows_local_sync: bool,
 }
 
-impl ProxyView<'_> {
+impl SessionCacheView<'_> {
     fn arrived(
         &self,
         oid: Oid,
@@ -168,7 +168,7 @@ impl ProxyView<'_> {
     }
 }
 
-impl View for ProxyView<'_> {
+impl View for SessionCacheView<'_> {
     fn load(&self, oid: Oid) -> Result<Option<Bytes>, ReadError> {
         self.arrived(oid, |version| version.current).or_else(|unread| {
             let take =
@@ -222,14 +222,14 @@ mod tests {
 
     #[test]
     fn the_least_recently_read_record_makes_space_and_a_large_one_is_not_kept() {
-        let mut cache = Cache::new(8 * (ENTRY_BYTES + 100), false);
-        let keep = |cache: &mut Cache, oid, len| {
+        let mut cache = ProxyRecordCache::new(8 * (ENTRY_BYTES + 100), false);
+        let keep = |cache: &mut ProxyRecordCache, oid, len| {
             let objects =
                 [(Oid(oid), Version { record: vec![1; len].into(), current: true })].into();
             cache.keep(&LoadAnswer { as_of: Seq(1), objects, failed: None, only: None });
         };
         [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
-        ProxyView {
+        SessionCacheView {
             position: Position::default(),
             cache: &cache,
             arrived: None,

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use packmaster_proto::proxy::{ConfirmReply, MasterPosition, Voter};
 
-use super::nodes::Candidate;
+use super::nodes::ConfirmCandidate;
 use crate::durus::Answer;
 use crate::mutants::{self, Mutant};
-use crate::replication::requests::{Reply, Request};
+use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::types::{LinkId, Now, Seq};
 
 /// The time allowed for the answers: this multiple of the longest round trip, plus `PATIENCE_US` microseconds.
@@ -25,11 +25,11 @@ const ROUNDS_MAX: u64 = 16;
 
 /// Confirms syncs by asking the master and other voters directly.
 #[derive(Default)]
-pub struct Confirmations {
+pub struct SyncConfirmer {
     /// The number of the newest round.
     number: u64,
     /// The rounds whose syncs are not answered yet, by number.
-    rounds: BTreeMap<u64, Round>,
+    rounds: BTreeMap<u64, SyncConfirmRound>,
     /// The links on which an answer is late.
     late: BTreeSet<LinkId>,
     /// The voters of the last complete round, which only a mutant uses.
@@ -39,10 +39,10 @@ pub struct Confirmations {
 }
 
 /// The confirmation of one sync by a majority of the voters.
-struct Round {
+struct SyncConfirmRound {
     /// The sync, in the form in which it would go to the followed node.
-    request: Request,
-    stage: Stage,
+    request: RequestEnvelope,
+    stage: SyncRoundStage,
     /// The links that have not answered in this round yet.
     asked: Vec<LinkId>,
     confirmed_by: Vec<Voter>,
@@ -51,7 +51,7 @@ struct Round {
 
 /// The stage that a round has reached.
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum SyncRoundStage {
     /// The sync goes to the followed node at this time, in microseconds of the monotonic clock.
     Asking {
         due_us: u64,
@@ -61,7 +61,7 @@ enum Stage {
     Complete,
 }
 
-impl Round {
+impl SyncConfirmRound {
     /// The master's position, if a majority of its voters has confirmed its epoch.
     fn confirmed_position(&self) -> Option<Seq> {
         let position = self.position.as_ref()?;
@@ -73,30 +73,30 @@ impl Round {
     }
 
     fn due_us(&self) -> Option<u64> {
-        let Stage::Asking { due_us } = self.stage else { return None };
+        let SyncRoundStage::Asking { due_us } = self.stage else { return None };
         Some(due_us)
     }
 
     fn stop_waiting_for(&mut self, link: LinkId) {
         self.asked.retain(|asked| *asked != link);
-        if self.asked.is_empty() && matches!(self.stage, Stage::Asking { .. }) {
-            self.stage = Stage::Asking { due_us: 0 };
+        if self.asked.is_empty() && matches!(self.stage, SyncRoundStage::Asking { .. }) {
+            self.stage = SyncRoundStage::Asking { due_us: 0 };
         }
     }
 }
 
-impl Confirmations {
+impl SyncConfirmer {
     /// Begins a round for a sync, and returns its number and the links to ask. `candidates` are in the order of
     /// preference. None: the sync must go to the followed node.
     pub fn begin(
         &mut self,
-        request: &Request,
-        mut candidates: Vec<Candidate>,
+        request: &RequestEnvelope,
+        mut candidates: Vec<ConfirmCandidate>,
         now: Now,
     ) -> Option<(u64, Vec<LinkId>)> {
         // The sync is being repeated.
         if let Some(round) = self.rounds.values_mut().find(|round| round.request.id == request.id) {
-            round.stage = Stage::Forwarded;
+            round.stage = SyncRoundStage::Forwarded;
             return None;
         }
         candidates.retain(|node| !self.late.contains(&node.link));
@@ -108,9 +108,9 @@ impl Confirmations {
         let due_us = now.mono_us + PATIENCE_ROUND_TRIPS * longest_us + PATIENCE_US;
         self.rounds.insert(
             self.number,
-            Round {
+            SyncConfirmRound {
                 request: request.clone(),
-                stage: Stage::Asking { due_us },
+                stage: SyncRoundStage::Asking { due_us },
                 asked: asked.clone(),
                 confirmed_by: std::mem::take(&mut self.earlier_voters),
                 position: None,
@@ -120,7 +120,7 @@ impl Confirmations {
     }
 
     /// Returns the answer to the sync if this reply completes it.
-    pub fn on_reply(&mut self, link: LinkId, reply: ConfirmReply) -> Option<Reply> {
+    pub fn on_reply(&mut self, link: LinkId, reply: ConfirmReply) -> Option<ReplyEnvelope> {
         self.late.remove(&link);
         let round =
             self.rounds.get_mut(&reply.round).filter(|round| round.asked.contains(&link))?;
@@ -128,14 +128,14 @@ impl Confirmations {
         round.confirmed_by.extend(reply.voter);
         round.position = reply.master.or(round.position.take());
         let answer = Answer::Synced(round.confirmed_position()?);
-        round.stage = Stage::Complete;
+        round.stage = SyncRoundStage::Complete;
         round.asked.clear();
         if mutants::broken(Mutant::ProxyTakesOldRound) {
             self.earlier_voters.clone_from(&round.confirmed_by);
         }
         self.completed += 1;
-        let Request { epoch, boot, id, .. } = round.request;
-        Some(Reply { epoch, boot, id, answer })
+        let RequestEnvelope { epoch, boot, id, .. } = round.request;
+        Some(ReplyEnvelope { epoch, boot, id, answer })
     }
 
     pub fn on_closed(&mut self, link: LinkId) {
@@ -149,23 +149,26 @@ impl Confirmations {
     }
 
     /// A sync that must go to the followed node now.
-    pub fn take_overdue(&mut self, now: Now) -> Option<Request> {
-        let is_overdue =
-            |round: &&mut Round| round.due_us().is_some_and(|due_us| due_us <= now.mono_us);
+    pub fn take_overdue(&mut self, now: Now) -> Option<RequestEnvelope> {
+        let is_overdue = |round: &&mut SyncConfirmRound| {
+            round.due_us().is_some_and(|due_us| due_us <= now.mono_us)
+        };
         let round = self.rounds.values_mut().find(is_overdue)?;
-        round.stage = Stage::Forwarded;
+        round.stage = SyncRoundStage::Forwarded;
         self.late.extend(&round.asked);
         Some(round.request.clone())
     }
 
     /// When `take_overdue` must be called, in microseconds of the monotonic clock.
     pub fn due_us(&self) -> Option<u64> {
-        self.rounds.values().filter_map(Round::due_us).min()
+        self.rounds.values().filter_map(SyncConfirmRound::due_us).min()
     }
 
     /// Whether a round handles this request, so that the followed node has not received it and owes no answer.
     pub fn handles(&self, id: u64) -> bool {
-        self.rounds.values().any(|round| round.request.id == id && round.stage != Stage::Forwarded)
+        self.rounds
+            .values()
+            .any(|round| round.request.id == id && round.stage != SyncRoundStage::Forwarded)
     }
 }
 

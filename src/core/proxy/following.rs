@@ -6,13 +6,13 @@ use packmaster_proto::replication::{Register, RegisterReply};
 use packmaster_proto::{proxy as pb, replication};
 
 use super::cache::Position;
-use super::nodes::{Choice, PendingWork};
-use super::{Proxy, ProxyRegistration, Stage, confirm};
+use super::nodes::{ChosenNode, PendingWork};
+use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
 use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestKind};
 use crate::failover::watch::WatchAction;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
-use crate::replication::requests::{self, Reply, Request};
+use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire::{self, WireError};
 use crate::types::{Chain, Epoch, Generation, LinkId, Oid, Seq};
 
@@ -162,7 +162,7 @@ impl Proxy {
         if !self.inherited.is_empty() {
             return;
         }
-        if let Some(Choice { name, why }) = self.nodes.choose(self.now) {
+        if let Some(ChosenNode { name, why }) = self.nodes.choose(self.now) {
             slog::info!(self.setup.log, "following a node";
                 "node" => name, "why" => why, "clients" => self.enrollment.sessions.len());
             self.resume();
@@ -236,7 +236,7 @@ impl Proxy {
             for (id, ask) in
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
-                let request = Request { epoch, boot, incarnation, id, ask };
+                let request = RequestEnvelope { epoch, boot, incarnation, id, ask };
                 if request.ask != RequestKind::Sync || !self.ask_voters(&request) {
                     self.forward(link, request);
                 }
@@ -245,14 +245,14 @@ impl Proxy {
     }
 
     /// Sends a request to the master, through the followed node.
-    fn forward(&mut self, link: LinkId, request: Request) {
+    fn forward(&mut self, link: LinkId, request: RequestEnvelope) {
         self.forwarded_syncs += u64::from(request.ask == RequestKind::Sync);
         self.send(link, Kind::Request(requests::put_request(request)));
     }
 
     /// Asks the master and other voters to confirm a sync. Returns false if the sync must go to the followed node
     /// instead: the sync is a repetition, or the master or a majority cannot be asked directly.
-    fn ask_voters(&mut self, sync: &Request) -> bool {
+    fn ask_voters(&mut self, sync: &RequestEnvelope) -> bool {
         let candidates = self.nodes.candidates(sync.epoch, self.now);
         let round_trip_us = candidates.first().map_or(0, |master| master.round_trip_us);
         self.enrollment.sessions.set_rounds_max(confirm::rounds_max(round_trip_us));
@@ -266,7 +266,7 @@ impl Proxy {
 
     fn registration(&self, epoch: Epoch) -> Register {
         let ProxyRegistration { id, index, sessions, block, .. } = &self.enrollment;
-        let leaves = matches!(self.stage, Stage::Leaving(_));
+        let leaves = matches!(self.stage, ProxyLifecycle::Leaving(_));
         let pools = block.pools(sessions.pools()).into_iter();
         Register {
             epoch: epoch.0,
@@ -311,7 +311,7 @@ impl Proxy {
     }
 
     pub(super) fn on_forgotten(&mut self) {
-        if matches!(self.stage, Stage::Leaving(_)) {
+        if matches!(self.stage, ProxyLifecycle::Leaving(_)) {
             return self.end("asked to stop");
         }
         slog::warn!(self.setup.log, "disconnecting all clients"; "why" => %CloseReason::ProxyForgotten,
@@ -324,7 +324,7 @@ impl Proxy {
         self.resume();
     }
 
-    fn on_reply(&mut self, reply: Reply) {
+    fn on_reply(&mut self, reply: ReplyEnvelope) {
         let ProxyRegistration { requests, sessions, block, early, .. } = &mut self.enrollment;
         if !requests.awaits(reply.epoch, reply.id) {
             return;
@@ -335,7 +335,7 @@ impl Proxy {
             early.insert(reply.id, (seq, reply));
             return;
         }
-        let Reply { epoch, id, answer, .. } = reply;
+        let ReplyEnvelope { epoch, id, answer, .. } = reply;
         if let Answer::Synced(_) = answer {
             self.local_reads.on_sync_confirmed(id);
             requests.drop_syncs_before(id);

@@ -13,13 +13,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cache::Position;
-use super::{Proxy, Setup, Stage};
+use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
 use crate::durus::{Access, RequestKind, SavedReferences, SavedSessions, SavedWaits};
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `SavedProxy`, `Appendix` and `SavedReferences` in the encoding of
+/// The version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the encoding of
 /// postcard 1. Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
@@ -42,7 +42,7 @@ pub enum HandoverError {
 }
 
 /// The inputs that the proxy holds back during a handover.
-pub(super) struct Hold {
+pub(super) struct HeldInputs {
     since: Now,
     inputs: Vec<Input>,
     bytes: usize,
@@ -70,7 +70,7 @@ struct SavedProxy {
 
 /// Follows `SavedProxy`. Version 0.2.0 neither writes nor reads it.
 #[derive(Default, Serialize, Deserialize)]
-struct Appendix {
+struct SavedProxyExtension {
     chain: Option<Chain>,
     commit_id: Option<CommitId>,
     proved_from: Seq,
@@ -91,7 +91,7 @@ fn take_optional<T: Default + DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8
 impl Proxy {
     /// Returns the state for [`Proxy::restore`], and its connections. To be called right after `Action::StartAgain`.
     pub fn save(&mut self) -> Result<(Vec<u8>, Vec<ConnId>), HandoverError> {
-        if self.stage != Stage::Serving {
+        if self.stage != ProxyLifecycle::Serving {
             return Err(HandoverError::NotServing);
         }
         if !self.can_be_saved() {
@@ -108,7 +108,8 @@ impl Proxy {
         });
         let (learned, waits, notices) =
             (self.nodes.learned(), own.sessions.save_waits(), notices.collect());
-        let appendix = Appendix { chain, commit_id, proved_from, learned, waits, notices };
+        let appendix =
+            SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices };
         let ((free, lent), (origin, epoch)) = (own.block.save(), self.nodes.cluster());
         let references = own.sessions.save_references();
         let (id, enrolled, incarnation, sessions) =
@@ -163,7 +164,7 @@ impl Proxy {
     pub fn restore(setup: Setup, saved: &[u8]) -> Result<Proxy, HandoverError> {
         let (saved, rest): (SavedProxy, _) =
             postcard::take_from_bytes(saved).map_err(|_| HandoverError::Invalid)?;
-        let (Appendix { chain, commit_id, proved_from, learned, waits, notices }, rest) =
+        let (SavedProxyExtension { chain, commit_id, proved_from, learned, waits, notices }, rest) =
             take_optional(rest)?;
         let (references, _): (SavedReferences, _) = take_optional(rest)?;
         let SavedProxy { id, seq, generation, has_root, .. } = saved;
@@ -194,7 +195,7 @@ impl Proxy {
 
     pub(super) fn on_hold(&mut self, on: bool) {
         if on {
-            self.hold.get_or_insert(Hold {
+            self.hold.get_or_insert(HeldInputs {
                 since: self.now,
                 inputs: Vec::new(),
                 bytes: 0,
@@ -263,7 +264,7 @@ impl Proxy {
     }
 
     pub(super) fn is_hold_over(&self) -> bool {
-        let is_over = |hold: &Hold| {
+        let is_over = |hold: &HeldInputs| {
             hold.bytes > HELD_BYTES_MAX
                 || self.now.since_ms(hold.since) >= HANDOVER_PATIENCE_MS
                 || self.is_at_rest()

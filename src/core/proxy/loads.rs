@@ -46,7 +46,7 @@ impl PendingLoad {
 
 /// All loads that are not answered yet, by id.
 #[derive(Default)]
-pub struct Loads {
+pub struct PendingLoads {
     last_id: u64,
     unsent: BTreeMap<u64, PendingLoad>,
     sent: BTreeMap<u64, PendingLoad>,
@@ -58,7 +58,7 @@ pub struct Loads {
     unreported_pieces: u32,
 }
 
-impl Loads {
+impl PendingLoads {
     pub fn add(&mut self, conn: ConnId, oids: Vec<Oid>, as_of: Seq, is_ahead: bool) {
         self.push(PendingLoad { is_ahead, ..PendingLoad::new(conn, oids, as_of) });
     }

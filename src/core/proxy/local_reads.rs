@@ -10,7 +10,7 @@ use crate::mutants::{self, Mutant};
 
 /// Tracks how stale the feed may be, from the start time of the last confirmed sync.
 #[derive(Default)]
-pub struct LocalReads {
+pub struct StalenessTracker {
     /// None: every sync is confirmed.
     max_staleness_us: Option<u64>,
     /// The present time, on a clock that also runs while the host is suspended.
@@ -21,9 +21,9 @@ pub struct LocalReads {
     confirmed_us: Option<u64>,
 }
 
-impl LocalReads {
-    pub fn new(max_staleness_us: u64) -> LocalReads {
-        LocalReads { max_staleness_us: Some(max_staleness_us), ..LocalReads::default() }
+impl StalenessTracker {
+    pub fn new(max_staleness_us: u64) -> StalenessTracker {
+        StalenessTracker { max_staleness_us: Some(max_staleness_us), ..StalenessTracker::default() }
     }
 
     pub fn max_staleness_us(&self) -> Option<u64> {
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn the_time_counts_from_the_beginning_of_the_confirmed_sync() {
-        let mut reads = LocalReads::new(100);
+        let mut reads = StalenessTracker::new(100);
         reads.set_time(1000);
         reads.on_sync_begun(1);
         assert!(!reads.are_allowed());
@@ -77,13 +77,13 @@ mod tests {
 
     #[test]
     fn a_sync_from_before_a_reset_does_not_count_and_none_does_by_default() {
-        let mut reads = LocalReads::new(100);
+        let mut reads = StalenessTracker::new(100);
         reads.on_sync_begun(1);
         reads.reset();
         reads.on_sync_confirmed(1);
         assert!(!reads.are_allowed());
 
-        let mut strict = LocalReads::default();
+        let mut strict = StalenessTracker::default();
         strict.on_sync_begun(1);
         strict.on_sync_confirmed(1);
         assert!(!strict.are_allowed());

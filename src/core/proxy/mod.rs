@@ -41,21 +41,21 @@ use bytes::Bytes;
 use packmaster_proto::control::Member;
 use slog::Logger;
 
-use self::block::Block;
-use self::cache::{Cache, LoadAnswer, Position, ProxyView};
-use self::confirm::Confirmations;
+use self::block::ProxyOidPool;
+use self::cache::{LoadAnswer, Position, ProxyRecordCache, SessionCacheView};
+use self::confirm::SyncConfirmer;
 pub use self::handover::{HandoverError, SAVED_FORMAT};
-use self::loads::Loads;
-use self::local_reads::LocalReads;
-use self::nodes::Nodes;
+use self::loads::PendingLoads;
+use self::local_reads::StalenessTracker;
+use self::nodes::NodeSelector;
 pub use self::status::{CacheStatus, FullStatus, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
-use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, Retry, STOP_PATIENCE_MS};
+use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
 use crate::durus::{CloseReason, Limits, RequestKind, SessionAction, Sessions};
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
-use crate::replication::requests::Reply;
-use crate::replication::unanswered::OpenRequests;
+use crate::replication::requests::ReplyEnvelope;
+use crate::replication::unanswered::UnansweredRequests;
 use crate::types::{BootId, ConnId, Generation, Now, Seq};
 
 /// What a proxy needs to start.
@@ -89,23 +89,23 @@ pub struct Proxy {
     setup: Setup,
     now: Now,
     out: Vec<Action>,
-    nodes: Nodes,
+    nodes: NodeSelector,
     incarnation: u64,
     enrollment: ProxyRegistration,
-    trial: Option<reset::ResetProbe>,
+    trial: Option<reset::EpochResetProbe>,
     /// A node refuses this proxy because their clusters have different names.
     is_refused: bool,
-    cache: Cache,
-    confirmations: Confirmations,
+    cache: ProxyRecordCache,
+    confirmations: SyncConfirmer,
     /// How many syncs went to the followed node.
     forwarded_syncs: u64,
-    local_reads: LocalReads,
+    local_reads: StalenessTracker,
     /// Clients wait here until the proxy has a position.
     startup_queue: StartupQueue,
-    pinged: Retry,
+    pinged: RetryTimer,
     check_due_us: u64,
-    stage: Stage,
-    hold: Option<handover::Hold>,
+    stage: ProxyLifecycle,
+    hold: Option<handover::HeldInputs>,
     /// Clients of the previous process that are not announced yet, with their input. No node is followed until all are.
     inherited: BTreeMap<ConnId, Vec<u8>>,
 }
@@ -117,17 +117,17 @@ struct ProxyRegistration {
     index: u64,
     position: Option<Position>,
     sessions: Sessions,
-    requests: OpenRequests,
+    requests: UnansweredRequests,
     /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's
     /// position can be verified.
-    early: BTreeMap<u64, (Seq, Reply)>,
-    loads: Loads,
-    block: Block,
+    early: BTreeMap<u64, (Seq, ReplyEnvelope)>,
+    loads: PendingLoads,
+    block: ProxyOidPool,
 }
 
 /// Whether the proxy is serving, or how far its shutdown has come.
 #[derive(Clone, Copy, PartialEq)]
-enum Stage {
+enum ProxyLifecycle {
     Serving,
     /// The proxy was asked to stop at this time, and still has clients.
     Draining(Now),
@@ -144,10 +144,10 @@ impl ProxyRegistration {
             position: None,
             sessions: Sessions::new(setup.limits.clone(), id, Seq(0), Generation(0))
                 .with_commit_queue(),
-            requests: OpenRequests::default(),
+            requests: UnansweredRequests::default(),
             early: BTreeMap::new(),
-            loads: Loads::default(),
-            block: Block::new(setup.block_oids),
+            loads: PendingLoads::default(),
+            block: ProxyOidPool::new(setup.block_oids),
         }
     }
 
@@ -162,19 +162,19 @@ impl Proxy {
         Proxy {
             now: Now::default(),
             out: Vec::new(),
-            nodes: Nodes::new(&setup.nodes, setup.id.0),
+            nodes: NodeSelector::new(&setup.nodes, setup.id.0),
             incarnation: 0,
             enrollment: ProxyRegistration::new(setup.id.for_proxy(), &setup),
             trial: None,
             is_refused: false,
-            cache: Cache::new(setup.cache_bytes_max, setup.fetches_ahead),
-            confirmations: Confirmations::default(),
+            cache: ProxyRecordCache::new(setup.cache_bytes_max, setup.fetches_ahead),
+            confirmations: SyncConfirmer::default(),
             forwarded_syncs: 0,
-            local_reads: LocalReads::default(),
+            local_reads: StalenessTracker::default(),
             startup_queue: StartupQueue::default(),
-            pinged: Retry::default(),
+            pinged: RetryTimer::default(),
             check_due_us: 0,
-            stage: Stage::Serving,
+            stage: ProxyLifecycle::Serving,
             hold: None,
             inherited: BTreeMap::new(),
             setup,
@@ -190,7 +190,7 @@ impl Proxy {
     /// Lets the proxy answer a sync from its feed if a confirmed sync began at most this long ago.
     /// [`Proxy::set_boot_time_us`] must then be called before each step.
     pub fn allow_local_reads(&mut self, max_staleness_us: u64) {
-        self.local_reads = LocalReads::new(max_staleness_us);
+        self.local_reads = StalenessTracker::new(max_staleness_us);
     }
 
     /// Sets the present time on a monotonic clock that also runs while the host is suspended.
@@ -206,7 +206,7 @@ impl Proxy {
     /// Handles one input, and ignores those that are only for nodes. Every `Input::Admin` is answered with the
     /// [`FullStatus`].
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
-        if self.stage == Stage::Ended {
+        if self.stage == ProxyLifecycle::Ended {
             return;
         }
         self.now = now;
@@ -311,7 +311,7 @@ impl Proxy {
         if self.nodes.is_stray(self.now) && self.enrollment.position.is_none() {
             return;
         }
-        if self.enrollment.position.is_none() || matches!(self.stage, Stage::Leaving(_)) {
+        if self.enrollment.position.is_none() || matches!(self.stage, ProxyLifecycle::Leaving(_)) {
             return self.startup_queue.put(input, 0, &self.setup.limits, self.now, &mut self.out);
         }
         self.with_view(None, |sessions, now, view, actions| match input {
@@ -328,11 +328,11 @@ impl Proxy {
     fn with_view(
         &mut self,
         arrived: Option<&LoadAnswer>,
-        call: impl FnOnce(&mut Sessions, Now, &ProxyView<'_>, &mut Vec<SessionAction>),
+        call: impl FnOnce(&mut Sessions, Now, &SessionCacheView<'_>, &mut Vec<SessionAction>),
     ) {
         let Some(position) = self.enrollment.position else { return };
         let allows_local_sync = self.local_reads.are_allowed();
-        let view = ProxyView { position, cache: &self.cache, arrived, allows_local_sync };
+        let view = SessionCacheView { position, cache: &self.cache, arrived, allows_local_sync };
         let mut actions = Vec::new();
         call(&mut self.enrollment.sessions, self.now, &view, &mut actions);
         self.on_session_actions(actions);
@@ -394,14 +394,14 @@ impl Proxy {
     }
 
     fn on_stop(&mut self) {
-        if self.stage == Stage::Serving {
-            self.stage = Stage::Draining(self.now);
+        if self.stage == ProxyLifecycle::Serving {
+            self.stage = ProxyLifecycle::Draining(self.now);
         }
     }
 
     fn poll_stop(&mut self) {
         match self.stage {
-            Stage::Draining(since) => {
+            ProxyLifecycle::Draining(since) => {
                 let over_ms = self.now.since_ms(since).checked_sub(self.setup.drain_ms);
                 if over_ms.is_some() {
                     self.with_view(None, |sessions, _, _, actions| {
@@ -413,13 +413,13 @@ impl Proxy {
                 {
                     self.end("asked to stop");
                 } else if self.enrollment.sessions.is_empty() {
-                    self.stage = Stage::Leaving(self.now);
-                    self.enrollment.requests = OpenRequests::default();
+                    self.stage = ProxyLifecycle::Leaving(self.now);
+                    self.enrollment.requests = UnansweredRequests::default();
                 } else if over_ms >= Some(STOP_PATIENCE_MS) {
                     self.end("asked to stop; some clients were still in the middle of a command");
                 }
             }
-            Stage::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {
+            ProxyLifecycle::Leaving(since) if self.now.since_ms(since) >= STOP_PATIENCE_MS => {
                 self.end("asked to stop; the cluster will notice that later");
             }
             _ => {}
@@ -427,7 +427,7 @@ impl Proxy {
     }
 
     fn end(&mut self, reason: &str) {
-        self.stage = Stage::Ended;
+        self.stage = ProxyLifecycle::Ended;
         self.out.push(Action::Exit { reason: reason.to_owned(), failed: false });
     }
 }

@@ -11,7 +11,7 @@ mod watch;
 use bytes::Bytes;
 use packmaster_proto::proxy::{Member, NodeState, Pong};
 
-use self::watch::NodeWatch;
+use self::watch::FollowedNodeWatchdog;
 use super::NodeStatus;
 use crate::delays::{
     LINK_SILENT_MS, NODE_AVOIDED_MS, NODE_BETTER_MS, NODE_SILENT_MS, NODE_STUCK_MS, NODE_UNFIT_MS,
@@ -33,8 +33,8 @@ const STARVED_MS: u64 = 5000;
 
 /// Chooses the node to follow among all nodes that the proxy knows.
 #[derive(Default)]
-pub struct Nodes {
-    all: Vec<Node>,
+pub struct NodeSelector {
+    all: Vec<KnownNode>,
     /// Spreads proxies over equally good nodes.
     spread: u64,
     followed: Option<usize>,
@@ -56,27 +56,27 @@ pub struct Nodes {
     worse: Option<(Now, u64)>,
     /// When a client has last sent a commit.
     last_commit: Option<Now>,
-    watch: NodeWatch,
+    watch: FollowedNodeWatchdog,
     pub progress: Progress,
     pub changes: u64,
 }
 
 /// A node that is configured, or that the proxy has learned of from other nodes.
 #[derive(Default)]
-struct Node {
+struct KnownNode {
     address: String,
     /// The node is not in the configured list: the proxy has learned of it from another node.
     is_learned: bool,
     /// The members, as this node has last reported them.
     members: Vec<Member>,
-    link: Option<Link>,
+    link: Option<NodeConnection>,
     /// The node's newest pong, which may have arrived on an earlier link.
     pong: Pong,
     avoided_until_us: u64,
 }
 
 /// The proxy's connection to a node.
-struct Link {
+struct NodeConnection {
     id: LinkId,
     is_local: bool,
     heard: Now,
@@ -86,7 +86,7 @@ struct Link {
 
 /// The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Health {
+enum NodeSuitability {
     Fit,
     Drained,
     /// Until this time.
@@ -98,17 +98,17 @@ enum Health {
     NotConnected,
 }
 
-impl Health {
+impl NodeSuitability {
     fn text(self) -> &'static str {
         match self {
-            Health::Fit => "ready",
-            Health::Drained => "drained",
-            Health::Avoided(_) => "was slow or failed",
-            Health::NoMaster => "has no master",
-            Health::NotServing => "does not serve",
-            Health::Silent => "silent",
-            Health::OtherCluster => "in another cluster",
-            Health::NotConnected => "not connected",
+            NodeSuitability::Fit => "ready",
+            NodeSuitability::Drained => "drained",
+            NodeSuitability::Avoided(_) => "was slow or failed",
+            NodeSuitability::NoMaster => "has no master",
+            NodeSuitability::NotServing => "does not serve",
+            NodeSuitability::Silent => "silent",
+            NodeSuitability::OtherCluster => "in another cluster",
+            NodeSuitability::NotConnected => "not connected",
         }
     }
 }
@@ -199,19 +199,19 @@ impl Progress {
 }
 
 /// A voter that can be asked to confirm a sync.
-pub struct Candidate {
+pub struct ConfirmCandidate {
     pub link: LinkId,
     pub state: NodeState,
     pub round_trip_us: u64,
 }
 
 /// The node that the proxy has chosen to follow, and the reason.
-pub struct Choice {
+pub struct ChosenNode {
     pub name: String,
     pub why: String,
 }
 
-impl Node {
+impl KnownNode {
     fn state(&self) -> NodeState {
         self.pong.state.unwrap_or_default()
     }
@@ -221,11 +221,12 @@ impl Node {
     }
 }
 
-impl Nodes {
-    pub fn new(addresses: &[String], spread: u64) -> Nodes {
-        let all =
-            addresses.iter().map(|address| Node { address: address.clone(), ..Node::default() });
-        Nodes { all: all.collect(), spread, ..Nodes::default() }
+impl NodeSelector {
+    pub fn new(addresses: &[String], spread: u64) -> NodeSelector {
+        let all = addresses
+            .iter()
+            .map(|address| KnownNode { address: address.clone(), ..KnownNode::default() });
+        NodeSelector { all: all.collect(), spread, ..NodeSelector::default() }
     }
 
     /// The origin, which is empty before the first contact, and the newest epoch.
@@ -248,8 +249,9 @@ impl Nodes {
     /// The epoch of the followed node's master, if that has been older than the newest one for a while.
     pub fn older_epoch(&mut self, now: Now) -> Option<Epoch> {
         let followed = self.followed.map(|at| &self.all[at]);
-        let state =
-            followed.filter(|node| self.health(node, now) == Health::NoMaster).map(Node::state);
+        let state = followed
+            .filter(|node| self.health(node, now) == NodeSuitability::NoMaster)
+            .map(KnownNode::state);
         let older = state.filter(|state| state.hears_master).map(|state| Epoch(state.epoch));
         self.older_since = older.and(self.older_since.or(Some(now)));
         older
@@ -260,7 +262,7 @@ impl Nodes {
     pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
         let node = self.all.iter_mut().find(|node| node.address == address && node.link.is_none());
         let Some(node) = node else { return false };
-        node.link = Some(Link { id, is_local, heard: now, round_trip_us: None });
+        node.link = Some(NodeConnection { id, is_local, heard: now, round_trip_us: None });
         node.members.clear();
         true
     }
@@ -279,7 +281,7 @@ impl Nodes {
 
     pub fn on_heard(&mut self, link: LinkId, now: Now) {
         self.watch.on_sign(link, now);
-        if let Some(Node { link: Some(link), .. }) = self.at(link) {
+        if let Some(KnownNode { link: Some(link), .. }) = self.at(link) {
             link.heard = now;
         }
     }
@@ -288,7 +290,7 @@ impl Nodes {
         if new.sent_us > 0 {
             self.watch.on_answer(link, now.mono_us.saturating_sub(new.sent_us) / 1000, now);
         }
-        let Some(Node { link: Some(link), pong, members, .. }) = self.at(link) else { return };
+        let Some(KnownNode { link: Some(link), pong, members, .. }) = self.at(link) else { return };
         if !new.members.is_empty() {
             *members = std::mem::take(&mut new.members);
         }
@@ -300,7 +302,7 @@ impl Nodes {
         *pong = new;
     }
 
-    fn at(&mut self, link: LinkId) -> Option<&mut Node> {
+    fn at(&mut self, link: LinkId) -> Option<&mut KnownNode> {
         self.all.iter_mut().find(|node| node.link.as_ref().is_some_and(|it| it.id == link))
     }
 
@@ -327,13 +329,14 @@ impl Nodes {
     }
 
     /// The voters that say that they would confirm `epoch`: first the master, then the nearest ones.
-    pub fn candidates(&self, epoch: Epoch, now: Now) -> Vec<Candidate> {
-        let working = self.all.iter().filter(|node| self.health(node, now) < Health::Silent);
-        let candidate = |node: &Node| {
+    pub fn candidates(&self, epoch: Epoch, now: Now) -> Vec<ConfirmCandidate> {
+        let working =
+            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::Silent);
+        let candidate = |node: &KnownNode| {
             let (link, state) = (node.link.as_ref()?, node.state());
             let round_trip_us =
                 link.round_trip_us.filter(|_| state.confirms && state.epoch == epoch.0)?;
-            Some(Candidate { link: link.id, state, round_trip_us })
+            Some(ConfirmCandidate { link: link.id, state, round_trip_us })
         };
         let mut candidates = Vec::from_iter(working.filter_map(candidate));
         candidates.sort_by_key(|node| (!node.state.is_master, node.round_trip_us));
@@ -351,12 +354,12 @@ impl Nodes {
 
     /// Whether the followed node says that it serves and hears the master.
     pub fn is_fit(&self, now: Now) -> bool {
-        self.followed.is_some_and(|at| self.health(&self.all[at], now) < Health::NoMaster)
+        self.followed.is_some_and(|at| self.health(&self.all[at], now) < NodeSuitability::NoMaster)
     }
 
-    fn health(&self, node: &Node, now: Now) -> Health {
+    fn health(&self, node: &KnownNode, now: Now) -> NodeSuitability {
         let Some(link) = node.link.as_ref().filter(|it| it.round_trip_us.is_some()) else {
-            return Health::NotConnected;
+            return NodeSuitability::NotConnected;
         };
         let silent_ms = (NODE_SILENT_MS << self.progress.in_vain.min(SILENT_DOUBLINGS_MAX))
             + self.progress.extra_ms;
@@ -365,24 +368,29 @@ impl Nodes {
                 && !node.pong.origin.is_empty()
                 && node.pong.origin != self.origin =>
             {
-                Health::OtherCluster
+                NodeSuitability::OtherCluster
             }
-            _ if now.since_ms(link.heard).max(node.pong.unheard_ms) >= silent_ms => Health::Silent,
-            _ if self.watch.is_overdue(link.id) => Health::Silent,
-            state if !state.serves => Health::NotServing,
-            state if !state.hears_master || state.epoch < self.epoch.0 => Health::NoMaster,
-            _ if now.mono_us < node.avoided_until_us => Health::Avoided(node.avoided_until_us),
-            state if state.drained => Health::Drained,
-            _ => Health::Fit,
+            _ if now.since_ms(link.heard).max(node.pong.unheard_ms) >= silent_ms => {
+                NodeSuitability::Silent
+            }
+            _ if self.watch.is_overdue(link.id) => NodeSuitability::Silent,
+            state if !state.serves => NodeSuitability::NotServing,
+            state if !state.hears_master || state.epoch < self.epoch.0 => NodeSuitability::NoMaster,
+            _ if now.mono_us < node.avoided_until_us => {
+                NodeSuitability::Avoided(node.avoided_until_us)
+            }
+            state if state.drained => NodeSuitability::Drained,
+            _ => NodeSuitability::Fit,
         }
     }
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
     pub fn check_progress(&mut self, pending: &PendingWork, now: Now) {
-        let working = self.all.iter().filter(|it| self.health(it, now) < Health::NoMaster);
+        let working = self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::NoMaster);
         let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
         // A link that hangs makes its node silent, but the transactions that it has announced still exist.
-        let announced = self.all.iter().filter(|it| self.health(it, now) < Health::OtherCluster);
+        let announced =
+            self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::OtherCluster);
         let announced =
             announced.filter(|it| it.state().epoch == self.epoch.0).map(|it| it.pong.seq).max();
         self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);
@@ -421,12 +429,13 @@ impl Nodes {
     }
 
     /// Some: the proxy follows another link from now on.
-    pub fn choose(&mut self, now: Now) -> Option<Choice> {
+    pub fn choose(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
-        let ours = self.all.iter().filter(|it| self.health(it, now) < Health::OtherCluster);
+        let ours =
+            self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::OtherCluster);
         self.epoch = ours.map(|it| Epoch(it.state().epoch)).fold(self.epoch, Epoch::max);
-        let fit = self.all.iter().filter(|it| self.health(it, now) == Health::Fit);
-        let near_us = fit.filter_map(Node::round_trip_us).min().map(|it| 2 * it + NEAR_US);
+        let fit = self.all.iter().filter(|it| self.health(it, now) == NodeSuitability::Fit);
+        let near_us = fit.filter_map(KnownNode::round_trip_us).min().map(|it| 2 * it + NEAR_US);
         let is_writing = self.last_commit.is_some_and(|at| now.since_ms(at) < WRITING_MS);
         let rank = |at: usize| {
             let node = &self.all[at];
@@ -448,13 +457,15 @@ impl Nodes {
             node.pong.sends_busy && node.state().is_master && node.state().epoch < self.epoch.0
         });
         let wait_ms = match present {
-            _ if wanted.0 >= Health::OtherCluster => {
+            _ if wanted.0 >= NodeSuitability::OtherCluster => {
                 self.followed = None;
                 None
             }
             Some(present) if present == wanted => None,
             Some(present) if present.0 == wanted.0 => Some(NODE_BETTER_MS),
-            Some(present) if present.0 < Health::Silent && !is_replaced => Some(NODE_UNFIT_MS),
+            Some(present) if present.0 < NodeSuitability::Silent && !is_replaced => {
+                Some(NODE_UNFIT_MS)
+            }
             _ => Some(0),
         };
         self.worse =
@@ -463,33 +474,35 @@ impl Nodes {
         Some(self.follow(best, now))
     }
 
-    fn follow(&mut self, at: usize, now: Now) -> Choice {
+    fn follow(&mut self, at: usize, now: Now) -> ChosenNode {
         let before = self
             .followed
             .replace(at)
             .map(|it| (&self.all[it].pong.name, self.health(&self.all[it], now)));
         let why = match before {
             None => "it has answered first".to_owned(),
-            Some((name, Health::Fit)) => {
+            Some((name, NodeSuitability::Fit)) => {
                 format!("it is nearer than {name}, or better suited to what the clients do")
             }
             Some((name, health)) => format!("{name}: {}", health.text()),
         };
-        self.progress.in_vain +=
-            u32::from(matches!(before, Some((_, Health::Silent | Health::Avoided(_)))));
+        self.progress.in_vain += u32::from(matches!(
+            before,
+            Some((_, NodeSuitability::Silent | NodeSuitability::Avoided(_)))
+        ));
         self.progress.restart();
         self.changes += 1;
-        Choice { name: self.all[at].pong.name.clone(), why }
+        ChosenNode { name: self.all[at].pong.name.clone(), why }
     }
 
     pub fn status(&self, now: Now) -> Vec<NodeStatus> {
-        let status = |(at, node): (usize, &Node)| NodeStatus {
+        let status = |(at, node): (usize, &KnownNode)| NodeStatus {
             address: node.address.clone(),
             learned: node.is_learned,
             name: Some(node.pong.name.clone()).filter(|it| !it.is_empty()),
             state: self.health(node, now).text().to_owned(),
             followed: self.followed == Some(at),
-            master: self.health(node, now) < Health::NoMaster && node.state().is_master,
+            master: self.health(node, now) < NodeSuitability::NoMaster && node.state().is_master,
             round_trip_us: node.round_trip_us(),
             error: None,
         };

@@ -9,21 +9,23 @@ use packmaster_proto::proxy::Follow;
 use packmaster_proto::proxy::link_message::Kind;
 use packmaster_proto::replication::{Enrollment, Register, RegisterReply};
 
-use super::{Proxy, Stage};
-use crate::delays::{ASK_AGAIN_MS, Retry};
+use super::{Proxy, ProxyLifecycle};
+use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::types::{Epoch, LinkId};
 
 /// The enrollment request to the master of an older epoch. Meanwhile the proxy sends nothing for its sessions.
-pub(super) struct ResetProbe {
+pub(super) struct EpochResetProbe {
     epoch: Epoch,
-    sent: Retry,
+    sent: RetryTimer,
 }
 
 impl Proxy {
     /// Begins, repeats or ends the probe for a reset.
     pub(super) fn poll_trial(&mut self) {
-        let older =
-            self.nodes.older_epoch(self.now).filter(|_| !matches!(self.stage, Stage::Leaving(_)));
+        let older = self
+            .nodes
+            .older_epoch(self.now)
+            .filter(|_| !matches!(self.stage, ProxyLifecycle::Leaving(_)));
         if self.trial.as_ref().is_some_and(|trial| Some(trial.epoch) != older) {
             return self.resume();
         }
@@ -34,18 +36,19 @@ impl Proxy {
             let follow = Follow { proxy: id, name: self.setup.name.clone(), ..Follow::default() };
             self.send(link, Kind::Follow(follow));
         }
-        let trial = self.trial.get_or_insert(ResetProbe { epoch, sent: Retry::default() });
+        let trial =
+            self.trial.get_or_insert(EpochResetProbe { epoch, sent: RetryTimer::default() });
         if trial.sent.take(ASK_AGAIN_MS, self.now) {
             self.register_without_sessions(link, epoch, id, 0);
         }
     }
 
     pub(super) fn on_trial_reply(&mut self, reply: &RegisterReply) {
-        let is_answer = |trial: &mut ResetProbe| {
+        let is_answer = |trial: &mut EpochResetProbe| {
             (reply.epoch, reply.boot) == (trial.epoch.0, self.enrollment.next_id().0)
                 && reply.enrolled != 0
         };
-        let Some(ResetProbe { epoch, .. }) = self.trial.take_if(is_answer) else { return };
+        let Some(EpochResetProbe { epoch, .. }) = self.trial.take_if(is_answer) else { return };
         slog::warn!(self.setup.log, "the cluster was put back to an earlier epoch"; "epoch" => epoch.0,
             "before" => self.nodes.cluster().1.0);
         // Otherwise the cluster would wait for the old enrollment until it expires.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Proxy, Stage};
+use super::{Proxy, ProxyLifecycle};
 
 /// What a proxy knows about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ impl Proxy {
                 && own.position.is_some()
                 && self.nodes.is_fit(self.now)
                 && !self.nodes.progress.is_starved(),
-            draining: self.stage != Stage::Serving,
+            draining: self.stage != ProxyLifecycle::Serving,
             other_cluster: self.nodes.is_stray(self.now),
             clients: own.sessions.len() as u64,
             seq: own.position.map(|position| position.seq.0),

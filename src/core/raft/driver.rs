@@ -36,7 +36,7 @@ use super::convert;
 use super::log::Recovered;
 use super::mem::MemLog;
 use crate::mutants::{self, Mutant};
-use crate::plausible::{Claim, Implausible};
+use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::types::NodeId;
 
 mod checks;
@@ -74,11 +74,11 @@ pub enum DriverError {
     Refused { from: u64, why: String },
     /// The message was ignored, since a number in it is implausible (see `plausible`).
     #[error("ignored an implausible Raft message from node {from}: {number}")]
-    Disbelieved { from: u64, number: Implausible },
+    Disbelieved { from: u64, number: ImplausibleNumber },
     /// The message was ignored, since a single message does not prove its claim. If the claim is confirmed, the caller
     /// passes the message to `step_claimed`.
     #[error("ignored a Raft message from node {from} until its claim is confirmed: {number}")]
-    Claimed { from: u64, number: Implausible, claim: Claim },
+    Claimed { from: u64, number: ImplausibleNumber, claim: PeerClaimKind },
     /// The message was ignored. Committed entries never change, so the other nodes have lost theirs; this node has not.
     #[error(
         "Raft message from node {from}: {why}. Committed entries cannot change, so that node, or those that elected \
@@ -116,7 +116,7 @@ impl RaftOutput {
 
 /// A record into which readies were merged, and what waits for it.
 #[derive(Default)]
-struct Batch {
+struct PersistBatch {
     record: RaftRecord,
     /// The record contains more than a new commit index, so messages must wait for it.
     must: bool,
@@ -128,7 +128,7 @@ struct Batch {
     held: Vec<Message>,
 }
 
-impl Batch {
+impl PersistBatch {
     fn is_empty(&self) -> bool {
         let RaftRecord { hard_state, entries, snapshot } = &self.record;
         hard_state.is_none() && entries.is_empty() && snapshot.is_none()
@@ -149,9 +149,9 @@ pub struct Driver {
     last_member: NodeId,
     node: RawNode<MemLog>,
     /// The next record, which is not being written yet.
-    pending: Batch,
+    pending: PersistBatch,
     /// The record that is being written, with its number.
-    outstanding: Option<(u64, Batch)>,
+    outstanding: Option<(u64, PersistBatch)>,
     /// Number of the last record that `poll` returned.
     records: u64,
     applied: u64,
@@ -198,7 +198,7 @@ impl Driver {
             last_member: greatest(&members),
             members,
             node,
-            pending: Batch::default(),
+            pending: PersistBatch::default(),
             outstanding: None,
             records: 0,
             applied,
@@ -518,7 +518,7 @@ impl Driver {
 
     /// Puts what a ready wants to store into memory and into the next record.
     fn keep(&mut self, ready: &Ready) {
-        let Batch { record, must, installs, .. } = &mut self.pending;
+        let PersistBatch { record, must, installs, .. } = &mut self.pending;
         *must |= ready.must_sync();
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot();

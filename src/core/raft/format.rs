@@ -34,7 +34,7 @@ pub const RECORD_HEADER: usize = 28;
 
 /// A place where neither copy can be read.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct UnreadableRecord {
     /// Byte offset in both files.
     pub offset: u64,
     pub why: &'static str,
@@ -115,7 +115,7 @@ fn record_at(file: &[u8], offset: usize, generation: u64) -> RecordAtOffset<'_> 
 
 /// The log as both copies of one generation show it.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Contents<'a> {
+pub struct MergedLogRecords<'a> {
     /// The payloads of the records, in order; never empty.
     pub payloads: Vec<&'a [u8]>,
     /// Seq of the last record.
@@ -128,9 +128,13 @@ pub struct Contents<'a> {
 
 /// Reads both copies at the same offsets and takes each record from the copy where it is valid. A missing copy is an
 /// empty slice.
-pub fn read_copies<'a>(a: &'a [u8], b: &'a [u8], generation: u64) -> Result<Contents<'a>, Damage> {
+pub fn read_copies<'a>(
+    a: &'a [u8],
+    b: &'a [u8],
+    generation: u64,
+) -> Result<MergedLogRecords<'a>, UnreadableRecord> {
     let mut contents =
-        Contents { payloads: Vec::new(), last_seq: 0, end: FILE_HEADER, whole: true };
+        MergedLogRecords { payloads: Vec::new(), last_seq: 0, end: FILE_HEADER, whole: true };
     contents.whole = [a, b].iter().all(|file| generation_of(file) == Some(generation));
     loop {
         let wanted = |seq| {
@@ -167,13 +171,13 @@ pub fn read_copies<'a>(a: &'a [u8], b: &'a [u8], generation: u64) -> Result<Cont
     Ok(contents)
 }
 
-fn damage(contents: &Contents<'_>, why: &'static str) -> Damage {
-    Damage { offset: contents.end as u64, why }
+fn damage(contents: &MergedLogRecords<'_>, why: &'static str) -> UnreadableRecord {
+    UnreadableRecord { offset: contents.end as u64, why }
 }
 
 /// Whether a later record follows the end. Where a length is damaged, the next offset is unknown, so all offsets are
 /// tried.
-fn good_after(file: &[u8], contents: &Contents<'_>, generation: u64) -> bool {
+fn good_after(file: &[u8], contents: &MergedLogRecords<'_>, generation: u64) -> bool {
     (contents.end + 1..file.len()).any(|offset| match record_at(file, offset, generation) {
         RecordAtOffset::Good { seq, .. } => seq > contents.last_seq,
         RecordAtOffset::Absent | RecordAtOffset::Incomplete | RecordAtOffset::Bad => false,

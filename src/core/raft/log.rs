@@ -14,7 +14,7 @@ use std::sync::Arc;
 use packmaster_proto::control::{RaftEntry, RaftHardState, RaftRecord, RaftSnapshot};
 use prost::Message;
 
-use super::format::{self, Contents, Damage};
+use super::format::{self, MergedLogRecords, UnreadableRecord};
 use super::image::LogImage;
 use crate::mutants::{self, Mutant};
 use crate::storage::{Disk, DiskError, DiskFile, again, disk_space, whole};
@@ -57,8 +57,8 @@ pub enum RaftLogError {
     Failed,
 }
 
-impl From<Damage> for RaftLogError {
-    fn from(damage: Damage) -> Self {
+impl From<UnreadableRecord> for RaftLogError {
+    fn from(damage: UnreadableRecord) -> Self {
         RaftLogError::Corrupt { offset: damage.offset, why: damage.why.into() }
     }
 }
@@ -167,7 +167,7 @@ impl RaftLog {
             let log = RaftLog::rewritten(disk, LogImage::default(), 1, 1)?;
             return Ok((log, Recovered { fresh: true, ..Default::default() }));
         }
-        let LogCopy { generation, contents, image, newest } = find(&a, &b)?;
+        let SelectedLog { generation, contents, image, newest } = find(&a, &b)?;
         let mut repaired = None;
         let log = if contents.whole && !left_over {
             let end = contents.end as u64;
@@ -305,16 +305,19 @@ fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
 }
 
 /// The log that `find` has selected from the two files.
-struct LogCopy<'a> {
+struct SelectedLog<'a> {
     generation: u64,
-    contents: Contents<'a>,
+    contents: MergedLogRecords<'a>,
     image: LogImage,
     /// The greatest generation in either file's header.
     newest: u64,
 }
 
 /// Decides which file of which generation is the log.
-fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<LogCopy<'a>, RaftLogError> {
+fn find<'a>(
+    a: &'a Option<Vec<u8>>,
+    b: &'a Option<Vec<u8>>,
+) -> Result<SelectedLog<'a>, RaftLogError> {
     let [a, b] = [a, b].map(|file| file.as_deref().unwrap_or_default());
     let stated = [a, b].map(format::generation_of);
     let Some(newest) = stated.into_iter().flatten().max() else {
@@ -329,7 +332,7 @@ fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<LogCopy<'a
             return Err(RaftLogError::Corrupt { offset: 0, why });
         }
         let image = replay(&contents)?;
-        Ok(LogCopy { generation, contents, image, newest })
+        Ok(SelectedLog { generation, contents, image, newest })
     };
     match stated {
         // A crash between the two renames: a is the rewritten log, b the old one.
@@ -339,7 +342,7 @@ fn find<'a>(a: &'a Option<Vec<u8>>, b: &'a Option<Vec<u8>>) -> Result<LogCopy<'a
     }
 }
 
-fn replay(contents: &Contents<'_>) -> Result<LogImage, RaftLogError> {
+fn replay(contents: &MergedLogRecords<'_>) -> Result<LogImage, RaftLogError> {
     let mut image = LogImage::default();
     for (number, payload) in contents.payloads.iter().enumerate() {
         let corrupt = |why: String| RaftLogError::Corrupt {
@@ -355,7 +358,7 @@ fn replay(contents: &Contents<'_>) -> Result<LogImage, RaftLogError> {
 fn describe(
     a: &Option<Vec<u8>>,
     b: &Option<Vec<u8>>,
-    contents: &Contents<'_>,
+    contents: &MergedLogRecords<'_>,
     left_over: bool,
 ) -> String {
     let state = |file: &Option<Vec<u8>>| match file {

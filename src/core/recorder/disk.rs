@@ -12,23 +12,23 @@ use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the
 /// core.
 pub fn recorded(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-    Arc::new(RecordedFile { name: String::new(), real: Some(disk) })
+    Arc::new(RecordedHandle { name: String::new(), real: Some(disk) })
 }
 
 /// A disk or a file whose answers are recorded. In a replay, `real` is None.
-struct RecordedFile<T: ?Sized> {
+struct RecordedHandle<T: ?Sized> {
     name: String,
     real: Option<Arc<T>>,
 }
 
-impl<T: ?Sized> RecordedFile<T> {
+impl<T: ?Sized> RecordedHandle<T> {
     fn real(&self) -> &T {
         self.real.as_deref().expect("a replay reads only from the recording")
     }
 }
 
 fn file(real: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-    Arc::new(RecordedFile { name: real.name().to_owned(), real: Some(real) })
+    Arc::new(RecordedHandle { name: real.name().to_owned(), real: Some(real) })
 }
 
 macro_rules! recorded {
@@ -39,7 +39,7 @@ macro_rules! recorded {
     )*};
 }
 
-impl Disk for RecordedFile<dyn Disk> {
+impl Disk for RecordedHandle<dyn Disk> {
     recorded! {
         exists(name: &str) -> Result<bool, DiskError>;
         rename(from: &str, to: &str) -> Result<(), DiskError>;
@@ -64,7 +64,7 @@ impl Disk for RecordedFile<dyn Disk> {
     }
 }
 
-impl DiskFile for RecordedFile<dyn DiskFile> {
+impl DiskFile for RecordedHandle<dyn DiskFile> {
     recorded! {
         is_named(name: &str) -> Result<bool, DiskError>;
         lead_to(name: &str) -> Result<(), DiskError>;
@@ -114,7 +114,10 @@ impl Serialize for dyn DiskFile {
 
 impl<'de> Deserialize<'de> for Box<dyn DiskFile> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Ok(Box::new(RecordedFile::<dyn DiskFile> { name: String::deserialize(from)?, real: None }))
+        Ok(Box::new(RecordedHandle::<dyn DiskFile> {
+            name: String::deserialize(from)?,
+            real: None,
+        }))
     }
 }
 
@@ -127,6 +130,6 @@ impl Serialize for dyn Disk {
 impl<'de> Deserialize<'de> for Box<dyn Disk> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         <()>::deserialize(from)?;
-        Ok(Box::new(RecordedFile::<dyn Disk> { name: String::new(), real: None }))
+        Ok(Box::new(RecordedHandle::<dyn Disk> { name: String::new(), real: None }))
     }
 }

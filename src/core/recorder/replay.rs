@@ -7,7 +7,7 @@ use slog::Logger;
 
 use super::{Head, MAGIC, PANICKED, describe};
 use crate::node::{Core, Input, Poll};
-use crate::replay_log::{self, Divergence};
+use crate::replay_log::{self, DivergencePanic};
 use crate::types::Now;
 
 /// Why a file cannot be replayed.
@@ -140,7 +140,7 @@ fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription),
     let ran = catch_unwind(AssertUnwindSafe(|| core.step_in_round(now, input, poll, &mut out)));
     let has_read_all = replay_log::end_replay();
     let outcome = match ran {
-        Err(panic) if !panic.is::<Divergence>() => {
+        Err(panic) if !panic.is::<DivergencePanic>() => {
             let text = panic.downcast_ref::<&str>().map(|message| message.to_string());
             Outcome::Panicked(text.or_else(|| panic.downcast_ref().cloned()).unwrap_or_default())
         }

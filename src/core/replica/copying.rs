@@ -20,11 +20,11 @@ pub(super) struct FileCopy {
     source: SharedSource,
     offered: FileOffer,
     copy: Arc<dyn DiskFile>,
-    state: Mutex<State>,
+    state: Mutex<FileCopyProgress>,
 }
 
 /// How far the copy has come.
-struct State {
+struct FileCopyProgress {
     /// The copy contains all bytes before this offset.
     written: u64,
     /// The bytes after `written`, as far as they were read.
@@ -41,7 +41,7 @@ impl FileCopy {
         copy: Arc<dyn DiskFile>,
         written: u64,
     ) -> FileCopy {
-        let state = State { written, pending: Vec::new(), moved: 0 };
+        let state = FileCopyProgress { written, pending: Vec::new(), moved: 0 };
         FileCopy {
             source: source.clone(),
             offered: offered.clone(),
@@ -56,7 +56,7 @@ impl FileCopy {
     }
 
     /// No code panics while it holds this lock, so the content of a poisoned lock is valid.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FileCopyProgress> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,7 +82,7 @@ impl FileCopy {
     }
 
     /// Reads the next `len` bytes from the source into memory.
-    fn fetch(&self, state: &mut State, len: usize) -> Result<(), DiskError> {
+    fn fetch(&self, state: &mut FileCopyProgress, len: usize) -> Result<(), DiskError> {
         let (have, offset) = (state.pending.len(), state.written + state.pending.len() as u64);
         state.pending.resize(have + len, 0);
         let read = self.ask(offset, &mut state.pending[have..]);

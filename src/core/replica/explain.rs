@@ -44,22 +44,25 @@ impl fmt::Display for CommonPrefix {
 }
 
 /// The end of a transaction, with its tip if it has a chain.
-struct End {
+struct TransactionEnd {
     offset: u64,
     tip: Option<Tip>,
 }
 
-fn ends(file: &Arc<dyn DiskFile>, reached: &ScanState) -> Result<Vec<End>, ReplicaError> {
+fn ends(
+    file: &Arc<dyn DiskFile>,
+    reached: &ScanState,
+) -> Result<Vec<TransactionEnd>, ReplicaError> {
     let mut ends = Vec::new();
     let part = FilePrefix::of(file.clone(), reached.end);
     let mut scan = Scan::up_to(part, reached.end).skipping_base();
     scan.finish(&mut |found| match found {
         ScanItem::Base { .. } => {}
         ScanItem::Plain { offset, bytes, .. } => {
-            ends.push(End { offset: offset + bytes, tip: None })
+            ends.push(TransactionEnd { offset: offset + bytes, tip: None })
         }
         ScanItem::Seal { tip, .. } | ScanItem::Chained { tip, .. } => {
-            ends.push(End { offset: tip.offset, tip: Some(tip) });
+            ends.push(TransactionEnd { offset: tip.offset, tip: Some(tip) });
         }
     })?;
     Ok(ends)
@@ -131,7 +134,7 @@ fn common_bytes(
 fn common_chain(
     source: &SharedSource,
     offer: &FileOffer,
-    ends: &[End],
+    ends: &[TransactionEnd],
 ) -> Result<usize, ReplicaError> {
     let (mut same, mut other) = (0, ends.len());
     while same < other {

@@ -22,7 +22,7 @@ pub fn note_name(replica: &str) -> String {
 
 /// The contents of the note.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Note {
+pub(super) struct ReplicaResumeNote {
     version: u32,
     /// Identity of the source's file that was copied.
     pub source: String,
@@ -56,14 +56,14 @@ struct ChainEnd {
     chain: String,
 }
 
-impl Note {
+impl ReplicaResumeNote {
     /// A note about `file`, which is durable up to `synced`.
     pub fn of(
         file: &dyn DiskFile,
         source: &str,
         synced: u64,
         reached: Option<&ScanState>,
-    ) -> Result<Note, DiskError> {
+    ) -> Result<ReplicaResumeNote, DiskError> {
         let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
             generation: info.generation.0,
             cut: info.cut.0,
@@ -73,7 +73,7 @@ impl Note {
             offset: tip.offset,
             chain: tip.chain.to_string(),
         });
-        Ok(Note {
+        Ok(ReplicaResumeNote {
             version: VERSION,
             source: source.to_owned(),
             synced,
@@ -95,7 +95,7 @@ impl Note {
     }
 
     /// The note of the replica `replica`; None if it is missing or cannot be understood.
-    pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<Note>, DiskError> {
+    pub fn read(disk: &dyn Disk, replica: &str) -> Result<Option<ReplicaResumeNote>, DiskError> {
         let name = note_name(replica);
         if !disk.exists(&name)? {
             return Ok(None);
@@ -103,7 +103,9 @@ impl Note {
         let note = disk.open(&name)?;
         let mut text = vec![0; note.len()?.min(1 << 16) as usize];
         note.read_at(0, &mut text)?;
-        Ok(serde_json::from_slice(&text).ok().filter(|note: &Note| note.version == VERSION))
+        Ok(serde_json::from_slice(&text)
+            .ok()
+            .filter(|note: &ReplicaResumeNote| note.version == VERSION))
     }
 
     /// Whether the note is about this file.

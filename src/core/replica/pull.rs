@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::copying::FileCopy;
-use super::note::{Note, note_name, tail_hash};
+use super::note::{ReplicaResumeNote, note_name, tail_hash};
 use super::rebase::file_at;
 use super::state::ReplicaState;
 use super::{
@@ -152,7 +152,7 @@ impl Replica {
             return Ok(None);
         }
         let file = self.disk.open(part)?;
-        let Some(note) = Note::read(&*self.disk, part)? else { return Ok(None) };
+        let Some(note) = ReplicaResumeNote::read(&*self.disk, part)? else { return Ok(None) };
         let synced = note.synced;
         if note.source != offer.identity || synced > offer.len || !note.fits(&*file)? {
             return Ok(None);
@@ -201,7 +201,8 @@ impl Replica {
                 && settled >= noted + NOTE_BYTES
             {
                 copy.sync()?;
-                Note::of(&**copy, &offer.identity, settled, None)?.write(&*self.disk, name)?;
+                ReplicaResumeNote::of(&**copy, &offer.identity, settled, None)?
+                    .write(&*self.disk, name)?;
                 noted = settled;
             }
         };

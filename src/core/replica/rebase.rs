@@ -38,7 +38,7 @@ const SEAL_MAX: u64 = 1024;
 
 /// How a packed file can be verified to belong to the same database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Proof {
+pub(super) enum SameDatabaseEvidence {
     Seal(SealInfo),
     Objects,
 }
@@ -56,18 +56,18 @@ pub(super) struct RebasedFile {
 type ReadAt<'a> = dyn FnMut(u64, &mut [u8]) -> Result<(), ReplicaError> + 'a;
 
 /// The offset map's shape and the seal of a file.
-struct Head {
+struct MapShapeAndSeal {
     map: MapShape,
     seal: Option<(SealInfo, TxMeta, Chain)>,
 }
 
-impl Head {
+impl MapShapeAndSeal {
     fn seal_info(&self) -> Option<SealInfo> {
         self.seal.map(|(info, ..)| info)
     }
 
-    fn read(source: &SharedSource, offer: &FileOffer) -> Result<Head, ReplicaError> {
-        Head::of(&offer.name, offer.len, &mut |at, bytes| {
+    fn read(source: &SharedSource, offer: &FileOffer) -> Result<MapShapeAndSeal, ReplicaError> {
+        MapShapeAndSeal::of(&offer.name, offer.len, &mut |at, bytes| {
             let end = at + bytes.len() as u64;
             Ok(locked(source).read(offer.id, at, bytes, end)?)
         })
@@ -98,7 +98,7 @@ impl Head {
     }
 
     /// Reads the head of a file of `len` bytes.
-    fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<Head, ReplicaError> {
+    fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<MapShapeAndSeal, ReplicaError> {
         let mut bytes = |at: u64, count: usize| {
             let mut bytes = vec![0; count];
             if at.saturating_add(count as u64) <= len {
@@ -129,13 +129,15 @@ impl Head {
                 });
             }
         }
-        Ok(Head { map, seal })
+        Ok(MapShapeAndSeal { map, seal })
     }
 }
 
 /// What identifies the base of a file: its generation and base hash. For a plain file, the hash of the whole base.
 pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), ReplicaError> {
-    let head = Head::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))?;
+    let head = MapShapeAndSeal::of(file.name(), file.len()?, &mut |at, bytes| {
+        Ok(file.read_at(at, bytes)?)
+    })?;
     Ok(match head.seal {
         Some((info, _, chain)) => (Some(info.generation), chain),
         None => (None, hash_before(file, head.map.end())?),
@@ -146,7 +148,12 @@ pub fn base_of(file: &Arc<dyn DiskFile>) -> Result<(Option<Generation>, Chain), 
 pub fn seal_of(
     file: &Arc<dyn DiskFile>,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
-    Ok(Head::of(file.name(), file.len()?, &mut |at, bytes| Ok(file.read_at(at, bytes)?))?.seal)
+    Ok(MapShapeAndSeal::of(
+        file.name(),
+        file.len()?,
+        &mut |at, bytes| Ok(file.read_at(at, bytes)?),
+    )?
+    .seal)
 }
 
 /// Like `seal_of`, for a file of the source.
@@ -154,7 +161,7 @@ pub(super) fn offered_seal(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<(SealInfo, TxMeta, Chain)>, ReplicaError> {
-    Ok(Head::read(source, offer)?.seal)
+    Ok(MapShapeAndSeal::read(source, offer)?.seal)
 }
 
 /// Whether the seal of a file names one of these transactions.
@@ -162,15 +169,15 @@ pub(super) fn seal_proof(
     source: &SharedSource,
     offer: &FileOffer,
     tips: &[Tip],
-) -> Result<Option<Proof>, ReplicaError> {
+) -> Result<Option<SameDatabaseEvidence>, ReplicaError> {
     if tips.is_empty() {
         return Ok(None);
     }
-    let seal = Head::read(source, offer)?.seal_info();
+    let seal = MapShapeAndSeal::read(source, offer)?.seal_info();
     let named = |seal: &SealInfo| {
         tips.iter().any(|tip| (tip.seq, tip.chain) == (seal.cut, seal.previous_chain))
     };
-    Ok(seal.filter(named).map(Proof::Seal))
+    Ok(seal.filter(named).map(SameDatabaseEvidence::Seal))
 }
 
 /// The last transaction of the previous generation that this file contains; None if its seal does not name one.
@@ -178,7 +185,7 @@ pub(super) fn cut_of(
     source: &SharedSource,
     offer: &FileOffer,
 ) -> Result<Option<Moment>, ReplicaError> {
-    let seal = Head::read(source, offer)?.seal_info();
+    let seal = MapShapeAndSeal::read(source, offer)?.seal_info();
     let seal = seal.filter(|seal| seal.previous_chain != Chain::ZERO);
     Ok(seal.map(|seal| Moment::Seq(seal.cut)))
 }
@@ -186,7 +193,7 @@ pub(super) fn cut_of(
 /// The first transaction whose state the first `len` bytes of a file have. None if no seal follows its base.
 pub fn first_state(file: &Arc<dyn DiskFile>, len: u64) -> Result<Option<TxMeta>, ReplicaError> {
     let mut read = |at, bytes: &mut [u8]| Ok(file.read_at(at, bytes)?);
-    Head::of(file.name(), len, &mut read)?.first_state(len, &mut read)
+    MapShapeAndSeal::of(file.name(), len, &mut read)?.first_state(len, &mut read)
 }
 
 /// The newest file that contains this state.
@@ -200,7 +207,7 @@ pub fn file_at<'a>(
         let mut read = |at, bytes: &mut [u8]| {
             Ok(locked(source).read(offer.id, at, bytes, at + bytes.len() as u64)?)
         };
-        match Head::read(source, offer)?.first_state(offer.len, &mut read)? {
+        match MapShapeAndSeal::read(source, offer)?.first_state(offer.len, &mut read)? {
             Some(meta) if moment.is_before(&meta) => oldest = Some(meta),
             // Without a seal directly after its base, the file is of the first generation: a plain one, or adopted
             // after stock Durus had appended to it.
@@ -218,7 +225,7 @@ impl Replica {
         source: &SharedSource,
         have: &ReplicaState,
         onto: &FileOffer,
-        proof: &Proof,
+        proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
         let rebased = self.build(source, have, onto, proof);
         let why = match &rebased {
@@ -236,12 +243,12 @@ impl Replica {
         source: &SharedSource,
         have: &ReplicaState,
         onto: &FileOffer,
-        proof: &Proof,
+        proof: &SameDatabaseEvidence,
     ) -> Result<RebasedFile, ReplicaError> {
-        let Head { map, .. } = Head::read(source, onto)?;
+        let MapShapeAndSeal { map, .. } = MapShapeAndSeal::read(source, onto)?;
         let until = match proof {
-            Proof::Seal(info) => Some(Moment::Seq(info.cut)),
-            Proof::Objects => None,
+            SameDatabaseEvidence::Seal(info) => Some(Moment::Seq(info.cut)),
+            SameDatabaseEvidence::Objects => None,
         };
         let old = FilePrefix::of(have.file.clone(), have.reached.end);
         let mut objects = Objects::of(old, until, &mut |_, _| {})?;
@@ -252,7 +259,7 @@ impl Replica {
         let order = order.ok_or_else(|| SourceError::Lost(format!("{} has changed", onto.name)))?;
         let laid = objects.lay_out(&order, &*file)?;
         if let Some(oid) = laid.unknown
-            && *proof == Proof::Objects
+            && *proof == SameDatabaseEvidence::Objects
             && !self.options.rebase
         {
             return Err(ReplicaError::Diverged(format!(
@@ -263,7 +270,7 @@ impl Replica {
         for gap in laid.gaps {
             moved += fetch(source, onto, &*file, gap)?;
         }
-        if *proof == Proof::Objects {
+        if *proof == SameDatabaseEvidence::Objects {
             moved += equalize(source, onto, &file, map.end())?;
         }
         let laid_out = || CopyRange { written: map.end(), ..CopyRange::default() };
@@ -275,9 +282,9 @@ impl Replica {
             pulled => pulled?,
         };
         let doubt = match proof {
-            Proof::Seal(info) => lost_after(info.cut, have, &file, &pulled.reached)?
+            SameDatabaseEvidence::Seal(info) => lost_after(info.cut, have, &file, &pulled.reached)?
                 .map(|seq| format!("{} lacks seq {seq} of {}", onto.name, self.name)),
-            Proof::Objects => {
+            SameDatabaseEvidence::Objects => {
                 let new = FilePrefix::of(file.clone(), pulled.reached.end);
                 objects.lost_in(&new)?.map(|oid| {
                     format!("{} does not have object {oid} as it is in {}", onto.name, self.name)

@@ -8,9 +8,9 @@ use super::explain::{self, CommonPrefix};
 use super::lineage::{self, Ancestry};
 use super::note::tail_hash;
 use super::pull::CopyRange;
-use super::rebase::{Proof, RebasedFile, cut_of, seal_proof};
+use super::rebase::{RebasedFile, SameDatabaseEvidence, cut_of, seal_proof};
 use super::state::{ReplicaFile, ReplicaState};
-use super::watch::Watch;
+use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
 use crate::shelf::{Hashing, Moment, Shelf, Torn, hash_before, trailing_zeros};
 use crate::storage::Disk;
@@ -82,7 +82,7 @@ pub struct Replica {
     pub(super) have: Option<ReplicaState>,
     pub(super) progress: Box<dyn FnMut(u64, u64) + Send>,
     pub(super) hashing: fn() -> Box<dyn Hashing>,
-    pub(super) watch: Watch,
+    pub(super) watch: ReplicaChangeDetector,
     /// How often the replica has been created or replaced by this object.
     pub(super) copies: u64,
     retire: Box<dyn FnMut(ReplicaFile) + Send>,
@@ -111,7 +111,7 @@ impl Replica {
             have: None,
             progress,
             hashing,
-            watch: Watch::default(),
+            watch: ReplicaChangeDetector::default(),
             copies: 0,
             retire: Box::new(|_| {}),
             remark: None,
@@ -243,7 +243,7 @@ impl Replica {
                 return Ok((self.succeed(have, new, ancestry, report)?, nth));
             }
         }
-        Ok((self.move_onto(source, have, &offers[0], &Proof::Objects, report)?, 0))
+        Ok((self.move_onto(source, have, &offers[0], &SameDatabaseEvidence::Objects, report)?, 0))
     }
 
     fn parting(
@@ -320,7 +320,7 @@ impl Replica {
         source: &SharedSource,
         have: &ReplicaState,
         onto: &FileOffer,
-        proof: &Proof,
+        proof: &SameDatabaseEvidence,
         report: &mut Report,
     ) -> Result<ReplicaState, ReplicaError> {
         let RebasedFile { have: new, moved, unfinished, doubt } =

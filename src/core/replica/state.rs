@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::note::Note;
+use super::note::ReplicaResumeNote;
 use super::pull::STEP_BYTES;
-use super::watch::Pass;
+use super::watch::ReplicaScrubPass;
 use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
 use crate::shelf::{Progress, Scan, ScanItem, ScanState, ShelfError};
 use crate::storage::again::write_again;
@@ -44,11 +44,11 @@ pub(super) struct ReplicaState {
     /// Why a part of the replica that was complete cannot be read any more.
     pub damage: Option<String>,
     /// The note found beside the replica, even if it does not match. Dropped after the first round.
-    pub note: Option<Note>,
+    pub note: Option<ReplicaResumeNote>,
     /// The note that was written last.
-    noted: Option<Note>,
+    noted: Option<ReplicaResumeNote>,
     /// The slow background read of the replica that is in progress.
-    pub pass: Option<Pass>,
+    pub pass: Option<ReplicaScrubPass>,
 }
 
 impl Replica {
@@ -116,14 +116,14 @@ impl Replica {
         if len == 0 {
             return Ok(None);
         }
-        let note = Note::read(&*self.disk, &self.name)?;
+        let note = ReplicaResumeNote::read(&*self.disk, &self.name)?;
         let fitting = match &note {
             Some(note) if note.fits(&*file)? => Some(note.clone()),
             _ => None,
         };
         let stamp = fitting.as_ref().and_then(|note| note.stamp.as_deref());
         let is_changed = self.watch.is_changed_since(stamp);
-        let noted = fitting.as_ref().and_then(Note::reached);
+        let noted = fitting.as_ref().and_then(ReplicaResumeNote::reached);
         let mut scan = match noted.filter(|_| !is_changed && !self.options.verify_all) {
             Some(reached) => Scan::going_on(file.clone(), len, &reached),
             None => Scan::up_to(file.clone(), len),
@@ -163,7 +163,7 @@ impl Replica {
     }
 }
 
-fn origin_of(note: &Note) -> Option<Origin> {
+fn origin_of(note: &ReplicaResumeNote) -> Option<Origin> {
     Origin::from_hex(note.origin.as_deref()?)
 }
 
@@ -197,9 +197,10 @@ impl ReplicaState {
         }
     }
 
-    pub fn to_note(&self) -> Result<Note, DiskError> {
+    pub fn to_note(&self) -> Result<ReplicaResumeNote, DiskError> {
         let source = self.of.as_deref().unwrap_or_default();
-        let mut note = Note::of(&*self.file, source, self.reached.end, Some(&self.reached))?;
+        let mut note =
+            ReplicaResumeNote::of(&*self.file, source, self.reached.end, Some(&self.reached))?;
         note.origin = self.origin.map(|origin| origin.to_string());
         note.archived = self.archived.clone();
         Ok(note)
@@ -235,7 +236,8 @@ impl ReplicaState {
 
     /// For a replica that is longer than this file: whether it has got the rest from somewhere else.
     pub fn was_extended(&self, offer: &FileOffer) -> bool {
-        let is_explained = |note: &Note| note.source != offer.identity || note.synced > offer.len;
+        let is_explained =
+            |note: &ReplicaResumeNote| note.source != offer.identity || note.synced > offer.len;
         self.is_changed && !self.note.as_ref().is_none_or(is_explained)
     }
 

@@ -13,7 +13,7 @@ type Stamp = Box<dyn Fn() -> Option<String> + Send>;
 
 /// Detects changes that another program has made to the replica, and remembers whether the file is trusted.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct ReplicaChangeDetector {
     stamp: Option<Stamp>,
     /// The stamp after the replica's own last change.
     own: Option<String>,
@@ -27,7 +27,7 @@ pub(super) struct Watch {
 }
 
 /// One read through the replica, up to where the file ended when the pass began.
-pub(super) struct Pass {
+pub(super) struct ReplicaScrubPass {
     /// The scan that verifies the chains; None for a plain file, which is compared with its source.
     scan: Option<Scan>,
     at: u64,
@@ -35,7 +35,7 @@ pub(super) struct Pass {
     changes: u64,
 }
 
-impl Watch {
+impl ReplicaChangeDetector {
     fn now(&self) -> Option<String> {
         self.stamp.as_ref().and_then(|stamp| stamp())
     }
@@ -89,7 +89,7 @@ impl Replica {
     pub fn reread(&mut self, source: &SharedSource, budget: u64) -> Result<bool, ReplicaError> {
         let Some(have) = &mut self.have else { return Ok(true) };
         let end = have.reached.end;
-        let pass = have.pass.get_or_insert_with(|| Pass {
+        let pass = have.pass.get_or_insert_with(|| ReplicaScrubPass {
             scan: have.reached.chain().map(|_| Scan::up_to(have.file.clone(), end)),
             at: 0,
             end,

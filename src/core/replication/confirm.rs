@@ -14,7 +14,7 @@ use crate::types::NodeId;
 
 /// The rounds of one epoch. `W` identifies a waiting read.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Confirm<W> {
+pub struct ReadConfirmRounds<W> {
     me: NodeId,
     voters: BTreeSet<NodeId>,
     round: u64,
@@ -23,9 +23,9 @@ pub struct Confirm<W> {
     next: Vec<W>,
 }
 
-impl<W> Confirm<W> {
-    pub fn new(me: NodeId, voters: impl IntoIterator<Item = NodeId>) -> Confirm<W> {
-        Confirm {
+impl<W> ReadConfirmRounds<W> {
+    pub fn new(me: NodeId, voters: impl IntoIterator<Item = NodeId>) -> ReadConfirmRounds<W> {
+        ReadConfirmRounds {
             me,
             voters: voters.into_iter().collect(),
             round: 0,
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_read_never_uses_a_round_that_began_before_it() {
-        let mut confirm = Confirm::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
+        let mut confirm = ReadConfirmRounds::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
         confirm.ask("early");
         assert_eq!(confirm.begin(), Some(1));
         confirm.ask("late");
@@ -112,15 +112,18 @@ mod tests {
 
     #[test]
     fn a_single_master_confirms_itself_and_only_voters_count() {
-        let mut confirm = Confirm::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
+        let mut confirm = ReadConfirmRounds::new(NodeId(1), [NodeId(1), NodeId(2), NodeId(3)]);
         confirm.ask(());
         confirm.begin();
         assert!(confirm.done().is_empty());
         assert!(confirm.confirmed(NodeId(9), 1).is_empty());
         assert!(confirm.is_majority_with(NodeId(2)));
         assert!(!confirm.is_majority_with(NodeId(1)) && !confirm.is_majority_with(NodeId(9)));
-        assert!(!Confirm::<()>::new(NodeId(1), (1..=5).map(NodeId)).is_majority_with(NodeId(2)));
-        let mut alone = Confirm::new(NodeId(1), [NodeId(1)]);
+        assert!(
+            !ReadConfirmRounds::<()>::new(NodeId(1), (1..=5).map(NodeId))
+                .is_majority_with(NodeId(2))
+        );
+        let mut alone = ReadConfirmRounds::new(NodeId(1), [NodeId(1)]);
         alone.ask(());
         alone.begin();
         assert_eq!(alone.done().len(), 1);

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::transfer::{Pacing, TransferCounter};
-use super::window::Window;
+use super::window::SendWindow;
 use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
 use crate::types::{Now, Seq, Tip};
 
@@ -31,7 +31,7 @@ const PROBE_RETRY_DOUBLINGS_MAX: u32 = 4;
 
 /// Whether the master still searches for the position where the slave's file matches, or streams from there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum State {
+enum ReplicationMode {
     Probing {
         /// When the last probe was sent, and how many were sent before it.
         asked: Option<(Now, u32)>,
@@ -43,7 +43,7 @@ enum State {
 
 /// The next append to a slave.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct NextAppend {
     /// The append begins after this transaction.
     pub prev: Tip,
     pub number: u64,
@@ -78,7 +78,7 @@ pub struct AppendAck {
 
 /// An append that was sent to the slave and is not acknowledged yet.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct InFlight {
+struct InFlightAppend {
     number: u64,
     /// The last transaction in this append, or the one that it has a piece of.
     seq: Seq,
@@ -90,7 +90,7 @@ struct InFlight {
 
 /// A transaction that is being sent in pieces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Partial {
+struct PiecewiseSendProgress {
     /// This many bytes of it have arrived or are on their way.
     upto: u64,
     /// Pieces with lower numbers were sent before the transfer last restarted.
@@ -99,20 +99,20 @@ struct Partial {
 
 /// What the master knows about one slave in its epoch.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Follower {
-    state: State,
+pub struct FollowerProgress {
+    state: ReplicationMode,
     /// Everything up to here is in the slave's file or on its way.
     sent: Tip,
     /// Progress of the transaction after `sent`.
-    partial: Option<Partial>,
+    partial: Option<PiecewiseSendProgress>,
     /// The number of the append with the last piece, and its transaction. When that number is answered, the slave must
     /// have written the transaction.
     finished: Option<(u64, Seq)>,
     /// The slave has everything up to here durably.
     acked: Tip,
-    in_flight: VecDeque<InFlight>,
+    in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: u64,
-    window: Window,
+    window: SendWindow,
     /// Number of the newest append.
     number: u64,
     commit_sent: Seq,
@@ -122,18 +122,18 @@ pub struct Follower {
     moved: TransferCounter,
 }
 
-impl Follower {
+impl FollowerProgress {
     /// A slave that probably has everything up to `guess`.
-    pub fn new(guess: Tip, pacing: Pacing, now: Now) -> Follower {
-        Follower {
-            state: State::Probing { asked: None, first: 1 },
+    pub fn new(guess: Tip, pacing: Pacing, now: Now) -> FollowerProgress {
+        FollowerProgress {
+            state: ReplicationMode::Probing { asked: None, first: 1 },
             sent: guess,
             partial: None,
             finished: None,
             acked: Tip::default(),
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
-            window: Window::new(pacing, now),
+            window: SendWindow::new(pacing, now),
             number: 0,
             commit_sent: Seq(0),
             announce_us: None,
@@ -149,7 +149,7 @@ impl Follower {
 
     /// Whether the slave has confirmed that it takes appends.
     pub fn is_streaming(&self) -> bool {
-        self.state == State::Streaming
+        self.state == ReplicationMode::Streaming
     }
 
     /// Whether the slave is being sent pieces. Then its replies must include what it has written.
@@ -171,8 +171,8 @@ impl Follower {
         awaited: Seq,
         end_of: impl FnOnce(Seq) -> Option<u64>,
         now: Now,
-    ) -> Option<Plan> {
-        if self.state == State::Streaming
+    ) -> Option<NextAppend> {
+        if self.state == ReplicationMode::Streaming
             && !self.in_flight.is_empty()
             && now.since_ms(self.progress) >= self.patience_ms()
         {
@@ -180,12 +180,12 @@ impl Follower {
         }
         let (prev, number) = (self.sent, self.number + 1);
         match self.state {
-            State::Probing { asked: Some((at, tries)), .. }
+            ReplicationMode::Probing { asked: Some((at, tries)), .. }
                 if now.since_ms(at) < PROBE_RETRY_MS << tries =>
             {
                 None
             }
-            State::Probing { asked, .. } => {
+            ReplicationMode::Probing { asked, .. } => {
                 let next = (prev.seq < tip.seq).then(|| end_of(prev.seq.next())).flatten();
                 let bytes_max = PROBE_BYTES.min(self.window.whole_max());
                 let payload = match next.map(|end| end.saturating_sub(prev.offset)) {
@@ -196,9 +196,9 @@ impl Follower {
                     // Only names the next transaction, so that a slave with another history notices the difference.
                     Some(_) => AppendPayload::Piece { offset: 0, bytes: 0 },
                 };
-                Some(Plan { prev, number, payload, want_reply: true })
+                Some(NextAppend { prev, number, payload, want_reply: true })
             }
-            State::Streaming => {
+            ReplicationMode::Streaming => {
                 let room = self.window.bytes().saturating_sub(self.in_flight_bytes);
                 let behind = self.sent.seq < tip.seq && room > 0;
                 let payload = if behind {
@@ -207,7 +207,7 @@ impl Follower {
                     AppendPayload::Nothing
                 };
                 let is_due = behind || self.announces(committed, awaited, now);
-                is_due.then_some(Plan { prev, number, payload, want_reply: false })
+                is_due.then_some(NextAppend { prev, number, payload, want_reply: false })
             }
         }
     }
@@ -244,15 +244,15 @@ impl Follower {
         self.number += 1;
         (self.commit_sent, self.announce_us) = (self.commit_sent.max(committed), None);
         match &mut self.state {
-            State::Probing { asked, .. } => {
+            ReplicationMode::Probing { asked, .. } => {
                 let tries = asked.map_or(0, |(_, tries)| tries + 1);
                 *asked = Some((now, tries.min(PROBE_RETRY_DOUBLINGS_MAX)));
             }
-            State::Streaming if bytes > 0 => {
+            ReplicationMode::Streaming if bytes > 0 => {
                 self.is_on_its_way(upto.seq, bytes, false, now);
                 self.sent = upto;
             }
-            State::Streaming => {}
+            ReplicationMode::Streaming => {}
         }
     }
 
@@ -271,7 +271,7 @@ impl Follower {
             (self.sent, self.partial) = (end, None);
         } else {
             let since = self.partial.map_or(self.number, |partial| partial.since);
-            self.partial = Some(Partial { upto, since });
+            self.partial = Some(PiecewiseSendProgress { upto, since });
         }
     }
 
@@ -281,7 +281,7 @@ impl Follower {
             self.window.begins(now);
         }
         let number = self.number;
-        self.in_flight.push_back(InFlight { number, seq, bytes, is_piece, sent: now });
+        self.in_flight.push_back(InFlightAppend { number, seq, bytes, is_piece, sent: now });
         self.in_flight_bytes += bytes;
     }
 
@@ -296,9 +296,9 @@ impl Follower {
         }
         match self.state {
             // What was sent before the probe is still on its way, and the answer to the probe comes after it.
-            State::Probing { first, .. } if number < first => return,
-            State::Probing { .. } => self.begin_streaming(&said, now),
-            State::Streaming => {}
+            ReplicationMode::Probing { first, .. } if number < first => return,
+            ReplicationMode::Probing { .. } => self.begin_streaming(&said, now),
+            ReplicationMode::Streaming => {}
         }
         if said.durable.seq > self.sent.seq {
             (self.sent, self.partial) = (said.durable, None);
@@ -308,7 +308,7 @@ impl Follower {
     }
 
     fn begin_streaming(&mut self, said: &AppendAck, now: Now) {
-        self.state = State::Streaming;
+        self.state = ReplicationMode::Streaming;
         self.sent = said.written;
         self.commit_sent = Seq(0);
         if said.written.seq > said.durable.seq {
@@ -317,7 +317,8 @@ impl Follower {
             self.is_on_its_way(said.written.seq, bytes, false, now);
         }
         let since = self.number + 1;
-        self.partial = (said.incoming > 0).then_some(Partial { upto: said.incoming, since });
+        self.partial =
+            (said.incoming > 0).then_some(PiecewiseSendProgress { upto: said.incoming, since });
     }
 
     /// Removes from `in_flight` what is durable on the slave or was answered.
@@ -325,7 +326,7 @@ impl Follower {
         while let Some(first) = self.in_flight.front()
             && (first.seq <= durable || (first.is_piece && first.number <= number))
         {
-            let InFlight { bytes, sent, .. } = *first;
+            let InFlightAppend { bytes, sent, .. } = *first;
             self.window.acknowledged(bytes, self.in_flight_bytes, sent, now);
             self.in_flight_bytes -= bytes;
             self.in_flight.pop_front();
@@ -353,13 +354,13 @@ impl Follower {
         let on_its_way: u64 = on_its_way.map(|append| append.bytes).sum();
         let should_have = partial.upto.saturating_sub(on_its_way);
         if said.incoming > partial.upto {
-            self.partial = Some(Partial { upto: said.incoming, ..partial });
+            self.partial = Some(PiecewiseSendProgress { upto: said.incoming, ..partial });
         } else if said.incoming < should_have && number >= partial.since {
             // Pieces after a gap are useless to the slave.
             self.in_flight.retain(|append| !append.is_piece);
             self.in_flight_bytes = self.in_flight.iter().map(|append| append.bytes).sum();
             let since = self.number + 1;
-            self.partial = Some(Partial { upto: said.incoming, since });
+            self.partial = Some(PiecewiseSendProgress { upto: said.incoming, since });
         }
     }
 
@@ -368,14 +369,14 @@ impl Follower {
     /// present probing.
     pub fn mismatched(&mut self, common: Tip, number: u64) -> bool {
         match self.state {
-            State::Probing { asked: None, .. } if self.sent == common => return false,
+            ReplicationMode::Probing { asked: None, .. } if self.sent == common => return false,
             // A late refusal of something that was sent before the stream broke.
-            State::Probing { first, .. } if number > 0 && number < first => return false,
+            ReplicationMode::Probing { first, .. } if number > 0 && number < first => return false,
             _ => {}
         }
         let asked = match self.state {
             // One probe is enough for all refusals.
-            State::Probing { asked, .. } if self.sent == common => asked,
+            ReplicationMode::Probing { asked, .. } if self.sent == common => asked,
             _ => None,
         };
         self.moved.begins_again();
@@ -392,7 +393,8 @@ impl Follower {
     /// many losses would get ever more messages.
     pub fn on_connection(&mut self, now: Now) {
         match self.state {
-            State::Probing { asked: Some((at, _)), .. } if now.since_ms(at) < PROBE_PAUSE_MS => {}
+            ReplicationMode::Probing { asked: Some((at, _)), .. }
+                if now.since_ms(at) < PROBE_PAUSE_MS => {}
             _ => self.probe_again(),
         }
     }
@@ -405,10 +407,10 @@ impl Follower {
 
     fn probe_from(&mut self, from: Tip, asked: Option<(Now, u32)>) {
         let first = match (self.state, asked) {
-            (State::Probing { first, .. }, Some(_)) => first,
+            (ReplicationMode::Probing { first, .. }, Some(_)) => first,
             _ => self.number + 1,
         };
-        self.state = State::Probing { asked, first };
+        self.state = ReplicationMode::Probing { asked, first };
         self.sent = from;
         (self.partial, self.finished) = (None, None);
         self.in_flight.clear();
@@ -425,10 +427,10 @@ impl Follower {
     /// in flight and nothing to announce.
     pub fn deadline_us(&self) -> Option<u64> {
         match self.state {
-            State::Probing { asked, .. } => {
+            ReplicationMode::Probing { asked, .. } => {
                 Some(asked.map_or(0, |(at, tries)| at.mono_us + (PROBE_RETRY_MS << tries) * 1000))
             }
-            State::Streaming => {
+            ReplicationMode::Streaming => {
                 let stalls_us = self.progress.mono_us + self.patience_ms() * 1000;
                 let stalls_us = (!self.in_flight.is_empty()).then_some(stalls_us);
                 stalls_us.into_iter().chain(self.announce_us).min()

@@ -42,7 +42,7 @@ pub fn fine(matched: Seq, mismatch: Seq) -> Vec<Seq> {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Match {
+pub struct NewestMatchingPoint {
     pub point: Tip,
     /// The oldest point above `point` that was sent and did not match.
     pub newer_mismatch: Option<Tip>,
@@ -52,11 +52,11 @@ pub struct Match {
 pub fn newest_match<E>(
     points: &[Tip],
     mut is_mine: impl FnMut(&Tip) -> Result<bool, E>,
-) -> Result<Option<Match>, E> {
+) -> Result<Option<NewestMatchingPoint>, E> {
     let mut newer_mismatch = None;
     for point in points {
         if is_mine(point)? {
-            return Ok(Some(Match { point: *point, newer_mismatch }));
+            return Ok(Some(NewestMatchingPoint { point: *point, newer_mismatch }));
         }
         newer_mismatch = Some(*point);
     }

@@ -84,15 +84,15 @@ pub fn majority(voters: usize) -> usize {
 
 /// What each voter of one epoch has durably.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Quorum {
+pub(crate) struct QuorumAckTracker {
     acked: BTreeMap<NodeId, Option<Seq>>,
     /// The epoch start. Nothing commits before it.
     start: Seq,
 }
 
-impl Quorum {
-    pub fn new(voters: impl IntoIterator<Item = NodeId>, start: Seq) -> Quorum {
-        Quorum { acked: voters.into_iter().map(|voter| (voter, None)).collect(), start }
+impl QuorumAckTracker {
+    pub fn new(voters: impl IntoIterator<Item = NodeId>, start: Seq) -> QuorumAckTracker {
+        QuorumAckTracker { acked: voters.into_iter().map(|voter| (voter, None)).collect(), start }
     }
 
     /// Records that `voter` has everything up to `seq` durably, with the master's chain, in this epoch. Returns false
@@ -152,8 +152,8 @@ impl Quorum {
 mod tests {
     use super::*;
 
-    fn three() -> Quorum {
-        Quorum::new([NodeId(1), NodeId(2), NodeId(3)], Seq(10))
+    fn three() -> QuorumAckTracker {
+        QuorumAckTracker::new([NodeId(1), NodeId(2), NodeId(3)], Seq(10))
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn the_acknowledged_position_follows_the_setting_once_the_epoch_is_open() {
-        let marks = |quorum: &Quorum| {
+        let marks = |quorum: &QuorumAckTracker| {
             let all = [Durability::Majority, Durability::All, Durability::Local];
             all.map(|durability| quorum.acknowledged(durability, NodeId(1)).map(|seq| seq.0))
         };
@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn with_one_voter_the_settings_are_the_same_and_with_two_majority_is_all() {
         for voters in [1, 2] {
-            let mut quorum = Quorum::new((1..=voters).map(NodeId), Seq(10));
+            let mut quorum = QuorumAckTracker::new((1..=voters).map(NodeId), Seq(10));
             for voter in 1..=voters {
                 quorum.acked(NodeId(voter), Seq(9 + voter));
                 let all = quorum.acknowledged(Durability::All, NodeId(1));
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_single_voter_commits_the_same_way() {
-        let mut quorum = Quorum::new([NodeId(1)], Seq(1));
+        let mut quorum = QuorumAckTracker::new([NodeId(1)], Seq(1));
         assert_eq!(quorum.committed(), None);
         quorum.acked(NodeId(1), Seq(1));
         assert_eq!(quorum.committed(), Some(Seq(1)));

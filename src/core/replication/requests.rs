@@ -15,7 +15,7 @@ use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Request {
+pub struct RequestEnvelope {
     /// The epoch of the master that is asked.
     pub epoch: Epoch,
     /// The process that asks.
@@ -26,9 +26,9 @@ pub struct Request {
     pub ask: RequestKind,
 }
 
-/// The master's answer to a `Request`, with the same `id`.
+/// The master's answer to a `RequestEnvelope`, with the same `id`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Reply {
+pub struct ReplyEnvelope {
     /// The epoch of the master that answers.
     pub epoch: Epoch,
     /// The process that asked.
@@ -37,8 +37,8 @@ pub struct Reply {
     pub answer: Answer,
 }
 
-pub(crate) fn put_request(request: Request) -> pb::ClientRequest {
-    let Request { epoch, boot, incarnation, id, ask } = request;
+pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
+    let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
         RequestKind::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
         RequestKind::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
@@ -116,7 +116,7 @@ pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, Wire
     Ok(StillCached { generation: Generation(cached.generation), oids: oid_set(&cached.oids)? })
 }
 
-pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
+pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
         PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestKind::Sync,
         PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestKind::ConfirmedSync,
@@ -142,7 +142,7 @@ pub fn request(request: pb::ClientRequest) -> Result<Request, WireError> {
         }
         PbAsk::Told(told) => RequestKind::PackSeen(Generation(told.generation)),
     };
-    Ok(Request {
+    Ok(RequestEnvelope {
         epoch: Epoch(request.epoch),
         boot: BootId(request.boot),
         incarnation: request.incarnation,
@@ -167,8 +167,8 @@ fn get_commit(commit: pb::Commit) -> Result<CommitData, WireError> {
     })
 }
 
-pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
-    let Reply { epoch, boot, id, answer } = reply;
+pub(crate) fn put_reply(reply: ReplyEnvelope) -> pb::ClientReply {
+    let ReplyEnvelope { epoch, boot, id, answer } = reply;
     let copy = if let Answer::SendRecords { copy } = answer { copy } else { 0 };
     let numbers = |oids: Vec<Oid>| oids.into_iter().map(|oid| oid.0).collect();
     let answer = match answer {
@@ -189,7 +189,7 @@ pub(crate) fn put_reply(reply: Reply) -> pb::ClientReply {
     pb::ClientReply { epoch: epoch.0, boot: boot.0, id, answer: Some(answer), copy }
 }
 
-pub fn reply(reply: pb::ClientReply) -> Result<Reply, WireError> {
+pub fn reply(reply: pb::ClientReply) -> Result<ReplyEnvelope, WireError> {
     let oids = |numbers: Vec<u64>| numbers.into_iter().map(Oid).collect();
     let answer = match reply.answer.ok_or(WireError::Missing("the content of a reply"))? {
         PbAnswer::SyncedSeq(seq) => Answer::Synced(Seq(seq)),
@@ -206,7 +206,7 @@ pub fn reply(reply: pb::ClientReply) -> Result<Reply, WireError> {
         PbAnswer::RegisterFirst(_) => Answer::RegisterFirst,
         PbAnswer::Done(_) => Answer::Done,
     };
-    Ok(Reply { epoch: Epoch(reply.epoch), boot: BootId(reply.boot), id: reply.id, answer })
+    Ok(ReplyEnvelope { epoch: Epoch(reply.epoch), boot: BootId(reply.boot), id: reply.id, answer })
 }
 
 #[cfg(test)]
@@ -251,7 +251,7 @@ mod tests {
         ];
         let (epoch, boot) = (Epoch(1), BootId(2));
         for (id, ask) in (0..).zip(asks) {
-            let sent = Request { epoch, boot, incarnation: id % 2, id, ask };
+            let sent = RequestEnvelope { epoch, boot, incarnation: id % 2, id, ask };
             assert_eq!(request(put_request(sent.clone())), Ok(sent));
         }
         let answers = [
@@ -268,7 +268,7 @@ mod tests {
             Answer::Done,
         ];
         for (id, answer) in (0..).zip(answers) {
-            let sent = Reply { epoch, boot, id, answer };
+            let sent = ReplyEnvelope { epoch, boot, id, answer };
             assert_eq!(reply(put_reply(sent.clone())), Ok(sent));
         }
     }

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{
-    Retry, SOURCE_PATIENCE_MS, SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS, SOURCE_REFUSED_MS,
-    SOURCE_REFUSED_MS_MAX,
+    RetryTimer, SOURCE_PATIENCE_MS, SOURCE_PATIENCE_MS_MAX, SOURCE_PROBE_AGAIN_MS,
+    SOURCE_REFUSED_MS, SOURCE_REFUSED_MS_MAX,
 };
 use crate::types::{NodeId, Now};
 
@@ -31,17 +31,17 @@ const ABSENT_MAX: u32 = 3;
 
 /// The members that may have the base.
 #[derive(Serialize, Deserialize)]
-pub struct Sources {
-    peers: BTreeMap<NodeId, Source>,
+pub struct BaseFetchSources {
+    peers: BTreeMap<NodeId, FetchSourceHealth>,
     master: Option<NodeId>,
 }
 
 /// What is known about one member as a source of the base: whether it has the base, and how well it answers.
 #[derive(Serialize, Deserialize)]
-struct Source {
+struct FetchSourceHealth {
     /// Whether the source has the base; None if it has not answered.
     has: Option<bool>,
-    probed: Retry,
+    probed: RetryTimer,
     probes: u32,
     /// When the source last answered a request.
     heard: Option<Now>,
@@ -51,11 +51,11 @@ struct Source {
     absent: u32,
 }
 
-impl Source {
-    fn new() -> Source {
-        Source {
+impl FetchSourceHealth {
+    fn new() -> FetchSourceHealth {
+        FetchSourceHealth {
             has: None,
-            probed: Retry::default(),
+            probed: RetryTimer::default(),
             probes: 0,
             heard: None,
             patience_ms: SOURCE_PATIENCE_MS,
@@ -66,9 +66,12 @@ impl Source {
     }
 }
 
-impl Sources {
-    pub fn new(peers: impl IntoIterator<Item = NodeId>) -> Sources {
-        Sources { peers: peers.into_iter().map(|id| (id, Source::new())).collect(), master: None }
+impl BaseFetchSources {
+    pub fn new(peers: impl IntoIterator<Item = NodeId>) -> BaseFetchSources {
+        BaseFetchSources {
+            peers: peers.into_iter().map(|id| (id, FetchSourceHealth::new())).collect(),
+            master: None,
+        }
     }
 
     /// Sets the node to ask last.
@@ -80,18 +83,18 @@ impl Sources {
     pub fn begin_again(&mut self) {
         for source in self.peers.values_mut() {
             let (refused_until_us, refusals) = (source.refused_until_us, source.refusals);
-            *source = Source { refused_until_us, refusals, ..Source::new() };
+            *source = FetchSourceHealth { refused_until_us, refusals, ..FetchSourceHealth::new() };
         }
     }
 
     /// The members to ask now whether they have the base.
     pub fn probe(&mut self, now: Now) -> Vec<NodeId> {
-        let due = |source: &Source| {
+        let due = |source: &FetchSourceHealth| {
             source.has != Some(true) && source.probed.is_due(SOURCE_PROBE_AGAIN_MS, now)
         };
         let mut asked = Vec::new();
         for (id, source) in self.peers.iter_mut().filter(|(_, source)| due(source)) {
-            source.probed = Retry::since(now);
+            source.probed = RetryTimer::since(now);
             source.probes += 1;
             asked.push(*id);
         }
@@ -116,8 +119,9 @@ impl Sources {
 
     /// The sources that have the base and are not refused, with the master last.
     pub fn usable(&self, now: Now) -> Vec<NodeId> {
-        let usable =
-            |source: &Source| source.has == Some(true) && source.refused_until_us <= now.mono_us;
+        let usable = |source: &FetchSourceHealth| {
+            source.has == Some(true) && source.refused_until_us <= now.mono_us
+        };
         let all = self.peers.iter().filter(|(_, source)| usable(source)).map(|(id, _)| *id);
         let (mut others, spared): (Vec<_>, Vec<_>) = all.partition(|id| Some(*id) != self.master);
         others.extend(spared);
@@ -178,7 +182,7 @@ impl Sources {
 
 /// How far the fetch of one block has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Block {
+enum BlockFetchState {
     Missing,
     Asked {
         of: NodeId,
@@ -191,7 +195,7 @@ enum Block {
 
 /// A request to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FetchRequest {
+pub struct BlockFetchRequest {
     pub of: NodeId,
     pub block: u64,
     /// Another source could not provide this block.
@@ -200,8 +204,8 @@ pub struct FetchRequest {
 
 /// Which blocks are here, and which are requested.
 #[derive(Serialize, Deserialize)]
-pub struct Plan {
-    blocks: Vec<Block>,
+pub struct BlockFetchScheduler {
+    blocks: Vec<BlockFetchState>,
     /// Every block before this one was requested at least once.
     cursor: usize,
     /// Earlier blocks that must be requested again.
@@ -214,12 +218,12 @@ pub struct Plan {
     next_at_us: u64,
 }
 
-impl Plan {
+impl BlockFetchScheduler {
     /// `have`: for each block, whether it is already here.
-    pub fn new(have: Vec<bool>, bytes_per_s_max: Option<u64>) -> Plan {
+    pub fn new(have: Vec<bool>, bytes_per_s_max: Option<u64>) -> BlockFetchScheduler {
         let count = have.iter().filter(|have| **have).count();
-        let block = |have| if have { Block::Have } else { Block::Missing };
-        Plan {
+        let block = |have| if have { BlockFetchState::Have } else { BlockFetchState::Missing };
+        BlockFetchScheduler {
             blocks: have.into_iter().map(block).collect(),
             cursor: 0,
             again: BTreeSet::new(),
@@ -238,10 +242,10 @@ impl Plan {
     /// The next block to request, and from which source. `len` returns the length of a block.
     pub fn next(
         &mut self,
-        sources: &Sources,
+        sources: &BaseFetchSources,
         now: Now,
         len: impl Fn(u64) -> u64,
-    ) -> Option<FetchRequest> {
+    ) -> Option<BlockFetchRequest> {
         if self.under_way.len() >= UNDER_WAY_MAX || now.mono_us < self.next_at_us {
             return None;
         }
@@ -249,12 +253,16 @@ impl Plan {
         let of = self.whom(block, sources, now)?;
         self.again.remove(&block);
         self.under_way.insert(block);
-        self.blocks[block] = Block::Asked { of, at: now };
+        self.blocks[block] = BlockFetchState::Asked { of, at: now };
         if let Some(max) = self.bytes_per_s_max {
             let from = self.next_at_us.max(now.mono_us.saturating_sub(100_000));
             self.next_at_us = from + len(block as u64) * 1_000_000 / max.max(1);
         }
-        Some(FetchRequest { of, block: block as u64, elsewhere: self.failed.contains_key(&block) })
+        Some(BlockFetchRequest {
+            of,
+            block: block as u64,
+            elsewhere: self.failed.contains_key(&block),
+        })
     }
 
     /// The time at which the rate limit allows `next` to request another block. None if there is no rate limit, no
@@ -269,7 +277,7 @@ impl Plan {
         if let Some(block) = self.again.first() {
             return Some(*block);
         }
-        while self.blocks.get(self.cursor).is_some_and(|block| *block != Block::Missing) {
+        while self.blocks.get(self.cursor).is_some_and(|block| *block != BlockFetchState::Missing) {
             self.cursor += 1;
         }
         Some(self.cursor).filter(|block| *block < self.blocks.len())
@@ -277,7 +285,7 @@ impl Plan {
 
     /// The source with the fewest open requests that has not failed to provide this block, the master only if there is
     /// no other. If all have failed, all are tried again.
-    fn whom(&mut self, block: usize, sources: &Sources, now: Now) -> Option<NodeId> {
+    fn whom(&mut self, block: usize, sources: &BaseFetchSources, now: Now) -> Option<NodeId> {
         let usable = sources.usable(now);
         if let Some(failed) = self.failed.get(&block)
             && usable.iter().all(|id| failed.contains(id))
@@ -293,34 +301,39 @@ impl Plan {
     }
 
     fn asked_of(&self, peer: NodeId) -> usize {
-        let of =
-            |block: &&usize| matches!(self.blocks[**block], Block::Asked { of, .. } if of == peer);
+        let of = |block: &&usize| matches!(self.blocks[**block], BlockFetchState::Asked { of, .. } if of == peer);
         self.under_way.iter().filter(of).count()
     }
 
     /// A source has sent this block. Returns whether it is still needed. A late answer is as good as any other.
-    pub fn on_reply(&mut self, sources: &mut Sources, from: NodeId, block: u64, now: Now) -> bool {
+    pub fn on_reply(
+        &mut self,
+        sources: &mut BaseFetchSources,
+        from: NodeId,
+        block: u64,
+        now: Now,
+    ) -> bool {
         sources.heard(from, now);
         let block = self.blocks.get(block as usize);
-        matches!(block, Some(Block::Missing | Block::Asked { .. }))
+        matches!(block, Some(BlockFetchState::Missing | BlockFetchState::Asked { .. }))
     }
 
     /// The block was verified and is being written.
-    pub fn proved(&mut self, sources: &mut Sources, from: NodeId, block: u64) {
+    pub fn proved(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         if let Some(source) = sources.peers.get_mut(&from) {
             source.absent = 0;
         }
         let block = block as usize;
         self.again.remove(&block);
         self.under_way.insert(block);
-        self.blocks[block] = Block::Writing;
+        self.blocks[block] = BlockFetchState::Writing;
     }
 
     /// The block is on the disk.
     pub fn written(&mut self, block: u64) {
         let block = block as usize;
         if self.under_way.remove(&block) {
-            self.blocks[block] = Block::Have;
+            self.blocks[block] = BlockFetchState::Have;
             self.failed.remove(&block);
             self.have += 1;
         }
@@ -333,7 +346,7 @@ impl Plan {
     }
 
     /// The source does not have this block.
-    pub fn absent(&mut self, sources: &mut Sources, from: NodeId, block: u64) {
+    pub fn absent(&mut self, sources: &mut BaseFetchSources, from: NodeId, block: u64) {
         self.failed_to_give(from, block);
         let Some(source) = sources.peers.get_mut(&from) else { return };
         source.absent += 1;
@@ -346,21 +359,20 @@ impl Plan {
     fn failed_to_give(&mut self, from: NodeId, block: u64) {
         let block = block as usize;
         self.failed.entry(block).or_default().insert(from);
-        if matches!(self.blocks[block], Block::Asked { of, .. } if of == from) {
+        if matches!(self.blocks[block], BlockFetchState::Asked { of, .. } if of == from) {
             self.give_back(block);
         }
     }
 
     fn give_back(&mut self, block: usize) {
-        self.blocks[block] = Block::Missing;
+        self.blocks[block] = BlockFetchState::Missing;
         self.under_way.remove(&block);
         self.again.insert(block);
     }
 
     /// Frees the requests to this peer for other sources. `failed` says that it could not provide the blocks.
     pub fn give_back_all_of(&mut self, peer: NodeId, failed: bool) {
-        let is_its =
-            |block: &usize| matches!(self.blocks[*block], Block::Asked { of, .. } if of == peer);
+        let is_its = |block: &usize| matches!(self.blocks[*block], BlockFetchState::Asked { of, .. } if of == peer);
         let its: Vec<usize> = self.under_way.iter().copied().filter(is_its).collect();
         for block in its {
             self.give_back(block);
@@ -371,9 +383,11 @@ impl Plan {
     }
 
     /// Frees the requests to sources that were silent for too long. Returns these sources.
-    pub fn expire(&mut self, sources: &mut Sources, now: Now) -> Vec<NodeId> {
+    pub fn expire(&mut self, sources: &mut BaseFetchSources, now: Now) -> Vec<NodeId> {
         let silent = |block: &usize| match self.blocks[*block] {
-            Block::Asked { of, at } if sources.is_silent(of, at, now) => Some((*block, of)),
+            BlockFetchState::Asked { of, at } if sources.is_silent(of, at, now) => {
+                Some((*block, of))
+            }
             _ => None,
         };
         let expired: Vec<(usize, NodeId)> = self.under_way.iter().filter_map(silent).collect();

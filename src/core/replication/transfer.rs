@@ -51,7 +51,7 @@ impl Default for Pacing {
 
 /// Identifies one transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct TransactionKey {
     pub generation: Generation,
     pub base_hash: Chain,
     /// The end of the transaction before it.
@@ -59,7 +59,7 @@ pub(crate) struct Key {
     pub end: Tip,
 }
 
-impl Key {
+impl TransactionKey {
     /// Length of the transaction in bytes; None if no such transaction can exist.
     pub fn bytes(&self) -> Option<u64> {
         let follows = self.prev.seq.0.checked_add(1) == Some(self.end.seq.0);
@@ -83,14 +83,14 @@ pub(crate) enum PieceError {
 
 /// The part of one long transaction that has arrived so far.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Incoming {
+pub(crate) struct TransactionAssembler {
     held: Option<PartialTransaction>,
 }
 
 /// The first bytes of a transaction that arrives in pieces.
 #[derive(Serialize, Deserialize)]
 struct PartialTransaction {
-    key: Key,
+    key: TransactionKey,
     #[serde(serialize_with = "crate::replay_log::at_once")]
     bytes: Vec<u8>,
     /// Computed as the pieces arrive, since hashing everything at the end would take too long for one step.
@@ -99,12 +99,12 @@ struct PartialTransaction {
 
 impl PartialTransaction {
     /// Holds the first `bytes` of a transaction whose total length is `len`.
-    fn new(key: &Key, len: u64, bytes: Vec<u8>) -> PartialTransaction {
+    fn new(key: &TransactionKey, len: u64, bytes: Vec<u8>) -> PartialTransaction {
         PartialTransaction { key: *key, bytes, chain: ChainSoFar::new(&key.prev.chain, len) }
     }
 }
 
-impl Incoming {
+impl TransactionAssembler {
     /// For the transaction that follows this tip: its end, and how many of its bytes are here.
     pub fn after(&self, generation: Generation, base_hash: Chain, tip: &Tip) -> Option<(Tip, u64)> {
         let PartialTransaction { key, bytes, .. } = self.held.as_ref()?;
@@ -112,19 +112,24 @@ impl Incoming {
     }
 
     /// How many bytes of this transaction are here.
-    pub fn has(&self, key: &Key) -> u64 {
+    pub fn has(&self, key: &TransactionKey) -> u64 {
         let held = self.held.as_ref().filter(|held| held.key == *key);
         held.map_or(0, |held| held.bytes.len() as u64)
     }
 
     /// Whether no other transaction is here.
-    pub fn is_free_for(&self, key: &Key) -> bool {
+    pub fn is_free_for(&self, key: &TransactionKey) -> bool {
         self.held.as_ref().is_none_or(|held| held.key == *key)
     }
 
     /// Takes a piece that begins `offset` bytes into the transaction. Drops the data of any other transaction. A piece
     /// after a gap is ignored.
-    pub fn take(&mut self, key: &Key, offset: u64, data: &[u8]) -> Result<(), PieceError> {
+    pub fn take(
+        &mut self,
+        key: &TransactionKey,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), PieceError> {
         let Some(len) = key.bytes() else {
             return Err(PieceError::NoTransaction { prev: key.prev, end: key.end });
         };
@@ -150,7 +155,7 @@ impl Incoming {
 
     /// If the transaction is complete, removes it and returns it with the chain that its bytes give after the previous
     /// transaction. The caller must still compare that with the expected chain.
-    pub fn take_whole(&mut self, key: &Key) -> Option<(Bytes, Chain)> {
+    pub fn take_whole(&mut self, key: &TransactionKey) -> Option<(Bytes, Chain)> {
         if key.bytes() != Some(self.has(key)) {
             return None;
         }
@@ -160,12 +165,12 @@ impl Incoming {
     }
 
     /// Removes and returns the data of this transaction.
-    pub fn take_out(&mut self, key: &Key) -> Vec<u8> {
+    pub fn take_out(&mut self, key: &TransactionKey) -> Vec<u8> {
         self.held.take_if(|held| held.key == *key).map_or(Vec::new(), |held| held.bytes)
     }
 
     /// Puts removed data back, possibly with more at its end.
-    pub fn put_back(&mut self, key: &Key, bytes: Vec<u8>) {
+    pub fn put_back(&mut self, key: &TransactionKey, bytes: Vec<u8>) {
         let len = key.bytes().filter(|len| !bytes.is_empty() && bytes.len() as u64 <= *len);
         if let Some(len) = len {
             self.held = Some(PartialTransaction::new(key, len, bytes));
@@ -212,19 +217,19 @@ mod tests {
         Tip { epoch: Epoch(1), seq: Seq(seq), offset, chain: Chain([fill; 20]) }
     }
 
-    fn key(fill: u8) -> Key {
+    fn key(fill: u8) -> TransactionKey {
         let (prev, end) = (tip(5, 100, 5), tip(6, 110, fill));
-        Key { generation: Generation(1), base_hash: Chain([1; 20]), prev, end }
+        TransactionKey { generation: Generation(1), base_hash: Chain([1; 20]), prev, end }
     }
 
-    fn after(incoming: &Incoming) -> Option<u64> {
+    fn after(incoming: &TransactionAssembler) -> Option<u64> {
         let key = key(6);
         incoming.after(key.generation, key.base_hash, &key.prev).map(|(_, bytes)| bytes)
     }
 
     #[test]
     fn repeated_pieces_and_pieces_of_several_senders_fit_together() {
-        let mut incoming = Incoming::default();
+        let mut incoming = TransactionAssembler::default();
         incoming.take(&key(6), 4, b"efgh").unwrap();
         assert_eq!(after(&incoming), None, "a gap");
         incoming.take(&key(6), 0, b"abcd").unwrap();
@@ -241,7 +246,7 @@ mod tests {
 
     #[test]
     fn another_transaction_at_the_same_position_starts_again() {
-        let mut incoming = Incoming::default();
+        let mut incoming = TransactionAssembler::default();
         incoming.take(&key(6), 0, b"abcd").unwrap();
         assert!(!incoming.is_free_for(&key(7)));
         incoming.take(&key(7), 4, b"xxxx").unwrap();
@@ -252,7 +257,7 @@ mod tests {
 
     #[test]
     fn data_that_does_not_follow_the_file_is_dropped() {
-        let (mut incoming, key) = (Incoming::default(), key(6));
+        let (mut incoming, key) = (TransactionAssembler::default(), key(6));
         incoming.take(&key, 0, b"abcd").unwrap();
         incoming.keep_after(key.generation, key.base_hash, &key.prev);
         assert_eq!(incoming.has(&key), 4);
@@ -262,11 +267,11 @@ mod tests {
 
     #[test]
     fn impossible_pieces_are_refused() {
-        let mut incoming = Incoming::default();
-        let not_next = Key { end: tip(7, 110, 6), ..key(6) };
-        let backwards = Key { end: tip(6, 90, 6), ..key(6) };
-        let endless = Key { end: tip(6, u64::MAX, 6), ..key(6) };
-        let last = Key { prev: tip(u64::MAX, 100, 5), ..key(6) };
+        let mut incoming = TransactionAssembler::default();
+        let not_next = TransactionKey { end: tip(7, 110, 6), ..key(6) };
+        let backwards = TransactionKey { end: tip(6, 90, 6), ..key(6) };
+        let endless = TransactionKey { end: tip(6, u64::MAX, 6), ..key(6) };
+        let last = TransactionKey { prev: tip(u64::MAX, 100, 5), ..key(6) };
         for key in [not_next, backwards, endless, last] {
             assert!(incoming.take(&key, 0, b"a").is_err(), "{key:?}");
         }

@@ -14,7 +14,7 @@ use crate::types::{Epoch, Now};
 
 /// A request that the master has not answered yet.
 #[derive(Serialize, Deserialize)]
-struct OpenRequest {
+struct UnansweredRequest {
     ask: RequestKind,
     /// The epoch in which the request was last sent, and when.
     sent: Option<(Epoch, Now)>,
@@ -24,7 +24,7 @@ struct OpenRequest {
     is_questioned: bool,
 }
 
-impl OpenRequest {
+impl UnansweredRequest {
     /// The request in the form in which it is sent now.
     ///
     /// A commit of more than `again_bytes_max` is not repeated. Instead the master is asked whether it has arrived. The
@@ -57,8 +57,8 @@ impl OpenRequest {
 
 /// The requests that the master has not answered yet, by id, and whether the master knows the sessions.
 #[derive(Default, Serialize, Deserialize)]
-pub struct OpenRequests {
-    open: BTreeMap<u64, OpenRequest>,
+pub struct UnansweredRequests {
+    open: BTreeMap<u64, UnansweredRequest>,
     /// The epoch whose master knows the sessions.
     registered: Option<Epoch>,
     register_sent: Option<(Epoch, Now)>,
@@ -68,7 +68,7 @@ pub struct OpenRequests {
     pack: Option<u64>,
 }
 
-impl OpenRequests {
+impl UnansweredRequests {
     pub fn add(&mut self, id: u64, ask: RequestKind) {
         if matches!(ask, RequestKind::Pack) {
             if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
@@ -76,7 +76,8 @@ impl OpenRequests {
             }
             self.pack = Some(id);
         }
-        self.open.insert(id, OpenRequest { ask, sent: None, copies: 0, is_questioned: false });
+        self.open
+            .insert(id, UnansweredRequest { ask, sent: None, copies: 0, is_questioned: false });
         self.fresh = true;
     }
 

@@ -20,7 +20,7 @@ const FASTEST_VALID_MS: u64 = 10_000;
 
 /// The number of bytes that may be on their way to one slave, and the measurements that it depends on.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Window {
+pub struct SendWindow {
     pacing: Pacing,
     bytes: u64,
     /// The fastest acknowledgement since `since`, and the fastest one in the period before.
@@ -33,9 +33,9 @@ pub struct Window {
     last: Now,
 }
 
-impl Window {
-    pub fn new(pacing: Pacing, now: Now) -> Window {
-        Window {
+impl SendWindow {
+    pub fn new(pacing: Pacing, now: Now) -> SendWindow {
+        SendWindow {
             pacing,
             bytes: pacing.window_start,
             fastest_ms: u64::MAX,
@@ -111,7 +111,7 @@ mod tests {
 
     /// Keeps a connection of this rate busy for `ms`. Returns the window at the end, and how long the last piece took.
     fn streamed(bytes_per_ms: u64, delay_ms: u64, ms: u64) -> (u64, u64) {
-        let mut window = Window::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(Pacing::default(), at(0));
         let (mut now, mut free, mut in_flight) = (0, 0, 0);
         let mut queue = std::collections::VecDeque::new();
         while now < ms {
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn the_window_starts_again_after_a_pause() {
-        let mut window = Window::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(Pacing::default(), at(0));
         for _ in 0..100 {
             window.acknowledged(1 << 20, 16 << 20, at(0), at(1));
         }
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_window_that_is_not_used_up_does_not_grow() {
-        let mut window = Window::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(Pacing::default(), at(0));
         for ms in 0..1000 {
             window.acknowledged(1000, 1000, at(ms), at(ms + 1));
         }

@@ -97,13 +97,13 @@ pub(super) fn in_blocks(offset: u64, bytes: &[u8]) -> impl Iterator<Item = (u64,
 
 /// A range within one block, and the checksum of its bytes. A piece without a checksum is spoilt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Piece {
+pub(super) struct PartialBlockChecksum {
     pub from: u64,
     pub to: u64,
     pub sum: Option<u32>,
 }
 
-impl Piece {
+impl PartialBlockChecksum {
     /// The offset of the block that contains this piece.
     pub fn block_start(&self) -> u64 {
         self.from / CHECK_BLOCK * CHECK_BLOCK
@@ -121,18 +121,18 @@ impl Piece {
 
 /// The known checksums of one file.
 #[derive(Default)]
-pub(super) struct BlockTable {
+pub(super) struct BlockChecksumTable {
     /// Checksums by block. Undefined for blocks that are not completely known.
     sums: Vec<u32>,
     /// One bit for each completely known block.
     whole: Vec<u64>,
     /// Pieces of all other blocks, by offset. No piece crosses the end of a block.
-    pieces: BTreeMap<u64, Piece>,
+    pieces: BTreeMap<u64, PartialBlockChecksum>,
 }
 
-impl BlockTable {
+impl BlockChecksumTable {
     /// Adds all known pieces of `range` to `out`, ascending.
-    pub fn known(&self, range: Range<u64>, out: &mut Vec<Piece>) {
+    pub fn known(&self, range: Range<u64>, out: &mut Vec<PartialBlockChecksum>) {
         let range = range.start..range.end.min(self.bound());
         if range.is_empty() {
             return;
@@ -140,7 +140,7 @@ impl BlockTable {
         for block in range.start / CHECK_BLOCK..=(range.end - 1) / CHECK_BLOCK {
             let (from, to) = (block * CHECK_BLOCK, (block + 1) * CHECK_BLOCK);
             match self.whole_sum(block) {
-                Some(sum) => out.push(Piece { from, to, sum: Some(sum) }),
+                Some(sum) => out.push(PartialBlockChecksum { from, to, sum: Some(sum) }),
                 None if self.pieces.is_empty() => {}
                 None => {
                     let pieces = self.pieces.range(from..to.min(range.end));
@@ -176,7 +176,7 @@ impl BlockTable {
     }
 
     /// Removes all pieces that touch `range`, and adds `rests`: the parts of them outside of `range`.
-    pub fn forget(&mut self, range: Range<u64>, rests: &[Piece]) {
+    pub fn forget(&mut self, range: Range<u64>, rests: &[PartialBlockChecksum]) {
         let mut known = Vec::new();
         self.known(range, &mut known);
         for piece in known {
@@ -188,7 +188,7 @@ impl BlockTable {
     }
 
     /// Records that `bytes` were written at `offset`. `rests` are the remaining parts of the overwritten pieces.
-    pub fn write(&mut self, offset: u64, bytes: &[u8], rests: &[Piece]) {
+    pub fn write(&mut self, offset: u64, bytes: &[u8], rests: &[PartialBlockChecksum]) {
         self.forget(offset..offset + bytes.len() as u64, rests);
         for (at, part) in in_blocks(offset, bytes) {
             let end = at + part.len() as u64;
@@ -201,7 +201,7 @@ impl BlockTable {
                 }
                 None => (at, crc::of(part)),
             };
-            self.insert(Piece { from, to: end, sum: Some(sum) });
+            self.insert(PartialBlockChecksum { from, to: end, sum: Some(sum) });
         }
     }
 
@@ -211,22 +211,22 @@ impl BlockTable {
         for (Range { start: from, end: to }, sum) in sums.pieces() {
             // The usual case when a file is opened: nothing is known from here on.
             if from >= self.bound() {
-                self.insert(Piece { from, to, sum: Some(sum) });
+                self.insert(PartialBlockChecksum { from, to, sum: Some(sum) });
                 continue;
             }
             known.clear();
             self.known(from..to, &mut known);
-            let inside = |piece: &Piece| from <= piece.from && piece.to <= to;
+            let inside = |piece: &PartialBlockChecksum| from <= piece.from && piece.to <= to;
             let stays = known.iter().any(|piece| {
                 piece.sum.is_some() && (!inside(piece) || (piece.from, piece.to) == (from, to))
             });
             if stays {
                 continue;
             }
-            let rests: Vec<Piece> =
+            let rests: Vec<PartialBlockChecksum> =
                 known.iter().flat_map(|piece| outside(piece, from..to)).collect();
             self.forget(from..to, &rests);
-            self.insert(Piece { from, to, sum: Some(sum) });
+            self.insert(PartialBlockChecksum { from, to, sum: Some(sum) });
         }
     }
 
@@ -235,12 +235,12 @@ impl BlockTable {
         (word >> (block % 64) & 1 == 1).then(|| self.sums[block as usize])
     }
 
-    fn piece_ending(&self, at: u64) -> Option<Piece> {
+    fn piece_ending(&self, at: u64) -> Option<PartialBlockChecksum> {
         let (_, piece) = self.pieces.range(..at).next_back()?;
         (piece.to == at && !at.is_multiple_of(CHECK_BLOCK)).then_some(*piece)
     }
 
-    fn remove(&mut self, piece: Piece) {
+    fn remove(&mut self, piece: PartialBlockChecksum) {
         if self.pieces.remove(&piece.from).is_none() {
             let block = piece.from / CHECK_BLOCK;
             self.whole[(block / 64) as usize] &= !(1 << (block % 64));
@@ -248,13 +248,13 @@ impl BlockTable {
     }
 
     /// Adds a piece to a range without entries, and joins it with its neighbours.
-    fn insert(&mut self, mut piece: Piece) {
+    fn insert(&mut self, mut piece: PartialBlockChecksum) {
         if let (Some(before), Some(sum)) = (self.piece_ending(piece.from), piece.sum)
             && let Some(first) = before.sum
         {
             self.pieces.remove(&before.from);
             let len = (piece.to - piece.from) as usize;
-            piece = Piece {
+            piece = PartialBlockChecksum {
                 from: before.from,
                 sum: Some(crc32c::crc32c_combine(first, sum, len)),
                 ..piece
@@ -266,8 +266,11 @@ impl BlockTable {
         {
             self.pieces.remove(&after.from);
             let len = (after.to - after.from) as usize;
-            piece =
-                Piece { to: after.to, sum: Some(crc32c::crc32c_combine(sum, last, len)), ..piece };
+            piece = PartialBlockChecksum {
+                to: after.to,
+                sum: Some(crc32c::crc32c_combine(sum, last, len)),
+                ..piece
+            };
         }
         match piece.sum {
             Some(sum) if piece.to - piece.from == CHECK_BLOCK => {
@@ -285,13 +288,16 @@ impl BlockTable {
 }
 
 /// The parts of a piece before and after `range`. They are spoilt, unless the caller computes their checksums.
-pub(super) fn outside(piece: &Piece, range: Range<u64>) -> impl Iterator<Item = Piece> + use<> {
-    let before = (piece.from < range.start).then_some(Piece {
+pub(super) fn outside(
+    piece: &PartialBlockChecksum,
+    range: Range<u64>,
+) -> impl Iterator<Item = PartialBlockChecksum> + use<> {
+    let before = (piece.from < range.start).then_some(PartialBlockChecksum {
         to: piece.to.min(range.start),
         sum: None,
         ..*piece
     });
-    let after = (piece.to > range.end).then_some(Piece {
+    let after = (piece.to > range.end).then_some(PartialBlockChecksum {
         from: piece.from.max(range.end),
         sum: None,
         ..*piece
@@ -309,14 +315,14 @@ mod tests {
         (0..len).map(|at| (at * 31 % 251) as u8).collect()
     }
 
-    fn known(table: &BlockTable, range: Range<u64>) -> Vec<Piece> {
+    fn known(table: &BlockChecksumTable, range: Range<u64>) -> Vec<PartialBlockChecksum> {
         let mut known = Vec::new();
         table.known(range, &mut known);
         known
     }
 
     /// All bytes of `content` are known, with the smallest possible number of pieces.
-    fn expect_whole(table: &BlockTable, content: &[u8]) {
+    fn expect_whole(table: &BlockChecksumTable, content: &[u8]) {
         let pieces = known(table, 0..content.len() as u64);
         assert_eq!(pieces.len(), content.len().div_ceil(BLOCK));
         for (nth, piece) in pieces.iter().enumerate() {
@@ -331,7 +337,7 @@ mod tests {
     fn appends_of_any_length_fill_blocks() {
         let content = bytes(5 * BLOCK + 77);
         for step in [1, 100, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK + 5] {
-            let mut table = BlockTable::default();
+            let mut table = BlockChecksumTable::default();
             for at in (0..content.len()).step_by(step) {
                 table.write(at as u64, &content[at..content.len().min(at + step)], &[]);
             }
@@ -342,7 +348,7 @@ mod tests {
     #[test]
     fn pieces_in_any_order_are_joined() {
         let content = bytes(4 * BLOCK + 1000);
-        let mut table = BlockTable::default();
+        let mut table = BlockChecksumTable::default();
         for nth in [7, 3, 0, 11, 5, 1, 9, 2, 4, 10, 6, 8] {
             let at = nth * 1500;
             let end = content.len().min(at + 1500);
@@ -358,7 +364,7 @@ mod tests {
     #[test]
     fn vouching_keeps_known_checksums_and_replaces_spoilt_pieces() {
         let content = bytes(2 * BLOCK);
-        let mut table = BlockTable::default();
+        let mut table = BlockChecksumTable::default();
         table.write(0, &content, &[]);
         let other = vec![7; 2 * BLOCK];
         table.vouch(&BlockSums::of(0, &other));
@@ -366,7 +372,7 @@ mod tests {
         expect_whole(&table, &content);
         // A write to the second block leaves the rest of it unknown.
         let hole = 5000..6000;
-        let rests: Vec<Piece> =
+        let rests: Vec<PartialBlockChecksum> =
             known(&table, hole.clone()).iter().flat_map(|it| outside(it, hole.clone())).collect();
         table.write(5000, &other[..1000], &rests);
         let ranges: Vec<_> =
@@ -386,10 +392,10 @@ mod tests {
     #[test]
     fn a_cut_removes_its_entries() {
         let content = bytes(3 * BLOCK + 9);
-        let mut table = BlockTable::default();
+        let mut table = BlockChecksumTable::default();
         table.write(0, &content, &[]);
         let cut = 2 * BLOCK as u64 + 10;
-        let rest = Piece {
+        let rest = PartialBlockChecksum {
             from: 2 * CHECK_BLOCK,
             to: cut,
             sum: Some(crc32c::crc32c(&content[2 * BLOCK..cut as usize])),

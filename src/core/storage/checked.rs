@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::file::CheckedFile;
-use self::table::Table;
+use self::table::FileChecksumState;
 use super::task::CURRENT;
 use super::{Disk, DiskError, DiskFile, table_file};
 
@@ -52,15 +52,15 @@ pub struct CheckedDisk {
     disk: Arc<dyn Disk>,
     /// The tables of all data files that were opened, by name. Locked while a name is created, changed or looked up, so
     /// that files and tables stay together.
-    tables: Mutex<HashMap<String, Arc<Table>>>,
-    counts: Arc<Counts>,
+    tables: Mutex<HashMap<String, Arc<FileChecksumState>>>,
+    counts: Arc<FailedCheckCounts>,
     /// Locked while tables are saved.
     saving: Mutex<()>,
 }
 
 /// Counts of failed checks since this disk was created.
 #[derive(Default)]
-struct Counts {
+struct FailedCheckCounts {
     rotten: AtomicU64,
     transient: AtomicU64,
 }
@@ -90,7 +90,7 @@ impl CheckedDisk {
     /// their number.
     pub fn save_tables(&self, all: bool) -> Result<u64, DiskError> {
         let _one = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let tables: Vec<(String, Arc<Table>)> =
+        let tables: Vec<(String, Arc<FileChecksumState>)> =
             self.tables().iter().map(|(name, table)| (name.clone(), table.clone())).collect();
         let mut saved = 0;
         for (name, table) in tables {
@@ -115,7 +115,7 @@ impl CheckedDisk {
         }
     }
 
-    fn tables(&self) -> MutexGuard<'_, HashMap<String, Arc<Table>>> {
+    fn tables(&self) -> MutexGuard<'_, HashMap<String, Arc<FileChecksumState>>> {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -132,7 +132,7 @@ impl CheckedDisk {
         &self,
         file: Arc<dyn DiskFile>,
         data: String,
-        table: Arc<Table>,
+        table: Arc<FileChecksumState>,
     ) -> Arc<dyn DiskFile> {
         let (disk, counts) = (self.disk.clone(), self.counts.clone());
         Arc::new(CheckedFile { file, table, counts, disk, data })

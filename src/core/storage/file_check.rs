@@ -19,7 +19,7 @@
 //! may change it.
 //!
 //! If the data file cannot be re-created, for example because the disk is full, the handle stays as it is, and
-//! [`FileCheck::nameless`] says why. Until a later check succeeds, the core does not count anything that is written
+//! [`FileCheckFindings::nameless`] says why. Until a later check succeeds, the core does not count anything that is written
 //! to the file as durable.
 
 use std::sync::Arc;
@@ -61,7 +61,7 @@ pub struct ExpectedFiles {
 
 /// The result of a check.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct FileCheck {
+pub struct FileCheckFindings {
     /// Names that were missing or led to another file, and have been re-created.
     pub restored: Vec<String>,
     /// The errors for the names that could not be re-created yet.
@@ -70,7 +70,7 @@ pub struct FileCheck {
     pub nameless: Option<String>,
 }
 
-impl FileCheck {
+impl FileCheckFindings {
     fn note(&mut self, name: &str, done: Result<bool, DiskError>) {
         match done {
             Ok(false) => {}
@@ -81,8 +81,8 @@ impl FileCheck {
 }
 
 /// Checks all names and re-creates missing ones. Must be called by the thread that writes data files.
-pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheck {
-    let mut looked = FileCheck::default();
+pub fn look(disk: &dyn Disk, expected: &ExpectedFiles) -> FileCheckFindings {
+    let mut looked = FileCheckFindings::default();
     // The tables of the data files belong to the handles and must not change with the names.
     let under = disk.under().unwrap_or(disk);
     match put_back(under, &*expected.file, &expected.name, &expected.aside) {
@@ -222,4 +222,4 @@ fn link_back(disk: &dyn Disk, name: &str, aside: &str) -> Result<bool, DiskError
 
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
-pub use self::{ConstantFile as Kept, ExpectedFiles as Expected, FileCheck as Looked};
+pub use self::{ConstantFile as Kept, ExpectedFiles as Expected, FileCheckFindings as Looked};

@@ -15,13 +15,13 @@ const FREE_BYTES: u64 = 1 << 40;
 /// A disk in memory. A clone is the same disk.
 #[derive(Clone, Default)]
 pub struct MemDisk {
-    names: Arc<Mutex<BTreeMap<String, Entry>>>,
+    names: Arc<Mutex<BTreeMap<String, MemDirEntry>>>,
     evicted: Arc<AtomicBool>,
 }
 
 /// What a name on a [`MemDisk`] refers to.
 #[derive(Clone)]
-enum Entry {
+enum MemDirEntry {
     File(Content),
     Link(String),
 }
@@ -61,11 +61,11 @@ impl MemDisk {
     fn content(&self, name: &str) -> Option<Content> {
         let names = lock(&self.names);
         let target = match names.get(name) {
-            Some(Entry::Link(target)) => target.as_str(),
+            Some(MemDirEntry::Link(target)) => target.as_str(),
             _ => name,
         };
         match names.get(target) {
-            Some(Entry::File(content)) => Some(content.clone()),
+            Some(MemDirEntry::File(content)) => Some(content.clone()),
             _ => None,
         }
     }
@@ -83,7 +83,7 @@ impl Disk for MemDisk {
     }
 
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        lock(&self.names).insert(name.to_owned(), Entry::File(Arc::default()));
+        lock(&self.names).insert(name.to_owned(), MemDirEntry::File(Arc::default()));
         self.file("create", name)
     }
 
@@ -113,13 +113,13 @@ impl Disk for MemDisk {
     }
 
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        lock(&self.names).insert(name.to_owned(), Entry::Link(target.to_owned()));
+        lock(&self.names).insert(name.to_owned(), MemDirEntry::Link(target.to_owned()));
         Ok(())
     }
 
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
         Ok(match lock(&self.names).get(name) {
-            Some(Entry::Link(target)) => Some(target.clone()),
+            Some(MemDirEntry::Link(target)) => Some(target.clone()),
             _ => None,
         })
     }
@@ -145,8 +145,8 @@ impl DiskFile for MemFile {
         let (bytes, before) = (lock(&content).clone(), self.bytes());
         // The names that still lead to this file keep the old bytes.
         for entry in lock(&self.disk.names).values_mut() {
-            if matches!(entry, Entry::File(content) if Arc::ptr_eq(content, &self.content)) {
-                *entry = Entry::File(Arc::new(Mutex::new(before.clone())));
+            if matches!(entry, MemDirEntry::File(content) if Arc::ptr_eq(content, &self.content)) {
+                *entry = MemDirEntry::File(Arc::new(Mutex::new(before.clone())));
             }
         }
         *lock(&self.content) = bytes;

@@ -12,18 +12,18 @@ type Written = Arc<Mutex<Vec<u8>>>;
 
 /// A disk for tests that keeps a copy of all written bytes, and fails a read that differs from the copy.
 #[derive(Clone, Default)]
-pub struct MirrorDisk {
+pub struct ShadowCheckedDisk {
     pub under: MemDisk,
     written: Arc<Mutex<BTreeMap<String, Written>>>,
 }
 
-/// An open file of a [`MirrorDisk`], with the copy of the bytes that were written to it.
-struct MirrorFile {
+/// An open file of a [`ShadowCheckedDisk`], with the copy of the bytes that were written to it.
+struct ShadowCheckedFile {
     under: Arc<dyn DiskFile>,
     written: Written,
 }
 
-impl MirrorDisk {
+impl ShadowCheckedDisk {
     /// Flips one bit of a file.
     pub fn flip(&self, name: &str, offset: u64) {
         let file = self.under.open(name).unwrap();
@@ -45,7 +45,7 @@ impl MirrorDisk {
     }
 }
 
-impl DiskLayer for MirrorDisk {
+impl DiskLayer for ShadowCheckedDisk {
     fn disk(&self) -> &dyn Disk {
         &self.under
     }
@@ -65,11 +65,11 @@ impl DiskLayer for MirrorDisk {
     fn wrap(&self, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let target = self.under.read_link(file.name()).unwrap().unwrap_or(file.name().to_owned());
         let written = self.written.lock().unwrap().entry(target).or_default().clone();
-        Arc::new(MirrorFile { under: file, written })
+        Arc::new(ShadowCheckedFile { under: file, written })
     }
 }
 
-impl MirrorFile {
+impl ShadowCheckedFile {
     fn put(&self, offset: u64, bytes: &[u8]) {
         let mut written = self.written.lock().unwrap();
         let end = offset as usize + bytes.len();
@@ -80,7 +80,7 @@ impl MirrorFile {
     }
 }
 
-impl FileLayer for MirrorFile {
+impl FileLayer for ShadowCheckedFile {
     fn file(&self) -> &dyn DiskFile {
         &*self.under
     }

@@ -35,7 +35,7 @@ const CLEAN: u64 = 1;
 
 /// The contents of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Note {
+pub struct SyncedPosition {
     /// The record says nothing about files of other generations.
     pub generation: Generation,
     /// The file of `generation` is durable up to this offset.
@@ -44,7 +44,7 @@ pub struct Note {
     pub clean: bool,
 }
 
-impl Note {
+impl SyncedPosition {
     fn slot(self, count: u64) -> Vec<u8> {
         let mut slot = vec![0; SLOT_LEN];
         let flags = if self.clean { CLEAN } else { 0 };
@@ -60,7 +60,7 @@ impl Note {
 
 /// The slots to overwrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Slots {
+enum SlotsToOverwrite {
     /// Only the slot with the older record.
     One,
     Both,
@@ -70,21 +70,22 @@ enum Slots {
 struct NewestRecord {
     slot: usize,
     count: u64,
-    note: Note,
+    note: SyncedPosition,
 }
 
 /// Records that the file of `generation` is durable up to `offset`. The name of the record's file may be lost at the
 /// next power failure. Then nothing is known.
 pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
-    let more = |before: Note| before.generation == generation && before.offset > offset;
+    let more = |before: SyncedPosition| before.generation == generation && before.offset > offset;
     // The earlier record belongs to another file of the same generation.
-    let slots = if read(disk)?.is_some_and(more) { Slots::Both } else { Slots::One };
-    put(disk, Note { generation, offset, clean: false }, slots)
+    let slots =
+        if read(disk)?.is_some_and(more) { SlotsToOverwrite::Both } else { SlotsToOverwrite::One };
+    put(disk, SyncedPosition { generation, offset, clean: false }, slots)
 }
 
 /// Like `write`, for a start: overwrites both slots, so that earlier records no longer count.
 pub fn begin(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
-    put(disk, Note { generation, offset, clean: false }, Slots::Both)
+    put(disk, SyncedPosition { generation, offset, clean: false }, SlotsToOverwrite::Both)
 }
 
 /// Lowers the record to `offset` before the current file is cut there and other bytes are written after the cut.
@@ -92,7 +93,7 @@ pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
     match read(disk)? {
         _ if mutants::broken(Mutant::NoteOutlivesCut) => Ok(()),
         Some(note) if note.offset > offset => {
-            put(disk, Note { offset, clean: false, ..note }, Slots::Both)
+            put(disk, SyncedPosition { offset, clean: false, ..note }, SlotsToOverwrite::Both)
         }
         Some(_) => Ok(()),
         // The record is unreadable now, but may be readable later.
@@ -103,13 +104,15 @@ pub fn lower(disk: &dyn Disk, offset: u64) -> Result<(), DiskError> {
 
 /// Records a clean exit: all `len` bytes of the current file are durable, and this process writes nothing more.
 pub fn end(disk: &dyn Disk, generation: Generation, len: u64) -> Result<(), DiskError> {
-    put(disk, Note { generation, offset: len, clean: true }, Slots::One)
+    put(disk, SyncedPosition { generation, offset: len, clean: true }, SlotsToOverwrite::One)
 }
 
 /// Clears the previous process's record of a clean exit, because this process is about to write.
 pub fn not_clean(disk: &dyn Disk) -> Result<(), DiskError> {
     match read(disk)? {
-        Some(note) if note.clean => put(disk, Note { clean: false, ..note }, Slots::Both),
+        Some(note) if note.clean => {
+            put(disk, SyncedPosition { clean: false, ..note }, SlotsToOverwrite::Both)
+        }
         _ => Ok(()),
     }
 }
@@ -120,7 +123,7 @@ pub fn forget(disk: &dyn Disk) -> Result<(), DiskError> {
 }
 
 /// The newest record.
-pub fn read(disk: &dyn Disk) -> Result<Option<Note>, DiskError> {
+pub fn read(disk: &dyn Disk) -> Result<Option<SyncedPosition>, DiskError> {
     Ok(newest(disk)?.map(|newest| newest.note))
 }
 
@@ -147,7 +150,7 @@ fn newest(disk: &dyn Disk) -> Result<Option<NewestRecord>, DiskError> {
     Ok(whole.max_by_key(|newest| newest.count))
 }
 
-fn put(disk: &dyn Disk, note: Note, slots: Slots) -> Result<(), DiskError> {
+fn put(disk: &dyn Disk, note: SyncedPosition, slots: SlotsToOverwrite) -> Result<(), DiskError> {
     let newest = newest(disk)?;
     let count = newest.as_ref().map_or(0, |newest| newest.count) + 1;
     let there = disk.exists(SYNCED)? && disk.open(SYNCED)?.len()? == 2 * SLOT_LEN as u64;
@@ -157,7 +160,7 @@ fn put(disk: &dyn Disk, note: Note, slots: Slots) -> Result<(), DiskError> {
     }
     let file = disk.open(SYNCED)?;
     match (slots, newest) {
-        (Slots::One, Some(newest)) => {
+        (SlotsToOverwrite::One, Some(newest)) => {
             file.write_at(((1 - newest.slot) * SLOT_LEN) as u64, &note.slot(count))?;
         }
         _ => file.write_at(0, &both())?,
@@ -165,17 +168,20 @@ fn put(disk: &dyn Disk, note: Note, slots: Slots) -> Result<(), DiskError> {
     file.sync()
 }
 
-fn decode(slot: &[u8]) -> Option<(u64, Note)> {
+fn decode(slot: &[u8]) -> Option<(u64, SyncedPosition)> {
     let numbers = sealed(slot.get(..USED)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
     let clean = number(24)? == CLEAN;
-    Some((number(0)?, Note { generation: Generation(number(8)?), offset: number(16)?, clean }))
+    Some((
+        number(0)?,
+        SyncedPosition { generation: Generation(number(8)?), offset: number(16)?, clean },
+    ))
 }
 
-fn decode_old(bytes: &[u8]) -> Option<Note> {
+fn decode_old(bytes: &[u8]) -> Option<SyncedPosition> {
     let numbers = sealed(bytes.get(..OLD_LEN)?)?;
     let number = |at: usize| Some(u64::from_be_bytes(numbers[at..at + 8].try_into().ok()?));
-    Some(Note { generation: Generation(number(0)?), offset: number(8)?, clean: false })
+    Some(SyncedPosition { generation: Generation(number(0)?), offset: number(8)?, clean: false })
 }
 
 /// The bytes before a valid CRC32C.
@@ -183,6 +189,10 @@ fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     let (numbers, sum) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     (u32::from_be_bytes(sum.try_into().ok()?) == crc32c::crc32c(numbers)).then_some(numbers)
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::SyncedPosition as Note;
 
 #[cfg(test)]
 mod tests {
@@ -236,12 +246,12 @@ mod tests {
         end(&disk, FIRST, 700).unwrap();
         assert_eq!(
             read(&disk).unwrap(),
-            Some(Note { generation: FIRST, offset: 700, clean: true })
+            Some(SyncedPosition { generation: FIRST, offset: 700, clean: true })
         );
         not_clean(&disk).unwrap();
         assert_eq!(
             read(&disk).unwrap(),
-            Some(Note { generation: FIRST, offset: 700, clean: false })
+            Some(SyncedPosition { generation: FIRST, offset: 700, clean: false })
         );
         spoil_newest(&disk);
         assert!(!read(&disk).unwrap().unwrap().clean, "neither slot is marked clean any more");

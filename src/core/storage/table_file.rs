@@ -87,7 +87,7 @@ impl fmt::Display for BadBlocks {
 }
 
 /// A table as read from the disk.
-pub(super) struct SavedTable {
+pub(super) struct SavedChecksumTable {
     pub of: Identity,
     /// Checksums by block; None: the chunk is damaged.
     sums: Vec<Option<u32>>,
@@ -115,7 +115,7 @@ fn chunk_sum(number: u64, sums: &[u8]) -> u32 {
 }
 
 /// Parses a table. None if the bytes are not a table, or if its header is damaged.
-fn decode(bytes: &[u8]) -> Option<SavedTable> {
+fn decode(bytes: &[u8]) -> Option<SavedChecksumTable> {
     let (head, rest) = bytes.split_at_checked(HEAD)?;
     let (said, sum) = head.split_at(HEAD - 4);
     if u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(said) || &said[..8] != MAGIC {
@@ -138,7 +138,7 @@ fn decode(bytes: &[u8]) -> Option<SavedTable> {
         let of = |nth: usize| known.get(nth).filter(|_| is_sound);
         sums.extend((0..left).map(|nth| of(nth).map(|sum| u32::from_be_bytes(*sum))));
     }
-    Some(SavedTable { of: Identity { generation, base_hash }, sums })
+    Some(SavedChecksumTable { of: Identity { generation, base_hash }, sums })
 }
 
 /// Writes the table of a data file. When it returns, content and name are durable.
@@ -152,7 +152,7 @@ pub(super) fn write(
 }
 
 /// Reads the saved table of the data file `data`. None if there is no readable table.
-pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedTable>, DiskError> {
+pub(super) fn read(disk: &dyn Disk, data: &str) -> Result<Option<SavedChecksumTable>, DiskError> {
     let file = match disk.open(&name_of(data)) {
         Ok(file) => file,
         Err(DiskError::Missing { .. }) => return Ok(None),
@@ -168,7 +168,7 @@ pub fn sums(disk: &dyn Disk, data: &str) -> Result<Vec<Option<u32>>, DiskError> 
     Ok(read(disk, data)?.map(|saved| saved.sums).unwrap_or_default())
 }
 
-impl SavedTable {
+impl SavedChecksumTable {
     /// The checksum of a block; None if the table does not have it.
     pub fn sum(&self, block: u64) -> Option<u32> {
         let nth = usize::try_from(block).ok()?;

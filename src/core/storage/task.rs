@@ -129,7 +129,7 @@ pub enum TaskDone {
     /// Of [`DiskTask::Mend`].
     Mended(RepairOutcome),
     /// The result of [`DiskTask::LookAtNames`].
-    Looked(file_check::FileCheck),
+    Looked(file_check::FileCheckFindings),
 }
 
 /// Executes one batch of tasks; see [`Performer`].

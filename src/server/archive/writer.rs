@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::system::wall_us;
-use packmaster_core::clock::{JumpFilter, START_GRACE_US};
+use packmaster_core::clock::{ClockJumpFilter, START_GRACE_US};
 use packmaster_core::replica::{Origin, ReplicaError, ReplicaFile, SourceError};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::{Epoch, Now};
@@ -128,7 +128,7 @@ pub struct Writer {
     /// The newest time in the archive when it was first listed.
     first_seen_us: Option<u64>,
     /// For `prune`: the clock, and the zero of its monotonic time.
-    clock: Option<(JumpFilter, Instant)>,
+    clock: Option<(ClockJumpFilter, Instant)>,
     /// The known state of the archive. If None, the next update lists the archive.
     survey: Option<ArchiveListing>,
     /// The time at which the archive had everything in `survey`.
@@ -195,7 +195,7 @@ impl Writer {
         let first_seen_us = self.first_seen_us.unwrap_or(0);
         let (filter, zero) = self
             .clock
-            .get_or_insert_with(|| (JumpFilter::starting(now, first_seen_us), Instant::now()));
+            .get_or_insert_with(|| (ClockJumpFilter::starting(now, first_seen_us), Instant::now()));
         now.mono_us = zero.elapsed().as_micros() as u64;
         filter.observe(now);
         let ages_us = filter.ages_us(now).min(last_us.saturating_add(START_GRACE_US));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::file_check::{
-    AGAIN, ExpectedFiles, FileCheck, PIECE, clear, copy, look,
+    AGAIN, ExpectedFiles, FileCheckFindings, PIECE, clear, copy, look,
 };
 use packmaster_core::storage::loss::LossBound;
 use packmaster_core::storage::mem::MemDisk;
@@ -50,14 +50,14 @@ fn begin(disk: &dyn Disk) -> Arc<dyn DiskFile> {
     promise::write(disk, Epoch(7)).unwrap();
     synced::write(disk, Generation(1), 700).unwrap();
     whole::write(disk, "identity.toml", b"node 1").unwrap();
-    assert_eq!(look(disk, &look_of(&file)), FileCheck::default(), "nothing is missing");
+    assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default(), "nothing is missing");
     file
 }
 
-fn restored(names: &[&str]) -> FileCheck {
-    FileCheck {
+fn restored(names: &[&str]) -> FileCheckFindings {
+    FileCheckFindings {
         restored: names.iter().map(|name| name.to_string()).collect(),
-        ..FileCheck::default()
+        ..FileCheckFindings::default()
     }
 }
 
@@ -86,7 +86,7 @@ fn a_data_file_without_a_name_is_restored_and_can_be_written() {
         assert_eq!(&end, b", still");
         assert_eq!(bytes_of(disk, NAME), [&whole[..], b", still"].concat());
         assert!(file.is_checked() == disk.under().is_some() && file.is_named(NAME).unwrap());
-        assert_eq!(look(disk, &look_of(&file)), FileCheck::default());
+        assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default());
         assert!(!disk.exists("g00000001.durus.again").unwrap());
     });
 }
@@ -114,7 +114,7 @@ fn the_link_and_the_small_files_are_restored() {
         for name in [CURRENT, promise::NAME, synced::SYNCED, "identity.toml"] {
             disk.under().unwrap_or(disk).remove(name).unwrap();
             assert_eq!(look(disk, &look_of(&file)), restored(&[name]));
-            assert_eq!(look(disk, &look_of(&file)), FileCheck::default(), "{name}");
+            assert_eq!(look(disk, &look_of(&file)), FileCheckFindings::default(), "{name}");
         }
         assert_eq!(bytes_of(disk, "identity.toml"), b"node 1");
         assert_eq!(synced::noted(disk, Generation(1)).unwrap(), 700);
@@ -137,7 +137,7 @@ fn the_marks_of_a_loss_are_restored() {
     let look_now = || ExpectedFiles { loss: Some(loss), marks: vec![AMNESIAC], ..look_of(&file) };
     assert_eq!(look(&disk, &look_now()), restored(&[RECOVERING, AMNESIAC]));
     assert_eq!(loss::read(&disk, Epoch(2)).unwrap(), Some(loss));
-    assert_eq!(look(&disk, &look_now()), FileCheck::default());
+    assert_eq!(look(&disk, &look_now()), FileCheckFindings::default());
 }
 
 /// If a check fails in the middle, the handles have a complete file, and the next check continues from there.

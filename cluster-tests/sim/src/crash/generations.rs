@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use packmaster_core::node::FIRST;
-use packmaster_core::pack::blocks::{Check, Checked, Lister};
-use packmaster_core::pack::{Blocks, Build, Job, JobOutcome};
+use packmaster_core::pack::blocks::{BlockHasher, CheckCopyJob, CopyCheckResult};
+use packmaster_core::pack::{BaseBlockHashes, Build, Job, JobOutcome};
 use packmaster_core::shelf;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::mem::MemDisk;
@@ -169,21 +169,21 @@ fn pack(name: &'static str, tail: u64) -> Operation {
 /// Size of the blocks of a fetched base, small enough that there are several.
 const BLOCK_BYTES: u64 = 1024;
 
-fn blocks(base: &[u8]) -> Arc<Blocks> {
-    let mut lister = Lister::new(BLOCK_BYTES);
+fn blocks(base: &[u8]) -> Arc<BaseBlockHashes> {
+    let mut lister = BlockHasher::new(BLOCK_BYTES);
     lister.push(base);
     Arc::new(lister.finish())
 }
 
 /// Opens or creates the file of an unfinished fetch. Every block that counts as fetched must have the right bytes.
-fn begun(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<Checked> {
+fn begun(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<CopyCheckResult> {
     let blocks = blocks(base);
     if !disk.exists(FETCHING)? {
         run(&**disk, vec![DiskTask::Create { name: FETCHING.to_string() }])?;
         let (file, have) = (disk.open(FETCHING)?, vec![false; blocks.count() as usize]);
-        return Ok(Checked { file, have });
+        return Ok(CopyCheckResult { file, have });
     }
-    let job = Job::Check(Check::new(FETCHING.to_string(), blocks.clone()));
+    let job = Job::Check(CheckCopyJob::new(FETCHING.to_string(), blocks.clone()));
     let JobOutcome::Checked(checked) = job.run(&**disk)? else {
         bail!("the check job returned another outcome")
     };
@@ -202,7 +202,7 @@ fn begun(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<Checked> {
 /// Fetches the missing blocks of the base, out of order.
 fn fetch_rest(disk: &Arc<dyn Disk>, base: &[u8]) -> anyhow::Result<()> {
     let blocks = blocks(base);
-    let Checked { file, have } = begun(disk, base)?;
+    let CopyCheckResult { file, have } = begun(disk, base)?;
     let missing: Vec<u64> = (0..blocks.count()).filter(|block| !have[*block as usize]).collect();
     let (odd, even): (Vec<u64>, Vec<u64>) = missing.into_iter().partition(|block| block % 2 == 1);
     // Pairs share a sync, as blocks do that wait for the disk at the same time.

@@ -139,7 +139,7 @@ impl World {
         // files exist.
         let (disk, id, uuid) = (setup.disk.clone(), setup.id, setup.disk_uuid);
         let (cluster, members) = (CLUSTER.into(), setup.members.clone());
-        let me = rescue::Rescued { cluster, node: id, members, wall_us: now.wall_us };
+        let me = rescue::RescueNodeConfig { cluster, node: id, members, wall_us: now.wall_us };
         let rescued = rescue::carry_out(&disk, &me, &setup.log);
         let known =
             rescued.and_then(|()| Ok(identity::read_or_make(&*disk, CLUSTER, id, || Ok(uuid))?));

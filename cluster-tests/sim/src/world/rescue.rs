@@ -8,7 +8,7 @@
 //! are checked against the old history, and later ones against the new history.
 
 use packmaster_core::datadir::survivor::Survivor;
-use packmaster_core::datadir::survivors::{Consent, Survivors};
+use packmaster_core::datadir::survivors::{RescueConsent, Survivors};
 use packmaster_core::datadir::{founders, rescue};
 use packmaster_core::types::NodeId;
 use packmaster_proto::admin::Promote;
@@ -147,7 +147,7 @@ impl World {
         }
         let id = &mut self.hosts[chosen].disk_uuid;
         id[..8].copy_from_slice(&self.rng.number().to_be_bytes());
-        let consent = Consent { id: *id, figure, asked_by: String::new() };
+        let consent = RescueConsent { id: *id, figure, asked_by: String::new() };
         let decision = remains.decision(survivor, consent, OIDS_AHEAD).expect("a usable file");
         for &node in old {
             self.ledger.is_given_up(node);

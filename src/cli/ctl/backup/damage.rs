@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{Content, Status};
+use packmaster_core::admin::model::{DamagedBlockUse, Status};
 use packmaster_server::errln;
 
 use crate::client::Client;
@@ -36,7 +36,7 @@ pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
                         RepairWaitOutcome::NoDamage
                     };
                 };
-                if matches!(content, Content::Needed | Content::Unknown) {
+                if matches!(content, DamagedBlockUse::Needed | DamagedBlockUse::Unknown) {
                     return RepairWaitOutcome::Stays(way_on(content));
                 }
                 if last.replace(content).is_none() {
@@ -44,7 +44,7 @@ pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
                         "the file is damaged: waiting for its repair, or for a pack that removes the damage"
                     );
                 }
-                if content == Content::Examining || status.pack.is_some() {
+                if content == DamagedBlockUse::Examining || status.pack.is_some() {
                     busy = Instant::now();
                 }
             }
@@ -64,7 +64,7 @@ pub(super) fn advice(client: &Client) -> Option<&'static str> {
 }
 
 /// What the damaged blocks of the master's current file hold. No other node has more of that file.
-fn content(status: &Status) -> Option<Content> {
+fn content(status: &Status) -> Option<DamagedBlockUse> {
     let generation = status.generation.as_ref()?.number;
     let master = status.master.as_deref();
     let nodes = status.nodes.iter().filter(|node| master.is_none_or(|name| name == node.name));
@@ -72,16 +72,16 @@ fn content(status: &Status) -> Option<Content> {
     damage.find(|bad| bad.generation == generation).map(|bad| bad.content)
 }
 
-fn way_on(content: Content) -> &'static str {
+fn way_on(content: DamagedBlockUse) -> &'static str {
     match content {
-        Content::Garbage => {
+        DamagedBlockUse::Garbage => {
             "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"
         }
-        Content::Needed => {
+        DamagedBlockUse::Needed => {
             "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
              repair them. If none can:\nnext: packmaster ctl salvage"
         }
-        Content::Repairing | Content::Examining | Content::Unknown => {
+        DamagedBlockUse::Repairing | DamagedBlockUse::Examining | DamagedBlockUse::Unknown => {
             "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
              packmaster ctl status"
         }

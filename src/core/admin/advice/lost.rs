@@ -8,7 +8,7 @@ use crate::admin::view::ClusterView;
 use crate::admin::words::NodeRole;
 use crate::control::is_successor;
 use crate::policy::eligible;
-use crate::policy::quorums::{self, Voters};
+use crate::policy::quorums::{self, VoterCounts};
 use crate::types::NodeId;
 
 /// Whether `ctl rescue` has created a new cluster from the one that the answering node knows.
@@ -54,10 +54,10 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
     if view.raft_voters().into_iter().any(|id| runs_unheard(view, id)) {
         return None;
     }
-    let raft = Voters::count(&view.raft_voters(), |id| view.takes_part(*id));
+    let raft = VoterCounts::count(&view.raft_voters(), |id| view.takes_part(*id));
     let has_data =
         |id: &NodeId| view.fresh_beat(*id).is_some_and(|beat| beat.quarantined.is_none());
-    let data = Voters::count(&view.voters(), has_data);
+    let data = VoterCounts::count(&view.voters(), has_data);
     let is_stuck = match &view.state.mastership {
         Some(_) => quorums::survives(raft, data, view.has_witness()).is_none(),
         // There was a cluster, but no Raft log remembers it.

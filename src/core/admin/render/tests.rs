@@ -1,5 +1,5 @@
 use super::*;
-use crate::admin::model::{Disbelieved, GenerationStatus, IfMasterDied, Loser, PackNode, Phase};
+use crate::admin::model::{GenerationStatus, IfMasterDied, Loser, OddityStatus, PackNode, Phase};
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {
@@ -150,7 +150,7 @@ fn the_summary_does_not_repeat_the_headline() {
 #[test]
 fn open_peer_ports_are_named() {
     let mut told = three();
-    let open = |by: &str| Disbelieved {
+    let open = |by: &str| OddityStatus {
         seen_by: by.into(),
         kind: "unprotected".into(),
         what: "0.0.0.0:3972".into(),

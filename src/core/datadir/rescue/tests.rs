@@ -37,7 +37,7 @@ const FILE: &str = "g00000001.durus";
 const LATER: &str = "g00000002-01234567.durus";
 const ID: [u8; 16] = [7; 16];
 
-fn first_of_three() -> Rescued {
+fn first_of_three() -> RescueNodeConfig {
     let member = |id| pb::Member {
         id,
         name: format!("n{id}"),
@@ -45,7 +45,7 @@ fn first_of_three() -> Rescued {
         may_be_master: true,
         ..Default::default()
     };
-    Rescued {
+    RescueNodeConfig {
         cluster: "shop".into(),
         node: NodeId(1),
         members: [1, 2, 3].map(member).into(),
@@ -54,7 +54,7 @@ fn first_of_three() -> Rescued {
 }
 
 /// The directory of a stopped node, in which a rescue is decided.
-fn decided_disk(me: &Rescued) -> MemDisk {
+fn decided_disk(me: &RescueNodeConfig) -> MemDisk {
     let disk = MemDisk::new();
     let mut shelf = Shelf::create(&disk, FILE).unwrap();
     commit(&mut shelf, &[(0, b"root", &[])]);

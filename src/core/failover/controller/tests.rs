@@ -2,7 +2,7 @@
 
 use packmaster_proto::control as pb;
 
-use super::super::fixture::{Fixture, bytes20};
+use super::super::fixture::{ControllerFixture, bytes20};
 use super::*;
 use crate::replication::wire::Position;
 use crate::types::{BootId, Chain, Generation, Seq, Tip};
@@ -29,7 +29,7 @@ fn report(epoch: u64, boot: u64, may_be_master: bool) -> Report {
 /// damaged. The alarm said that a person must act, and after their restart the two were never asked again.
 #[test]
 fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     let reason = Reason::Promote.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     for id in 1..=3 {
@@ -66,7 +66,7 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
 #[test]
 fn a_promote_waits_longer_for_its_target_than_for_other_voters() {
     let elected_after = |target: u64, waited_ms: u64, reports_late: bool| {
-        let mut fixture = Fixture::new();
+        let mut fixture = ControllerFixture::new();
         let reason = Reason::Promote.into();
         fixture.ok(Kind::Fence(pb::FenceCommand {
             epoch: 2,

@@ -2,11 +2,11 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
 
 use super::*;
-use crate::failover::fixture::Fixture;
+use crate::failover::fixture::ControllerFixture;
 
 /// Epoch 2 is fenced. Node 1 was the master of epoch 1.
 fn fenced() -> (State, Fencing) {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     let reason = Reason::MasterDead.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     let fence = fixture.state.fencing().expect("fenced").clone();
@@ -71,7 +71,7 @@ fn otherwise_an_undamaged_node_must_reach_the_position_of_the_damaged_one() {
 /// A copy of one cluster's file can start another cluster.
 #[test]
 fn the_first_epoch_is_above_all_epochs_of_the_file() {
-    let members = Fixture::new().state.members().cloned().collect::<Vec<_>>();
+    let members = ControllerFixture::new().state.members().cloned().collect::<Vec<_>>();
     let mut state = State::new(members);
     let fence = |state: &mut State, index: u64, epoch: u64| {
         let reason = Reason::Bootstrap.into();

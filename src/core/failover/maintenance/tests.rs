@@ -1,14 +1,14 @@
 use packmaster_proto::control::NodeDrain;
 
 use super::super::election::{ElectionOutcome, Report, decide};
-use super::super::fixture::Fixture;
+use super::super::fixture::ControllerFixture;
 use super::*;
 use crate::replication::wire::Position;
 use crate::types::{BootId, Chain, Epoch, Generation, Seq, Tip};
 
 const HOUR_US: u64 = 3_600_000_000;
 
-impl Fixture {
+impl ControllerFixture {
     fn drain(&mut self, node: u64) {
         let after = self.state.pause_changed();
         self.ok(Kind::NodeDrain(NodeDrain { node, drained: true, after, ..Default::default() }));
@@ -45,7 +45,7 @@ impl Fixture {
 
 #[test]
 fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(2);
     fixture.beat(3).in_step = false;
     assert!(fixture.view(|_, view| may_drain(view, NodeId(1))).is_err());
@@ -57,7 +57,7 @@ fn a_drained_master_stays_until_a_node_in_service_is_in_step() {
 
 #[test]
 fn a_paused_master_is_replaced_when_its_pause_has_expired() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.pause_for_an_hour(1);
     fixture.beat(1).failing = "its disk is full".into();
     assert_eq!(fixture.decided_after(HOUR_US - 1), "");
@@ -70,7 +70,7 @@ fn a_promote_begins_at_its_time_and_not_much_later() {
     for (target, late_us, decided) in
         [(3, 1, "fence 3"), (3, HOUR_US, "promote cancelled 3"), (1, 1, "promote cancelled 1")]
     {
-        let mut fixture = Fixture::new();
+        let mut fixture = ControllerFixture::new();
         fixture.schedule(target, fixture.now.wall_us + HOUR_US);
         assert_eq!(fixture.decided_after(HOUR_US - 1), "");
         assert_eq!(fixture.decided_after(late_us), decided);
@@ -80,7 +80,7 @@ fn a_promote_begins_at_its_time_and_not_much_later() {
 
 #[test]
 fn a_promote_when_idle_waits_while_clients_commit() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.schedule(3, 0);
     for seq in 1..5 {
         fixture.beat(1).written_seq = seq;
@@ -108,7 +108,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
             failing: false,
         }
     };
-    for arrange in [Fixture::drain, Fixture::pause_for_an_hour] {
+    for arrange in [ControllerFixture::drain, ControllerFixture::pause_for_an_hour] {
         for (reason, other, winner) in [
             (Reason::MasterDead, report(8), 3),
             (Reason::MasterDead, Report { failing: true, ..report(9) }, 2),
@@ -116,7 +116,7 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
             (Reason::NotOpened, report(8), 2),
             (Reason::NotOpened, report(9), 3),
         ] {
-            let mut fixture = Fixture::new();
+            let mut fixture = ControllerFixture::new();
             arrange(&mut fixture, 2);
             fixture.ok(Kind::Fence(FenceCommand {
                 epoch: 2,

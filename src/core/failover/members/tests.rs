@@ -2,11 +2,11 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::{control as pb, replication};
 
 use crate::failover::controller::ControllerAction;
-use crate::failover::fixture::{Fixture, bytes20};
+use crate::failover::fixture::{ControllerFixture, bytes20};
 use crate::types::NodeId;
 
 /// Applies what the leader proposes, and opens every epoch, until there is nothing left to do. Returns the steps.
-fn settle(fixture: &mut Fixture) -> Vec<String> {
+fn settle(fixture: &mut ControllerFixture) -> Vec<String> {
     let mut steps = Vec::new();
     fixture.beats.values_mut().for_each(|beat| beat.raft_applied = fixture.index);
     loop {
@@ -36,7 +36,7 @@ fn settle(fixture: &mut Fixture) -> Vec<String> {
     }
 }
 
-fn open(fixture: &mut Fixture, fence: &pb::FenceCommand) {
+fn open(fixture: &mut ControllerFixture, fence: &pb::FenceCommand) {
     let (epoch, master) = (fence.epoch, fence.target);
     let tip = replication::Tip { seq: epoch, chain: bytes20(3), ..Default::default() };
     let base_hash = bytes20(1);
@@ -59,7 +59,7 @@ fn open(fixture: &mut Fixture, fence: &pb::FenceCommand) {
     }
 }
 
-fn add(fixture: &mut Fixture, id: u64, role: &str) {
+fn add(fixture: &mut ControllerFixture, id: u64, role: &str) {
     let member = pb::Member {
         id,
         name: format!("n{id}"),
@@ -78,13 +78,13 @@ fn add(fixture: &mut Fixture, id: u64, role: &str) {
     fixture.beats.insert(NodeId(id), beat);
 }
 
-fn leaves(fixture: &mut Fixture, node: u64) {
+fn leaves(fixture: &mut ControllerFixture, node: u64) {
     let after = fixture.state.members_changed();
     fixture.ok(Kind::MemberLeaves(pb::MemberLeaves { node, after, ..Default::default() }));
 }
 
-fn fixture() -> Fixture {
-    let mut fixture = Fixture::new();
+fn fixture() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
     fixture.beats.values_mut().for_each(|beat| beat.takes_part = true);
     fixture
 }
@@ -134,7 +134,7 @@ fn a_master_and_leader_hands_over_before_it_leaves() {
     assert_eq!(settle(&mut fixture), ["2 leads [2, 3]", "2 leads Raft"]);
 }
 
-fn role(fixture: &mut Fixture, node: u64, role: &str) {
+fn role(fixture: &mut ControllerFixture, node: u64, role: &str) {
     let change = pb::MemberChange { role: Some(role.into()), ..Default::default() };
     let after = fixture.state.members_changed();
     let set = pb::MemberSet { node, after, change: Some(change), ..Default::default() };
@@ -152,8 +152,8 @@ fn a_voter_becomes_a_learner_and_a_voter_again() {
     assert_eq!(settle(&mut fixture), ["2 leads [2, 3]", "2 leads Raft"]);
 }
 
-fn two_and_a_witness() -> Fixture {
-    let mut fixture = Fixture::of(2);
+fn two_and_a_witness() -> ControllerFixture {
+    let mut fixture = ControllerFixture::of(2);
     fixture.beats.values_mut().for_each(|beat| beat.takes_part = true);
     add(&mut fixture, 3, "witness");
     assert_eq!(settle(&mut fixture), ["3 RaftVoter"]);
@@ -177,7 +177,7 @@ fn an_absent_voter_is_dropped_and_returns_but_not_again_and_again() {
 fn no_voter_is_dropped_without_a_witness_or_with_durability_all() {
     let mut all = two_and_a_witness();
     all.set("durability", "all");
-    for mut fixture in [Fixture::of(2), all] {
+    for mut fixture in [ControllerFixture::of(2), all] {
         fixture.beat(1).absent = vec![2];
         assert_eq!(settle(&mut fixture), [""; 0]);
     }

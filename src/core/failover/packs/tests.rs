@@ -2,12 +2,12 @@
 
 use packmaster_proto::control as pb;
 
-use super::super::fixture::{Fixture, bytes20};
+use super::super::fixture::{ControllerFixture, bytes20};
 use super::*;
 
 const HOUR_US: u64 = 3_600_000_000;
 
-impl Fixture {
+impl ControllerFixture {
     /// Returns who asked for the pack, if one is proposed.
     fn started(&mut self) -> Option<String> {
         self.controller.on_state_changed();
@@ -55,13 +55,17 @@ impl Fixture {
 }
 
 /// Progress in the first pack of a fixture.
-fn reported_progress(fixture: &Fixture, phase: &str, done_bytes: u64) -> Option<pb::PackProgress> {
+fn reported_progress(
+    fixture: &ControllerFixture,
+    phase: &str,
+    done_bytes: u64,
+) -> Option<pb::PackProgress> {
     let pack = fixture.state.pack().unwrap().id.0;
     let phase = phase.into();
     Some(pb::PackProgress { generation: 2, pack, phase, done_bytes, ..Default::default() })
 }
 
-impl Fixture {
+impl ControllerFixture {
     fn fails(&mut self, node: u64, phase: &str) {
         self.beat(node).pack = reported_progress(self, phase, 0);
     }
@@ -73,7 +77,7 @@ impl Fixture {
 
 #[test]
 fn the_garbage_share_asks_for_a_pack() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     assert_eq!(fixture.started(), None, "off by default");
     fixture.set("pack.garbage_share", "50");
     assert_eq!(fixture.started(), None, "it is 0 %");
@@ -83,7 +87,7 @@ fn the_garbage_share_asks_for_a_pack() {
     assert_eq!(fixture.started().as_deref(), Some("automatic, garbage share 54 % >= 50 %"));
 }
 
-fn report_damage(fixture: &mut Fixture, contents: [DamageContent; 3]) {
+fn report_damage(fixture: &mut ControllerFixture, contents: [DamageContent; 3]) {
     for (id, content) in (1..).zip(contents) {
         let beat = fixture.beat(id);
         let generation = beat.position.as_ref().map_or(0, |position| position.generation);
@@ -102,7 +106,7 @@ fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
         ([Needed, Garbage, Garbage], false, true),
     ];
     for (contents, starts, is_permitted) in cases {
-        let mut fixture = Fixture::new();
+        let mut fixture = ControllerFixture::new();
         report_damage(&mut fixture, contents);
         assert_eq!(fixture.started(), None, "a repair may still come");
         fixture.later(2_000_000);
@@ -113,7 +117,7 @@ fn damaged_garbage_asks_for_a_pack_if_a_majority_can_build() {
 
 #[test]
 fn the_bytes_since_the_last_pack_ask_for_a_pack() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.set("pack.bytes", "1000");
     fixture.beat(1).tail_bytes = 999;
     assert_eq!(fixture.started(), None);
@@ -122,8 +126,8 @@ fn the_bytes_since_the_last_pack_ask_for_a_pack() {
     assert_eq!(asked.as_deref(), Some("automatic, 1000 bytes since the last pack >= 1000"));
 }
 
-fn due() -> Fixture {
-    let mut fixture = Fixture::new();
+fn due() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
     fixture.set("pack.garbage_share", "50");
     fixture.beat(1).garbage_bytes = 560 << 20;
     fixture
@@ -228,7 +232,7 @@ fn a_pack_that_an_election_cancelled_starts_again_in_its_hours() {
 
 #[test]
 fn slaves_build_one_by_one_and_the_master_last() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     assert_eq!(fixture.turns(), [0; 0], "it is being marked");
     fixture.seal();
@@ -251,7 +255,7 @@ fn slaves_build_one_by_one_and_the_master_last() {
 
 #[test]
 fn as_many_nodes_build_at_once_as_the_setting_allows() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.set("pack.builders", "3");
     fixture.start_pack();
     fixture.seal();
@@ -263,7 +267,7 @@ fn as_many_nodes_build_at_once_as_the_setting_allows() {
 
 #[test]
 fn others_do_not_wait_for_a_node_without_progress() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     fixture.builds(2, 1);
@@ -279,7 +283,7 @@ fn others_do_not_wait_for_a_node_without_progress() {
 
 #[test]
 fn a_pack_that_cannot_succeed_is_cancelled() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     fixture.fails(3, "failed: its disk");
@@ -298,7 +302,7 @@ fn a_pack_that_cannot_succeed_is_cancelled() {
 /// pack stayed forever, while commits that referred to its dead objects were refused.
 #[test]
 fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     let third = fixture.beats.remove(&NodeId(3)).unwrap();
@@ -324,7 +328,7 @@ fn a_pack_that_no_remaining_node_can_build_is_cancelled() {
 }
 
 /// The reason, if the pack is cancelled.
-fn cancelled(fixture: &mut Fixture) -> Option<String> {
+fn cancelled(fixture: &mut ControllerFixture) -> Option<String> {
     fixture.decide().into_iter().find_map(|decision| match decision {
         ControllerAction::Propose(Kind::PackCancel(cancel)) => Some(cancel.why),
         _ => None,
@@ -333,16 +337,16 @@ fn cancelled(fixture: &mut Fixture) -> Option<String> {
 
 #[test]
 fn impossible_packs_are_refused_with_the_reason() {
-    let mut fixture = Fixture::new();
-    let why = |spoil: &dyn Fn(&mut Fixture)| {
-        let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
+    let why = |spoil: &dyn Fn(&mut ControllerFixture)| {
+        let mut fixture = ControllerFixture::new();
         spoil(&mut fixture);
         fixture.view(|_, view| preflight(view)).unwrap_err().0
     };
     assert!(
         why(&|it| it.beat(3).free_bytes = 1 << 30).starts_with("n3 has 1.0 GiB free and needs")
     );
-    assert!(why(&Fixture::start_pack).contains("a pack to generation 2 is in progress"));
+    assert!(why(&ControllerFixture::start_pack).contains("a pack to generation 2 is in progress"));
     let pause =
         Kind::Pause(pb::Pause { paused: true, asked_by: "ann".into(), after: 0, until_wall_us: 0 });
     assert!(why(&|it| it.ok(pause.clone())).contains("ctl resume"));
@@ -355,8 +359,8 @@ fn impossible_packs_are_refused_with_the_reason() {
 }
 
 /// A pack is sealed, and the setting asks the master to hand over.
-fn handing_over() -> Fixture {
-    let mut fixture = Fixture::new();
+fn handing_over() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     fixture.set("pack.master", "hand_over");
@@ -405,8 +409,8 @@ fn without_an_heir_the_master_builds_itself() {
 }
 
 /// Four of five nodes build, and the third of them is ready, which is a majority.
-fn three_of_five_are_ready() -> Fixture {
-    let mut fixture = Fixture::of(5);
+fn three_of_five_are_ready() -> ControllerFixture {
+    let mut fixture = ControllerFixture::of(5);
     fixture.start_pack();
     fixture.seal();
     fixture.set("pack.master", "hand_over");
@@ -417,7 +421,7 @@ fn three_of_five_are_ready() -> Fixture {
     fixture
 }
 
-fn is_told_to_hold(fixture: &mut Fixture) -> bool {
+fn is_told_to_hold(fixture: &mut ControllerFixture) -> bool {
     let decisions = fixture.decide();
     let hold = |told: &ControllerAction| {
         matches!(told, ControllerAction::PackTurn { transfer_target: Some(_), .. })
@@ -484,7 +488,7 @@ fn the_master_builds_to_settle_a_disagreement_even_if_it_should_hand_over() {
 /// A single faulty node cancelled every pack while it was master.
 #[test]
 fn a_master_whose_base_is_outvoted_hands_over() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     fixture.ready(2);
@@ -509,7 +513,7 @@ fn a_master_whose_base_is_outvoted_hands_over() {
 
 #[test]
 fn a_pack_is_cancelled_if_all_bases_differ() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     fixture.built(2, 7);
@@ -523,7 +527,7 @@ fn a_pack_is_cancelled_if_all_bases_differ() {
 /// What a node reported about an earlier pack of the same generation does not count for this one.
 #[test]
 fn a_restarted_pack_ignores_reports_about_the_earlier_one() {
-    let mut fixture = Fixture::new();
+    let mut fixture = ControllerFixture::new();
     fixture.start_pack();
     fixture.seal();
     assert_eq!(fixture.turns(), [2]);

@@ -5,7 +5,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::{control as pb, replication};
 
 use super::super::controller::ControllerAction;
-use super::super::fixture::{Fixture, bytes20};
+use super::super::fixture::{ControllerFixture, bytes20};
 use super::*;
 
 const PATIENCE_US: u64 = 2_000_000;
@@ -18,8 +18,8 @@ fn position(seq: u64, offset: u64) -> Option<replication::Position> {
 }
 
 /// Node 2 was elected in epoch 2, has to fetch up to seq 9 from node 3, and is not open.
-fn elected() -> Fixture {
-    let mut fixture = Fixture::new();
+fn elected() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
     let reason = Reason::MasterDead.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     fixture.ok(Kind::Elect(pb::Elect {
@@ -89,7 +89,7 @@ fn data_transferred_in_another_epoch_does_not_count() {
 
 #[test]
 fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
-    let moving = |fixture: &mut Fixture| {
+    let moving = |fixture: &mut ControllerFixture| {
         fixture.later(PATIENCE_US / 4);
         fixture.beat(2).opening_moved_bytes += 1 << 20;
         fence(fixture.decide()).map(|(_, _, why)| why)
@@ -123,8 +123,8 @@ fn a_node_that_has_the_floor_is_preferred_after_the_timeout() {
 }
 
 /// Node 1 is open in epoch 1.
-fn open() -> Fixture {
-    let mut fixture = Fixture::new();
+fn open() -> ControllerFixture {
+    let mut fixture = ControllerFixture::new();
     for id in 1..=3 {
         let beat = fixture.beat(id);
         (beat.promised, beat.position) = (1, position(9, 50 << 20));
@@ -197,7 +197,7 @@ fn an_implausible_promise_is_ignored() {
     assert_eq!(fence(fixture.decide()).unwrap().1, 2);
 }
 
-fn ask(fixture: &mut Fixture, target: u64) {
+fn ask(fixture: &mut ControllerFixture, target: u64) {
     let asked = PromoteRequest {
         target: NodeId(target),
         asked_by: "ann".into(),

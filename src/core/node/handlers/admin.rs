@@ -19,9 +19,11 @@ use crate::admin::{
     config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
 };
 use crate::control::{self, ApplyOutcome, Member, Refusal, settings};
-use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, Retry};
+use crate::delays::{
+    FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, RetryTimer,
+};
 use crate::failover::controller::{PromoteRequest, may_promote, preflight};
-use crate::failover::health::PeerStatus;
+use crate::failover::health::PeerLiveness;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::admin::members::{
     ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
@@ -83,7 +85,7 @@ struct OpenRequest {
     /// The term of the leader that has the request. None if no leader has it, or if its leader can no longer carry it
     /// out.
     given: Option<u64>,
-    forwarded: Retry,
+    forwarded: RetryTimer,
 }
 
 impl OpenRequest {
@@ -305,7 +307,7 @@ fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
             heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
         }
         if cx.peers.health().peer_status(id, cx.setup.timing.silence_ms, cx.now)
-            == PeerStatus::Refused
+            == PeerLiveness::Refused
         {
             view.refused.insert(id);
         }
@@ -507,7 +509,7 @@ impl Admin {
         }
         self.count += 1;
         let seen = seen(&message, cx);
-        let forwarded = Retry::default();
+        let forwarded = RetryTimer::default();
         let open = OpenRequest { request, message, seen, since: cx.now, given: None, forwarded };
         self.open.insert(self.count, open);
     }
@@ -549,7 +551,7 @@ impl Admin {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
         let (number, given) = (self.count, Some(cx.raft.driver().term()));
-        let open = OpenRequest { given, forwarded: Retry::default(), ..open };
+        let open = OpenRequest { given, forwarded: RetryTimer::default(), ..open };
         let open = self.open.entry(number).or_insert(open);
         if leader != cx.setup.id {
             return open.forward(number, leader, cx);

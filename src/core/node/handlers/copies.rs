@@ -21,9 +21,9 @@ use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Context, Extent, FETCH_BYTES_MAX, JobPurpose, ServedFile, jobs, local_file,
 };
-use crate::pack::blocks::Read;
+use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobError, JobOutcome};
-use crate::replication::requests::Reply;
+use crate::replication::requests::ReplyEnvelope;
 use crate::storage::DiskError;
 use crate::types::{NodeId, Now};
 
@@ -153,7 +153,7 @@ impl Copies {
     }
 
     /// A master has answered a sync.
-    pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
+    pub fn on_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
         self.confirmations().for_each(|confirmation| confirmation.on_reply(from, reply, cx));
     }
 
@@ -168,7 +168,7 @@ impl Copies {
         read: &ReadFile,
         files: Files<'_>,
         cx: &Context,
-    ) -> Result<Read, Refusal> {
+    ) -> Result<ReadBlockJob, Refusal> {
         if self.reads.len() >= READS_MAX {
             return Err(too_many(cx));
         }
@@ -190,7 +190,7 @@ impl Copies {
         let len = len.saturating_sub(read.offset).min(read.len.min(FETCH_BYTES_MAX).into());
         match len {
             0 => Err(format!("there is no committed data at offset {}", read.offset).into()),
-            len => Ok(Read { name, offset: read.offset, len }),
+            len => Ok(ReadBlockJob { name, offset: read.offset, len }),
         }
     }
 

@@ -10,10 +10,10 @@
 use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{NAMES_EVERY_MS, Retry, SAY_AGAIN_MS};
+use crate::delays::{NAMES_EVERY_MS, RetryTimer, SAY_AGAIN_MS};
 use crate::node::state::{Action, Context, Event, Purpose, local_file};
 use crate::storage::DiskError;
-use crate::storage::file_check::{ExpectedFiles, FileCheck};
+use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
 use crate::types::Now;
 
@@ -28,7 +28,7 @@ pub(in crate::node) struct FileChecker {
     restored: u64,
     /// The files that cannot be put back, for the status.
     failed: Vec<String>,
-    said: Retry,
+    said: RetryTimer,
 }
 
 impl FileChecker {
@@ -104,7 +104,7 @@ impl FileChecker {
     fn note_failed(&mut self, failed: Vec<String>, cx: &mut Context) {
         let is_new = failed != self.failed;
         if !failed.is_empty() && (is_new || self.said.is_due(SAY_AGAIN_MS, cx.now)) {
-            self.said = Retry::since(cx.now);
+            self.said = RetryTimer::since(cx.now);
             slog::error!(cx.log, "a file of this running node is missing, and can't be put back yet";
                 "why" => failed.join("; "));
         }
@@ -142,10 +142,10 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
 }
 
 impl FileChecker {
-    pub(in crate::node) fn on_checked(&mut self, looked: FileCheck, cx: &mut Context) {
+    pub(in crate::node) fn on_checked(&mut self, looked: FileCheckFindings, cx: &mut Context) {
         self.checking = false;
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;
-        let FileCheck { restored, failed, nameless } = looked;
+        let FileCheckFindings { restored, failed, nameless } = looked;
         restored.iter().for_each(|name| self.on_restored(name, cx));
         if restored.iter().any(|name| name == cx.file.shelf().name() || name == CURRENT) {
             cx.emit(Event::VerifyAgain);

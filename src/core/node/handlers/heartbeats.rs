@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use self::lag::OldestMissing;
 use crate::delays::{
-    BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS, Retry,
+    BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS,
+    RetryTimer,
 };
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, HandlerResult, consensus, local_file, members, peers, voter};
-use crate::plausible::Implausible;
+use crate::plausible::ImplausibleNumber;
 use crate::replication::wire;
 use crate::types::{BootId, Epoch, NodeId, Now};
 
@@ -23,8 +24,8 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 #[derive(Default, Serialize, Deserialize)]
 pub struct Heartbeats {
     sent: Option<Now>,
-    complained: BTreeMap<NodeId, Retry>,
-    free_space_read: Retry,
+    complained: BTreeMap<NodeId, RetryTimer>,
+    free_space_read: RetryTimer,
     /// For each connected peer: when it last got a report on the present connection.
     told: BTreeMap<NodeId, ReportSent>,
     lacking: OldestMissing,
@@ -33,9 +34,9 @@ pub struct Heartbeats {
 /// When one peer was last sent each part of this node's report.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct ReportSent {
-    report: Retry,
+    report: RetryTimer,
     /// When the peer last got the part of a report that says where and how this process runs.
-    process: Retry,
+    process: RetryTimer,
 }
 
 impl Heartbeats {
@@ -305,7 +306,7 @@ pub fn busy_text(cx: &Context) -> Option<String> {
 
 /// Checks that base, durable and committed seq are at most the written one, as in every file. The committed position
 /// becomes part of the replicated state when an epoch opens.
-fn check_seqs(beat: &Beat) -> Result<(), Implausible> {
+fn check_seqs(beat: &Beat) -> Result<(), ImplausibleNumber> {
     let durable = beat.position.as_ref().and_then(|at| at.tip.as_ref()).map_or(0, |tip| tip.seq);
     let ours = beat.written_seq;
     let all = [
@@ -315,7 +316,7 @@ fn check_seqs(beat: &Beat) -> Result<(), Implausible> {
         ("seq of its epoch start", beat.ready_seq),
     ];
     match all.into_iter().find(|(_, theirs)| *theirs > ours) {
-        Some((what, theirs)) => Err(Implausible { what, theirs, ours }),
+        Some((what, theirs)) => Err(ImplausibleNumber { what, theirs, ours }),
         None => Ok(()),
     }
 }

@@ -9,7 +9,7 @@ use packmaster_proto::control::peer_message::Kind;
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
-use crate::clock::Clock;
+use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
 use crate::node::state::local_file::{AcknowledgedPosition, Tasks};
 use crate::node::state::members::Members;
@@ -17,7 +17,7 @@ use crate::node::state::stop::Shutdown;
 use crate::node::state::{
     Action, Consensus, Damage, Event, Jobs, LocalFile, Losses, Peers, Purpose, Setup, Voter,
 };
-use crate::replication::requests::{self, Reply, Request};
+use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::storage::task::DiskTask;
 use crate::types::{NodeId, Now};
 
@@ -53,7 +53,7 @@ pub struct Context {
     pub log: Logger,
     /// The time of this step. Its wall time is that of the majority's clocks.
     pub now: Now,
-    pub clock: Clock,
+    pub clock: ClusterClockEstimator,
     /// The actions for the shell, in order.
     #[serde(skip)]
     pub out: Vec<Action>,
@@ -95,8 +95,8 @@ pub struct Queues {
 #[derive(Serialize, Deserialize)]
 pub enum Loopback {
     Message(PeerMessage),
-    Request(Request),
-    Reply(Reply),
+    Request(RequestEnvelope),
+    Reply(ReplyEnvelope),
 }
 
 /// The action that makes this process exit, and its place among the queued actions.
@@ -118,7 +118,7 @@ impl Context {
     }
 
     /// Sends a session's request to the master.
-    pub fn ask(&mut self, master: NodeId, request: Request) {
+    pub fn ask(&mut self, master: NodeId, request: RequestEnvelope) {
         self.peers.flow_mut().on_request(self.now);
         if master == self.setup.id {
             self.own.loopback.push_back(Loopback::Request(request))
@@ -127,7 +127,7 @@ impl Context {
         }
     }
 
-    pub fn reply(&mut self, to: NodeId, reply: Reply) {
+    pub fn reply(&mut self, to: NodeId, reply: ReplyEnvelope) {
         if to == self.setup.id {
             self.own.loopback.push_back(Loopback::Reply(reply))
         } else {

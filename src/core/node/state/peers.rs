@@ -8,12 +8,12 @@ use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
 use crate::durus::{Answer, Holder};
-use crate::failover::flow::Flow;
-use crate::failover::health::{Health, PeerStatus};
+use crate::failover::flow::StallDetector;
+use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
 use crate::node::state::io::{SMALL_COMMIT_BYTES_MAX, is_for_clients, lane};
 use crate::node::state::{Context, consensus};
-use crate::plausible::{Claims, OID_AHEAD_MAX, Oddities, SEQ_AHEAD_MAX, within};
+use crate::plausible::{OID_AHEAD_MAX, PeerClaimCounter, PeerOddityLog, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::Durability;
 use crate::types::{Epoch, NodeId, Now, Seq};
 
@@ -24,13 +24,13 @@ pub use flow::{check_flow, flow_report};
 /// What this node has observed of the other nodes, and what it reports to them about its certificates.
 #[derive(Serialize, Deserialize)]
 pub struct Peers {
-    health: Health,
-    flow: Flow,
+    health: PeerHealthTable,
+    flow: StallDetector,
     checked: flow::FlowCheck,
     /// What peers claim, if a single message does not prove it.
-    claims: Claims,
+    claims: PeerClaimCounter,
     /// Implausible values from peers, and anything else that is unusual about them.
-    disbelieved: Oddities,
+    disbelieved: PeerOddityLog,
     /// Registrations that arrived before this node opened as master.
     early_registers: BTreeMap<Holder, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may
@@ -46,13 +46,13 @@ pub struct Peers {
 
 impl Peers {
     pub fn new(ids: impl Iterator<Item = NodeId>, now: Now) -> Peers {
-        let health = Health::new(ids, now);
+        let health = PeerHealthTable::new(ids, now);
         Peers {
             health,
-            flow: Flow::default(),
+            flow: StallDetector::default(),
             checked: flow::FlowCheck::default(),
-            claims: Claims::default(),
-            disbelieved: Oddities::default(),
+            claims: PeerClaimCounter::default(),
+            disbelieved: PeerOddityLog::default(),
             early_registers: BTreeMap::new(),
             awaited: BTreeMap::new(),
             listens_since: None,
@@ -68,14 +68,14 @@ impl Peers {
 
     getters!(as_ref certificate: CertificateReport);
     getters!(as_ref enrolment: EnrolmentReport);
-    getters!(ref health: Health, claims: Claims, disbelieved: Oddities);
+    getters!(ref health: PeerHealthTable, claims: PeerClaimCounter, disbelieved: PeerOddityLog);
     getters!(ref awaited: BTreeMap<NodeId, Seq>);
 
-    pub fn health_mut(&mut self) -> &mut Health {
+    pub fn health_mut(&mut self) -> &mut PeerHealthTable {
         &mut self.health
     }
 
-    pub fn flow_mut(&mut self) -> &mut Flow {
+    pub fn flow_mut(&mut self) -> &mut StallDetector {
         &mut self.flow
     }
 
@@ -84,11 +84,11 @@ impl Peers {
         self.checked.stalled.contains(&peer)
     }
 
-    pub fn claims_mut(&mut self) -> &mut Claims {
+    pub fn claims_mut(&mut self) -> &mut PeerClaimCounter {
         &mut self.claims
     }
 
-    pub fn disbelieved_mut(&mut self) -> &mut Oddities {
+    pub fn disbelieved_mut(&mut self) -> &mut PeerOddityLog {
         &mut self.disbelieved
     }
 
@@ -205,7 +205,7 @@ pub fn reaches_master(master: NodeId, cx: &Context) -> bool {
 
 /// Whether the peer was heard from recently, and its port does not refuse connections.
 pub fn is_heard(peer: NodeId, cx: &Context) -> bool {
-    cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+    cx.peers.health.peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerLiveness::Alive
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
 use super::*;
 use crate::pack::Job;
-use crate::pack::blocks::Lister;
+use crate::pack::blocks::BlockHasher;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
-use crate::storage::mirror::MirrorDisk;
+use crate::storage::mirror::ShadowCheckedDisk;
 
 const NAME: &str = "a";
 
 /// Forty transactions of about 1.1 KiB each, on the disk.
-fn written() -> (MirrorDisk, Shelf) {
-    let disk = MirrorDisk::default();
+fn written() -> (ShadowCheckedDisk, Shelf) {
+    let disk = ShadowCheckedDisk::default();
     let mut shelf = Shelf::create(&disk, NAME).unwrap();
     for nth in 0..40u64 {
         commit(&mut shelf, &[(nth, &[nth as u8; 1000], &[])]);
@@ -24,7 +24,7 @@ fn proof(shelf: &Shelf, from: u64, to: u64) -> Proof {
     proof
 }
 
-fn judged(disk: &MirrorDisk, judge: BlockVerifier) -> Verification {
+fn judged(disk: &ShadowCheckedDisk, judge: BlockVerifier) -> BlockVerdict {
     match Job::Judge(Box::new(judge)).run(disk) {
         Ok(JobOutcome::Judged(judged)) => judged,
         Ok(_) => panic!("not the result of a check"),
@@ -32,7 +32,7 @@ fn judged(disk: &MirrorDisk, judge: BlockVerifier) -> Verification {
     }
 }
 
-fn of_ours(disk: &MirrorDisk, proof: Proof, blocks: &[u64]) -> Verification {
+fn of_ours(disk: &ShadowCheckedDisk, proof: Proof, blocks: &[u64]) -> BlockVerdict {
     let doubtful = blocks.iter().map(|block| (*block, CHECK_BLOCK)).collect();
     judged(disk, BlockVerifier::of_ours(NAME.into(), proof, doubtful))
 }
@@ -79,7 +79,7 @@ fn other_damaged_blocks_are_reported() {
 fn bytes_of_another_history_are_refused() {
     let (disk, shelf) = written();
     let (other_disk, other) = {
-        let disk = MirrorDisk::default();
+        let disk = ShadowCheckedDisk::default();
         let mut other = Shelf::create(&disk, NAME).unwrap();
         for nth in 0..40u64 {
             commit(&mut other, &[(nth, &[nth as u8 + u8::from(nth >= 8); 1000], &[])]);
@@ -102,7 +102,7 @@ fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
     let (disk, shelf) = written();
     let bytes = disk.bytes(NAME);
     let (begin, end) = (shelf.seal_begin(), shelf.base_end());
-    let mut lister = Lister::new(64);
+    let mut lister = BlockHasher::new(64);
     lister.push(&bytes[..end as usize]);
     let blocks = Arc::new(lister.finish());
     let mut by_blocks = Proof::default();

@@ -6,13 +6,13 @@ use crate::types::{BootId, Epoch};
 
 const NOW: Now = Now { mono_us: 1_000_000, wall_us: 0 };
 
-fn sync(id: u64) -> Request {
-    Request { epoch: Epoch(4), boot: BootId(2), incarnation: 1, id, ask: RequestKind::Sync }
+fn sync(id: u64) -> RequestEnvelope {
+    RequestEnvelope { epoch: Epoch(4), boot: BootId(2), incarnation: 1, id, ask: RequestKind::Sync }
 }
 
 /// Three voters on the links 1 to 3. The first one is the master.
-fn candidates() -> Vec<Candidate> {
-    let candidate = |link| Candidate {
+fn candidates() -> Vec<ConfirmCandidate> {
+    let candidate = |link| ConfirmCandidate {
         link: LinkId(link),
         state: NodeState { is_master: link == 1, majority: 2, ..NodeState::default() },
         round_trip_us: 1000,
@@ -36,7 +36,7 @@ fn from_slave(round: u64, voter: Option<Voter>) -> ConfirmReply {
 
 #[test]
 fn the_master_and_one_voter_answer_a_sync() {
-    let mut confirmations = Confirmations::default();
+    let mut confirmations = SyncConfirmer::default();
     let (round, asked) = confirmations.begin(&sync(9), candidates(), NOW).unwrap();
     assert_eq!(asked, [LinkId(1), LinkId(2)]);
     assert_eq!(confirmations.on_reply(LinkId(1), from_master(round)), None);
@@ -48,7 +48,7 @@ fn the_master_and_one_voter_answer_a_sync() {
 #[test]
 fn a_refusal_another_process_a_replaced_disk_or_the_master_again_is_no_majority() {
     for other in [None, Some(voter(7, 2)), Some(voter(2, 7)), Some(voter(1, 1))] {
-        let mut confirmations = Confirmations::default();
+        let mut confirmations = SyncConfirmer::default();
         let (round, _) = confirmations.begin(&sync(9), candidates(), NOW).unwrap();
         assert_eq!(confirmations.on_reply(LinkId(1), from_master(round)), None);
         assert_eq!(confirmations.on_reply(LinkId(2), from_slave(round, other)), None);
@@ -59,7 +59,7 @@ fn a_refusal_another_process_a_replaced_disk_or_the_master_again_is_no_majority(
 
 #[test]
 fn a_silent_voter_delays_one_sync_and_its_late_answer_counts_only_for_that() {
-    let mut confirmations = Confirmations::default();
+    let mut confirmations = SyncConfirmer::default();
     let (first, _) = confirmations.begin(&sync(9), candidates(), NOW).unwrap();
     confirmations.on_reply(LinkId(1), from_master(first));
     assert_eq!(confirmations.take_overdue(NOW), None);
@@ -77,6 +77,6 @@ fn a_silent_voter_delays_one_sync_and_its_late_answer_counts_only_for_that() {
 fn without_the_master_or_enough_voters_no_round_begins() {
     for nodes in [1..3, 0..1] {
         let candidates = candidates().drain(nodes).collect();
-        assert_eq!(Confirmations::default().begin(&sync(9), candidates, NOW), None);
+        assert_eq!(SyncConfirmer::default().begin(&sync(9), candidates, NOW), None);
     }
 }

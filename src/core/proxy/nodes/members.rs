@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Health, Node, Nodes};
+use super::{KnownNode, NodeSelector, NodeSuitability};
 use crate::delays::{REMEMBERED_CLUSTER_MS, STRAY_MS};
 use crate::types::{LinkId, Now};
 
 /// Greatest number of learned nodes, beyond the configured list.
 const LEARNED_MAX: usize = 64;
 
-impl Nodes {
+impl NodeSelector {
     /// Adds the nodes that an earlier process has learned.
     pub fn add_learned(&mut self, addresses: impl IntoIterator<Item = String>) {
         for address in addresses.into_iter().take(LEARNED_MAX) {
             if self.all.iter().all(|node| node.address != address) {
-                self.all.push(Node { address, is_learned: true, ..Node::default() });
+                self.all.push(KnownNode { address, is_learned: true, ..KnownNode::default() });
                 self.has_news = true;
             }
         }
@@ -62,7 +62,7 @@ impl Nodes {
     /// Adopts the members that the nodes have reported. Returns the links to former members; `choose` must be called
     /// next.
     pub fn learn(&mut self, now: Now) -> Vec<LinkId> {
-        let is_ours = |node: &&Node| {
+        let is_ours = |node: &&KnownNode| {
             node.link.is_some() && !self.origin.is_empty() && node.pong.origin == self.origin
         };
         let followed = self.followed.map(|at| &self.all[at]).filter(is_ours);
@@ -81,8 +81,8 @@ impl Nodes {
         wanted.extend(others.map(|member| member.peer.clone()));
 
         let followed = self.followed.map(|at| self.all[at].address.clone());
-        let is_gone = |node: &mut Node| node.is_learned && !wanted.contains(&node.address);
-        let gone: Vec<Node> = self.all.extract_if(.., is_gone).collect();
+        let is_gone = |node: &mut KnownNode| node.is_learned && !wanted.contains(&node.address);
+        let gone: Vec<KnownNode> = self.all.extract_if(.., is_gone).collect();
         self.has_news |= !gone.is_empty();
         self.followed = self.all.iter().position(|node| Some(&node.address) == followed.as_ref());
         wanted.retain(|address| self.all.iter().all(|node| node.address != *address));
@@ -95,8 +95,8 @@ impl Nodes {
     /// Updates `is_stray`. `is_refused`: a node has refused the proxy because their clusters have different names.
     pub fn check_stray(&mut self, is_refused: bool, now: Now) {
         let best = self.all.iter().map(|node| self.health(node, now)).min();
-        let meets_only_others =
-            best == Some(Health::OtherCluster) || is_refused && best == Some(Health::NotConnected);
+        let meets_only_others = best == Some(NodeSuitability::OtherCluster)
+            || is_refused && best == Some(NodeSuitability::NotConnected);
         self.stray_since = self.stray_since.or(Some(now)).filter(|_| meets_only_others);
     }
 

@@ -13,7 +13,7 @@ const SLAVE: NodeState = NodeState {
 const MASTER: NodeState = NodeState { is_master: true, ..SLAVE };
 
 struct Setting {
-    nodes: Nodes,
+    nodes: NodeSelector,
     now: Now,
     /// State, round trip in microseconds and origin of each node; None: it is silent.
     says: [Option<(NodeState, u64, &'static str)>; 3],
@@ -24,7 +24,7 @@ struct Setting {
 impl Setting {
     fn new(says: [(NodeState, u64); 3], local: Option<u64>) -> Setting {
         let now = Now { mono_us: 1_000_000, wall_us: 0 };
-        let mut nodes = Nodes::new(&["0", "1", "2"].map(String::from), 0);
+        let mut nodes = NodeSelector::new(&["0", "1", "2"].map(String::from), 0);
         (0..3).for_each(|at| {
             _ = nodes.on_opened(LinkId(at), &at.to_string(), local == Some(at), now)
         });

@@ -13,7 +13,7 @@ const DELAY_MS_MIN: u64 = 15;
 
 /// Probes the followed node while clients wait for it, and decides when the node is overdue.
 #[derive(Default)]
-pub(super) struct NodeWatch {
+pub(super) struct FollowedNodeWatchdog {
     watch: Watch,
     /// The followed link, if its node sends pulses.
     watched: Option<LinkId>,
@@ -25,7 +25,7 @@ pub(super) struct NodeWatch {
     overdue: Option<LinkId>,
 }
 
-impl NodeWatch {
+impl FollowedNodeWatchdog {
     /// Notes that something has arrived on this link.
     pub(super) fn on_sign(&mut self, link: LinkId, now: Now) {
         self.watch.on_sign(NodeId(link.0), now);
@@ -86,7 +86,7 @@ mod tests {
     /// interval.
     fn overdue_after_ms(clients_wait: bool, round_trip_ms: u64, sign_every_ms: u64) -> Option<u64> {
         let at = |ms: u64| Now { mono_us: (1000 + ms) * 1000, wall_us: 0 };
-        let mut watch = NodeWatch::default();
+        let mut watch = FollowedNodeWatchdog::default();
         assert_eq!(watch.look(Some(LINK), false, at(0)), Some(WatchAction::Ask));
         watch.on_answer(LINK, round_trip_ms, at(0));
         (0..1000).find(|ms| {

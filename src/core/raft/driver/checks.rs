@@ -5,7 +5,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::{Driver, DriverError};
 use crate::mutants::{self, Mutant};
-use crate::plausible::{Claim, INDEX_AHEAD_MAX, Implausible, TERM_AHEAD_MAX, within};
+use crate::plausible::{INDEX_AHEAD_MAX, ImplausibleNumber, PeerClaimKind, TERM_AHEAD_MAX, within};
 
 impl Driver {
     /// Refuses numbers that are further ahead than this node can explain (see the table in `plausible`). An accepted
@@ -25,7 +25,11 @@ impl Driver {
         let votes = is(MessageType::MsgRequestVote) || is(MessageType::MsgRequestPreVote);
         if votes && message.log_term >= message.term.max(1) {
             let (theirs, ours) = (message.log_term, message.term);
-            return Err(disbelieved(Implausible { what: "term of its last entry", theirs, ours }));
+            return Err(disbelieved(ImplausibleNumber {
+                what: "term of its last entry",
+                theirs,
+                ours,
+            }));
         }
         if mutants::broken(Mutant::FarIndexBelieved) {
             return Ok(());
@@ -41,10 +45,10 @@ impl Driver {
         };
         if is(MessageType::MsgHeartbeat) && message.term >= term {
             // A leader sends only a commit index that this node has acknowledged.
-            unproved("commit index", message.commit, 0, Claim::RaftLogForgotten)?;
+            unproved("commit index", message.commit, 0, PeerClaimKind::RaftLogForgotten)?;
         }
         if votes {
-            unproved("last index", message.index, INDEX_AHEAD_MAX, Claim::FarAhead)?;
+            unproved("last index", message.index, INDEX_AHEAD_MAX, PeerClaimKind::FarAhead)?;
         }
         Ok(())
     }
@@ -82,7 +86,7 @@ impl Driver {
                 if current && self.is_leader() && !message.reject && message.index > last =>
             {
                 let (what, theirs, ours) = ("acknowledged index", message.index, last);
-                let number = Implausible { what, theirs, ours };
+                let number = ImplausibleNumber { what, theirs, ours };
                 Err(DriverError::Disbelieved { from, number })
             }
             _ => Ok(()),

@@ -7,7 +7,7 @@ use packmaster_proto::control::RaftRecord;
 use raft::{Progress, ProgressState, RawNode, StateRole};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{Batch, Driver, MemLog, RaftOutput, config, convert};
+use super::{Driver, MemLog, PersistBatch, RaftOutput, config, convert};
 use crate::replay_log;
 use crate::types::NodeId;
 
@@ -18,7 +18,7 @@ const STATES: [ProgressState; 3] =
 
 /// The serializable form of `Driver`. It is not a Raft snapshot.
 #[derive(Serialize, Deserialize)]
-struct DriverSnapshot {
+struct RecordedDriverState {
     id: u64,
     voters: Vec<u64>,
     learners: Vec<u64>,
@@ -33,12 +33,12 @@ struct DriverSnapshot {
     election_ticks: usize,
     election_elapsed: usize,
     votes: Vec<(u64, bool)>,
-    followers: Vec<(u64, Follower)>,
+    followers: Vec<(u64, RecordedFollowerProgress)>,
 }
 
 /// The serializable form of raft-rs's `Progress`.
 #[derive(Serialize, Deserialize)]
-struct Follower {
+struct RecordedFollowerProgress {
     /// An index into `STATES`.
     state: usize,
     indexes: [u64; 4],
@@ -56,8 +56,8 @@ impl Driver {
     }
 }
 
-impl Follower {
-    fn of(progress: &Progress) -> Follower {
+impl RecordedFollowerProgress {
+    fn of(progress: &Progress) -> RecordedFollowerProgress {
         // The indexes in flight are private, but freeing them one by one from a copy reveals them.
         let (mut left, mut in_flight) = (progress.ins.clone(), Vec::new());
         for index in progress.matched..progress.next_idx {
@@ -68,7 +68,7 @@ impl Follower {
             left.free_to(index);
             in_flight.extend((left.count()..before).map(|_| index));
         }
-        Follower {
+        RecordedFollowerProgress {
             state: STATES
                 .iter()
                 .position(|state| *state == progress.state)
@@ -107,7 +107,7 @@ impl Serialize for Driver {
             entries: entries.iter().map(convert::entry_from_raft).collect(),
             snapshot: Some(convert::snapshot_from_raft(snapshot)),
         };
-        let at_rest = DriverSnapshot {
+        let at_rest = RecordedDriverState {
             id: self.id,
             voters: self.members.voters.clone(),
             learners: self.members.learners.clone(),
@@ -124,7 +124,7 @@ impl Serialize for Driver {
             followers: raft
                 .prs()
                 .iter()
-                .map(|(id, progress)| (*id, Follower::of(progress)))
+                .map(|(id, progress)| (*id, RecordedFollowerProgress::of(progress)))
                 .collect(),
         };
         at_rest.serialize(to)
@@ -133,13 +133,14 @@ impl Serialize for Driver {
 
 impl<'de> Deserialize<'de> for Driver {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Driver, D::Error> {
-        restore(DriverSnapshot::deserialize(from)?)
+        restore(RecordedDriverState::deserialize(from)?)
             .ok_or_else(|| de::Error::custom("an impossible state of Raft"))
     }
 }
 
-fn restore(saved: DriverSnapshot) -> Option<Driver> {
-    let DriverSnapshot { id, voters, learners, last_member, records, applied, log, .. } = saved;
+fn restore(saved: RecordedDriverState) -> Option<Driver> {
+    let RecordedDriverState { id, voters, learners, last_member, records, applied, log, .. } =
+        saved;
     let members = raft::eraftpb::ConfState { voters, learners, ..Default::default() };
     let log = MemLog::new(
         convert::hard_state_to_raft(&log.hard_state?),
@@ -157,7 +158,7 @@ fn restore(saved: DriverSnapshot) -> Option<Driver> {
     for (id, follower) in saved.followers {
         follower.restore(raft.mut_prs().get_mut(id)?)?;
     }
-    let (pending, out) = (Batch::default(), RaftOutput::default());
+    let (pending, out) = (PersistBatch::default(), RaftOutput::default());
     let mut driver = Driver {
         id,
         members,

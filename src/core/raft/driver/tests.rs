@@ -484,7 +484,7 @@ fn a_wiped_node_with_its_old_id_gets_an_error() {
     cluster.poll(NodeId(1));
     let beat = cluster.network.iter().find(|message| message.to == 3).cloned().unwrap();
     let told = cluster.driver(3).step(&beat);
-    let forgotten = Claim::RaftLogForgotten;
+    let forgotten = PeerClaimKind::RaftLogForgotten;
     let claimed = |told: &Result<(), DriverError>| {
         let Err(DriverError::Claimed { from: 1, claim, .. }) = told else { return false };
         *claim == forgotten

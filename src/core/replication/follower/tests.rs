@@ -20,11 +20,11 @@ fn at(ms: u64) -> Now {
     Now { mono_us: ms * 1000, wall_us: 0 }
 }
 
-fn follower() -> Follower {
-    Follower::new(tip(5), pacing(), at(0))
+fn follower() -> FollowerProgress {
+    FollowerProgress::new(tip(5), pacing(), at(0))
 }
 
-fn plan(slave: &mut Follower, tip: Tip, committed: u64, ms: u64) -> Option<Plan> {
+fn plan(slave: &mut FollowerProgress, tip: Tip, committed: u64, ms: u64) -> Option<NextAppend> {
     let end_of = |seq: Seq| Some(if seq == tip.seq { tip.offset } else { seq.0 * 100 });
     slave.plan(tip, Seq(committed), Seq(committed), end_of, at(ms))
 }
@@ -33,7 +33,7 @@ fn said(durable: u64, written: u64, number: u64) -> AppendAck {
     AppendAck { durable: tip(durable), written: tip(written), number, incoming: 0 }
 }
 
-fn whole_bytes(plan: &Plan) -> u64 {
+fn whole_bytes(plan: &NextAppend) -> u64 {
     match plan.payload {
         AppendPayload::Whole { bytes_max, .. } => bytes_max,
         _ => 0,
@@ -41,7 +41,7 @@ fn whole_bytes(plan: &Plan) -> u64 {
 }
 
 /// A slave that has answered the first probe and has everything up to 5.
-fn streamed_to() -> Follower {
+fn streamed_to() -> FollowerProgress {
     let mut slave = follower();
     plan(&mut slave, tip(5), 5, 0).unwrap();
     slave.sent(tip(5), 0, Seq(5), at(0));
@@ -114,9 +114,9 @@ fn silence_and_mismatch_lead_back_to_the_newest_common_place() {
 }
 
 /// Sends everything that can be sent. Returns offsets and lengths of the pieces.
-fn pieces(slave: &mut Follower, tip: Tip, ms: u64) -> Vec<(u64, u64)> {
+fn pieces(slave: &mut FollowerProgress, tip: Tip, ms: u64) -> Vec<(u64, u64)> {
     let mut sent = Vec::new();
-    while let Some(Plan { payload: AppendPayload::Piece { offset, bytes }, .. }) =
+    while let Some(NextAppend { payload: AppendPayload::Piece { offset, bytes }, .. }) =
         plan(slave, tip, 5, ms)
     {
         slave.sent_piece(tip, offset, bytes, Seq(5), at(ms));
@@ -130,9 +130,9 @@ fn has(incoming: u64, number: u64) -> AppendAck {
     AppendAck { incoming, ..said(5, 5, number) }
 }
 
-fn with_pieces() -> Follower {
+fn with_pieces() -> FollowerProgress {
     let pacing = Pacing { piece_min: 250, piece_max: 250, ..pacing() };
-    let mut slave = Follower { window: Window::new(pacing, at(0)), ..streamed_to() };
+    let mut slave = FollowerProgress { window: SendWindow::new(pacing, at(0)), ..streamed_to() };
     assert_eq!(pieces(&mut slave, long_tip(6), 0), [(0, 250), (250, 250), (500, 250), (750, 250)]);
     slave
 }
@@ -211,7 +211,7 @@ fn the_last_piece_is_followed_by_what_comes_next() {
 }
 
 /// A slave that has everything up to 6, and was told that 5 is committed.
-fn not_told_of_six() -> Follower {
+fn not_told_of_six() -> FollowerProgress {
     let mut slave = streamed_to();
     slave.sent(tip(6), 100, Seq(5), at(0));
     slave.matched(said(6, 6, 2), at(0));
@@ -226,7 +226,9 @@ fn a_commit_for_which_a_client_waits_is_announced_at_once() {
 
 #[test]
 fn other_commits_are_announced_with_the_next_append_or_after_a_delay() {
-    let plan = |slave: &mut Follower, tip, now| slave.plan(tip, Seq(6), Seq(5), |_| Some(700), now);
+    let plan = |slave: &mut FollowerProgress, tip, now| {
+        slave.plan(tip, Seq(6), Seq(5), |_| Some(700), now)
+    };
     let mut slave = not_told_of_six();
     assert_eq!(plan(&mut slave, tip(6), at(1)), None);
     let due = at(1 + ANNOUNCE_US / 1000);

@@ -9,19 +9,29 @@ fn at(ms: u64) -> Now {
 }
 
 /// All three have the base, and A is the master.
-fn all_have() -> Sources {
-    let mut sources = Sources::new([A, B, C]);
+fn all_have() -> BaseFetchSources {
+    let mut sources = BaseFetchSources::new([A, B, C]);
     sources.set_master(Some(A));
     assert_eq!(sources.probe(at(0)), [A, B, C]);
     [A, B, C].into_iter().for_each(|id| sources.on_probe_reply(id, true, at(0)));
     sources
 }
 
-fn ask_all(plan: &mut Plan, sources: &Sources, now: Now) -> Vec<(NodeId, u64)> {
+fn ask_all(
+    plan: &mut BlockFetchScheduler,
+    sources: &BaseFetchSources,
+    now: Now,
+) -> Vec<(NodeId, u64)> {
     std::iter::from_fn(|| plan.next(sources, now, |_| 10)).map(|ask| (ask.of, ask.block)).collect()
 }
 
-fn give(plan: &mut Plan, sources: &mut Sources, from: NodeId, block: u64, now: Now) {
+fn give(
+    plan: &mut BlockFetchScheduler,
+    sources: &mut BaseFetchSources,
+    from: NodeId,
+    block: u64,
+    now: Now,
+) {
     assert!(plan.on_reply(sources, from, block, now));
     plan.proved(sources, from, block);
     plan.written(block);
@@ -31,7 +41,7 @@ fn give(plan: &mut Plan, sources: &mut Sources, from: NodeId, block: u64, now: N
 fn missing_blocks_are_requested_from_all_nodes_but_the_master() {
     let mut sources = all_have();
     let have = [false, true, false, true, true, false, false];
-    let mut plan = Plan::new(have.to_vec(), None);
+    let mut plan = BlockFetchScheduler::new(have.to_vec(), None);
     let asked = ask_all(&mut plan, &sources, at(1));
     assert_eq!(asked, [(B, 0), (C, 2), (B, 5), (C, 6)]);
     for (of, block) in asked {
@@ -44,7 +54,7 @@ fn missing_blocks_are_requested_from_all_nodes_but_the_master() {
 #[test]
 fn further_blocks_are_requested_when_earlier_ones_are_on_disk() {
     let mut sources = all_have();
-    let mut plan = Plan::new(vec![false; 20], None);
+    let mut plan = BlockFetchScheduler::new(vec![false; 20], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)).len(), UNDER_WAY_MAX);
     assert!(plan.on_reply(&mut sources, B, 0, at(2)));
     plan.proved(&mut sources, B, 0);
@@ -57,13 +67,13 @@ fn further_blocks_are_requested_when_earlier_ones_are_on_disk() {
 #[test]
 fn after_a_wrong_block_its_sender_is_not_asked_for_a_while() {
     let mut sources = all_have();
-    let mut plan = Plan::new(vec![false; 3], None);
+    let mut plan = BlockFetchScheduler::new(vec![false; 3], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1), (B, 2)]);
     assert!(plan.on_reply(&mut sources, B, 0, at(2)));
     assert_eq!(sources.refuse(B, at(2)), 5000);
     plan.bad(B, 0);
     let again = plan.next(&sources, at(2), |_| 10).unwrap();
-    assert_eq!(again, FetchRequest { of: C, block: 0, elsewhere: true });
+    assert_eq!(again, BlockFetchRequest { of: C, block: 0, elsewhere: true });
     assert_eq!(ask_all(&mut plan, &sources, at(2)), [(C, 2)]);
     assert_eq!(sources.usable(at(5001)), [C, A]);
     assert_eq!(sources.usable(at(5002)), [B, C, A]);
@@ -77,7 +87,7 @@ fn after_a_wrong_block_its_sender_is_not_asked_for_a_while() {
 #[test]
 fn blocks_that_no_other_node_has_are_requested_from_the_master() {
     let mut sources = all_have();
-    let mut plan = Plan::new(vec![false], None);
+    let mut plan = BlockFetchScheduler::new(vec![false], None);
     let mut asked = Vec::new();
     for ms in 1..=6 {
         let ask = plan.next(&sources, at(ms), |_| 10).unwrap();
@@ -94,7 +104,7 @@ fn a_silent_source_loses_its_requests_and_gets_more_time_next() {
     let mut sources = all_have();
     sources.lacks(C);
     sources.lacks(A);
-    let mut plan = Plan::new(vec![false; 4], None);
+    let mut plan = BlockFetchScheduler::new(vec![false; 4], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1000)), [(B, 0), (B, 1), (B, 2)]);
     // One answer shows that it is alive.
     give(&mut plan, &mut sources, B, 0, at(3000));
@@ -111,13 +121,13 @@ fn a_silent_source_loses_its_requests_and_gets_more_time_next() {
 #[test]
 fn after_a_lost_connection_a_node_is_asked_again_for_the_base() {
     let mut sources = all_have();
-    let mut plan = Plan::new(vec![false; 2], None);
+    let mut plan = BlockFetchScheduler::new(vec![false; 2], None);
     assert_eq!(ask_all(&mut plan, &sources, at(1)), [(B, 0), (C, 1)]);
     sources.on_connection(B, false);
     plan.give_back_all_of(B, true);
     assert_eq!(
         plan.next(&sources, at(2), |_| 10),
-        Some(FetchRequest { of: C, block: 0, elsewhere: true })
+        Some(BlockFetchRequest { of: C, block: 0, elsewhere: true })
     );
     assert_eq!(sources.probe(at(2)), [B]);
     // The connection is open again. The request may have been lost, so it is repeated to the same node.
@@ -128,7 +138,7 @@ fn after_a_lost_connection_a_node_is_asked_again_for_the_base() {
 
 #[test]
 fn without_any_source_the_fetch_is_hopeless() {
-    let mut sources = Sources::new([A, B]);
+    let mut sources = BaseFetchSources::new([A, B]);
     for ms in [0, 700, 1400] {
         assert!(!sources.is_hopeless());
         assert_eq!(sources.probe(at(ms)), [A, B]);
@@ -145,7 +155,7 @@ fn without_any_source_the_fetch_is_hopeless() {
 #[test]
 fn the_rate_limit_holds() {
     let mut sources = all_have();
-    let mut plan = Plan::new(vec![false; 200], Some(1000));
+    let mut plan = BlockFetchScheduler::new(vec![false; 200], Some(1000));
     let mut given = 0;
     for ms in 0..1000 {
         for (of, block) in ask_all(&mut plan, &sources, at(10_000 + ms)) {

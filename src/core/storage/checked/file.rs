@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Counts;
-use super::table::Table;
+use super::FailedCheckCounts;
+use super::table::FileChecksumState;
 use crate::mutants::{self, Mutant};
-use crate::storage::block_table::{BlockSums, Piece, outside};
+use crate::storage::block_table::{BlockSums, PartialBlockChecksum, outside};
 use crate::storage::table_file::{self, BadBlocks, Identity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
 use crate::work;
@@ -23,8 +23,8 @@ const PIECE_BYTES: usize = 1 << 20;
 /// A handle of a data file that checks each read. No other code uses the wrapped handle.
 pub(super) struct CheckedFile {
     pub file: Arc<dyn DiskFile>,
-    pub table: Arc<Table>,
-    pub counts: Arc<Counts>,
+    pub table: Arc<FileChecksumState>,
+    pub counts: Arc<FailedCheckCounts>,
     pub disk: Arc<dyn Disk>,
     /// Name of the file when it was opened.
     pub data: String,
@@ -32,18 +32,18 @@ pub(super) struct CheckedFile {
 
 /// Buffers of a thread, so that reads need no allocation.
 #[derive(Default)]
-struct Scratch {
-    known: Vec<Piece>,
+struct ReadScratchBuffers {
+    known: Vec<PartialBlockChecksum>,
     bytes: Vec<u8>,
 }
 
 thread_local! {
-    static SCRATCH: RefCell<Scratch> = RefCell::default();
+    static SCRATCH: RefCell<ReadScratchBuffers> = RefCell::default();
 }
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy)]
-enum Source {
+enum ReadBlockingMode {
     Disk,
     /// Only from memory.
     Cache,
@@ -53,18 +53,28 @@ enum Source {
 enum ReadOutcome {
     Good,
     /// The first piece with a wrong checksum.
-    Bad(Piece),
+    Bad(PartialBlockChecksum),
 }
 
 impl CheckedFile {
-    fn read_from(&self, source: Source, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+    fn read_from(
+        &self,
+        source: ReadBlockingMode,
+        offset: u64,
+        buf: &mut [u8],
+    ) -> Result<(), DiskError> {
         match source {
-            Source::Disk => self.file.read_at(offset, buf),
-            Source::Cache => self.file.read_cached(offset, buf),
+            ReadBlockingMode::Disk => self.file.read_at(offset, buf),
+            ReadBlockingMode::Cache => self.file.read_cached(offset, buf),
         }
     }
 
-    fn read_checked(&self, source: Source, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
+    fn read_checked(
+        &self,
+        source: ReadBlockingMode,
+        offset: u64,
+        buf: &mut [u8],
+    ) -> Result<(), DiskError> {
         work::read(buf.len());
         if mutants::broken(Mutant::ReadUnchecked) {
             return self.read_from(source, offset, buf);
@@ -84,10 +94,10 @@ impl CheckedFile {
     /// Reads `buf` and the rest of all pieces that it touches, and checks them.
     fn read_pieces(
         &self,
-        source: Source,
+        source: ReadBlockingMode,
         offset: u64,
         buf: &mut [u8],
-        scratch: &mut Scratch,
+        scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
         let end = offset + buf.len() as u64;
         let (Some(first), Some(last)) = (scratch.known.first(), scratch.known.last()) else {
@@ -133,10 +143,10 @@ impl CheckedFile {
     /// Copies the entries of the table, and then reads.
     fn try_read(
         &self,
-        source: Source,
+        source: ReadBlockingMode,
         offset: u64,
         buf: &mut [u8],
-        scratch: &mut Scratch,
+        scratch: &mut ReadScratchBuffers,
     ) -> Result<ReadOutcome, DiskError> {
         scratch.known.clear();
         let end = offset.saturating_add(buf.len() as u64);
@@ -149,10 +159,10 @@ impl CheckedFile {
         &self,
         offset: u64,
         buf: &mut [u8],
-        scratch: &mut Scratch,
+        scratch: &mut ReadScratchBuffers,
     ) -> Result<(), DiskError> {
         let changing = self.table.change();
-        let read = self.try_read(Source::Disk, offset, buf, scratch);
+        let read = self.try_read(ReadBlockingMode::Disk, offset, buf, scratch);
         drop(changing);
         let bad = match read {
             Ok(ReadOutcome::Good) => {
@@ -182,22 +192,27 @@ impl CheckedFile {
     }
 
     /// The first block with known bytes that are after the present end of the file.
-    fn lost_from(&self, scratch: &Scratch) -> Result<Option<u64>, DiskError> {
+    fn lost_from(&self, scratch: &ReadScratchBuffers) -> Result<Option<u64>, DiskError> {
         let len = self.file.len()?;
-        Ok(scratch.known.iter().find(|piece| piece.to > len).map(Piece::block_start))
+        Ok(scratch.known.iter().find(|piece| piece.to > len).map(PartialBlockChecksum::block_start))
     }
 
     /// The remaining parts of pieces that `range` touches, with their checksums. `new` are the bytes that will be
     /// written to `range`; empty for a cut. Must be called before the change.
-    fn rests(&self, range: Range<u64>, new: &[u8]) -> Vec<Piece> {
+    fn rests(&self, range: Range<u64>, new: &[u8]) -> Vec<PartialBlockChecksum> {
         let mut known = Vec::new();
         self.table.read().known(range.clone(), &mut known);
         let edges = known.iter().filter(|piece| piece.from < range.start || piece.to > range.end);
         edges.flat_map(|piece| self.rest_of(piece, range.clone(), new)).collect()
     }
 
-    fn rest_of(&self, piece: &Piece, range: Range<u64>, new: &[u8]) -> Vec<Piece> {
-        let mut rests: Vec<Piece> = outside(piece, range.clone()).collect();
+    fn rest_of(
+        &self,
+        piece: &PartialBlockChecksum,
+        range: Range<u64>,
+        new: &[u8],
+    ) -> Vec<PartialBlockChecksum> {
+        let mut rests: Vec<PartialBlockChecksum> = outside(piece, range.clone()).collect();
         let mut bytes = vec![0; (piece.to - piece.from) as usize];
         // Two attempts, because the first read may return the data of another place.
         let is_sound = (0..2).any(|_| self.holds(piece, &range, new, &mut bytes));
@@ -209,7 +224,13 @@ impl CheckedFile {
 
     /// Reads a piece into `bytes` and returns whether its checksum matches. The checksum may already be that of the
     /// `new` bytes in `range`, so a match with those in place also shows that the other bytes are correct.
-    fn holds(&self, piece: &Piece, range: &Range<u64>, new: &[u8], bytes: &mut [u8]) -> bool {
+    fn holds(
+        &self,
+        piece: &PartialBlockChecksum,
+        range: &Range<u64>,
+        new: &[u8],
+        bytes: &mut [u8],
+    ) -> bool {
         // An unreadable piece has no known bytes.
         if piece.sum.is_none() || self.file.read_at(piece.from, bytes).is_err() {
             return false;
@@ -239,10 +260,10 @@ fn within(bytes: &[u8], offset: u64, range: Range<u64>) -> &[u8] {
 
 /// Finds the first piece with a wrong checksum. `parts` returns the bytes of a range in three parts.
 fn first_bad<'a>(
-    known: &[Piece],
+    known: &[PartialBlockChecksum],
     parts: impl Fn(Range<u64>) -> (&'a [u8], &'a [u8], &'a [u8]),
 ) -> ReadOutcome {
-    let sum = |piece: &Piece| {
+    let sum = |piece: &PartialBlockChecksum| {
         let (head, middle, tail) = parts(piece.range());
         [head, middle, tail].into_iter().fold(0, crc::append)
     };
@@ -270,11 +291,11 @@ impl DiskFile for CheckedFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.read_checked(Source::Disk, offset, buf)
+        self.read_checked(ReadBlockingMode::Disk, offset, buf)
     }
 
     fn read_cached(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        self.read_checked(Source::Cache, offset, buf)
+        self.read_checked(ReadBlockingMode::Cache, offset, buf)
     }
 
     fn will_read(&self, offset: u64, len: u64) {
@@ -351,7 +372,7 @@ impl DiskFile for CheckedFile {
         good.iter().for_each(|sums| table.vouch(sums));
         for from in bad.iter().copied().filter(|_| !mutants::broken(Mutant::BadBaseServed)) {
             let to = (from + CHECK_BLOCK).min(end);
-            table.forget(from..to, &[Piece { from, to, sum: None }]);
+            table.forget(from..to, &[PartialBlockChecksum { from, to, sum: None }]);
         }
         Ok(Some(bad))
     }
@@ -377,12 +398,12 @@ impl DiskFile for CheckedFile {
                 // Any part of the data may have been written, so the known bytes there are spoilt.
                 let mut spoilt = Vec::new();
                 blocks.known(range.clone(), &mut spoilt);
-                let spoilt = spoilt.iter().map(|piece| Piece {
+                let spoilt = spoilt.iter().map(|piece| PartialBlockChecksum {
                     from: piece.from.max(range.start),
                     to: piece.to.min(range.end),
                     sum: None,
                 });
-                let left: Vec<Piece> = rests.into_iter().chain(spoilt).collect();
+                let left: Vec<PartialBlockChecksum> = rests.into_iter().chain(spoilt).collect();
                 blocks.forget(range, &left);
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::storage::block_table::BlockTable;
+use crate::storage::block_table::BlockChecksumTable;
 use crate::storage::table_file::{self, Identity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError};
 
@@ -15,33 +15,33 @@ const COPIED_SUMS: usize = 64 << 10;
 
 /// What is known about a data file.
 #[derive(Default)]
-pub(super) struct Table {
-    blocks: RwLock<BlockTable>,
+pub(super) struct FileChecksumState {
+    blocks: RwLock<BlockChecksumTable>,
     /// All bytes that were known before this offset are on the medium.
     pub synced: AtomicU64,
     /// Number of cuts and of writes over known bytes.
     pub changes: AtomicU64,
-    saving: Mutex<SavedPart>,
+    saving: Mutex<SavedTableExtent>,
     /// Locked while the bytes of the file or its table are changed, or must not change.
     changing: Mutex<()>,
 }
 
 /// The saved part of a table.
 #[derive(Clone, Copy, Default)]
-struct SavedPart {
+struct SavedTableExtent {
     /// The identity of the file; None if it is not verified yet.
     of: Option<Identity>,
     /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
     base_blocks: u64,
     blocks: u64,
-    /// Value of `Table::changes` when the table was saved.
+    /// Value of `FileChecksumState::changes` when the table was saved.
     changes: u64,
 }
 
-impl Table {
+impl FileChecksumState {
     /// Forgets everything that is known about the file. The caller must hold `change`.
     pub fn begin_anew(&self) {
-        *self.write() = BlockTable::default();
+        *self.write() = BlockChecksumTable::default();
         self.synced.store(0, Ordering::Release);
         self.changes.fetch_add(1, Ordering::Release);
         self.saving().of = None;
@@ -50,10 +50,10 @@ impl Table {
     /// Records that the file was renamed, so that no table is saved under its new name yet.
     pub fn is_renamed(&self) {
         let mut saving = self.saving();
-        *saving = SavedPart { blocks: 0, changes: 0, ..*saving };
+        *saving = SavedTableExtent { blocks: 0, changes: 0, ..*saving };
     }
 
-    fn saving(&self) -> MutexGuard<'_, SavedPart> {
+    fn saving(&self) -> MutexGuard<'_, SavedTableExtent> {
         self.saving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +74,8 @@ impl Table {
 
     /// Saves the table if it has changed enough; with `all`, if it has changed at all. True if it was saved.
     pub fn save(&self, disk: &dyn Disk, name: &str, all: bool) -> Result<bool, DiskError> {
-        let SavedPart { of: Some(of), base_blocks, blocks: saved, changes: as_of } = *self.saving()
+        let SavedTableExtent { of: Some(of), base_blocks, blocks: saved, changes: as_of } =
+            *self.saving()
         else {
             return Ok(false);
         };
@@ -107,11 +108,11 @@ impl Table {
     }
 
     /// No code panics while it holds these locks, so the content of a poisoned lock is valid.
-    pub fn read(&self) -> RwLockReadGuard<'_, BlockTable> {
+    pub fn read(&self) -> RwLockReadGuard<'_, BlockChecksumTable> {
         self.blocks.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn write(&self) -> RwLockWriteGuard<'_, BlockTable> {
+    pub fn write(&self) -> RwLockWriteGuard<'_, BlockChecksumTable> {
         self.blocks.write().unwrap_or_else(PoisonError::into_inner)
     }
 

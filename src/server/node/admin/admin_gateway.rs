@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use packmaster_core::admin::dispatch::{Handler, handler_of};
+use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of};
 use packmaster_core::admin::refusal;
 use packmaster_core::node::io::Input;
 use packmaster_proto::admin::admin_request::Verb;
@@ -119,22 +119,22 @@ impl AdminGateway {
     async fn answer_in_shell(&self, message: &AdminRequest) -> Option<AdminReply> {
         let Inner { salvage, restore, monitor, .. } = &*self.0;
         match (handler_of(message), message.verb.as_ref()?) {
-            (Handler::Salvage, Verb::Salvage(request)) => {
+            (AdminHandlerKind::Salvage, Verb::Salvage(request)) => {
                 Some(salvage.get()?.answer(message, request).await)
             }
-            (Handler::RestorePlan, Verb::PlanRestore(plan)) => {
+            (AdminHandlerKind::RestorePlan, Verb::PlanRestore(plan)) => {
                 Some(restore.get()?.plan(*plan, self))
             }
-            (Handler::RestorePlan, Verb::Upload(upload)) => {
+            (AdminHandlerKind::RestorePlan, Verb::Upload(upload)) => {
                 Some(restore.get()?.upload(upload.clone()).await)
             }
-            (Handler::Enrolment, Verb::Enrol(order)) => {
+            (AdminHandlerKind::Enrolment, Verb::Enrol(order)) => {
                 Some(answer_administrator(self, message, order).await)
             }
-            (Handler::Telemetry, _) => {
+            (AdminHandlerKind::Telemetry, _) => {
                 monitor.get()?.answer(message, |message| self.ask_core(message)).await
             }
-            (Handler::Archive, Verb::ArchiveTurn(_)) => {
+            (AdminHandlerKind::Archive, Verb::ArchiveTurn(_)) => {
                 Some(refusal(0, "only the node itself reports on the archive"))
             }
             _ => None,

@@ -8,7 +8,7 @@ mod attempt;
 
 use std::time::Duration;
 
-use packmaster_core::admin::events::{Event, Events};
+use packmaster_core::admin::events::{Event, EventDetector};
 use packmaster_core::admin::history::History;
 use packmaster_core::admin::model::Status;
 use packmaster_proto::admin::admin_request::Verb;
@@ -47,7 +47,7 @@ pub(in crate::node) fn start(
     let (stop, log) = (stop.clone(), log.clone());
     // Decisions from before this time cause no events. The time is read here, because the thread may start late.
     let clock = Clock::start();
-    let events = Events::new(clock.now());
+    let events = EventDetector::new(clock.now());
     let watching = watch(hooks.to_vec(), events, clock, gateway.clone(), log.clone());
     // Starting a program blocks, so this must not share the sockets' threads.
     tasks.spawn_blocking(move || {
@@ -64,7 +64,7 @@ pub(in crate::node) fn start(
 
 async fn watch(
     hooks: Vec<Hook>,
-    mut events: Events,
+    mut events: EventDetector,
     clock: Clock,
     gateway: AdminGateway,
     log: Logger,

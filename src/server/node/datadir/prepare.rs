@@ -12,7 +12,7 @@ pub use packmaster_core::datadir::founders::write_founders;
 use packmaster_core::datadir::founders::{MEMBERS, has_votes, known_founders};
 use packmaster_core::datadir::import::{self, ImportError};
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::rescue::{RescueError, Rescued};
+use packmaster_core::datadir::rescue::{RescueError, RescueNodeConfig};
 pub use packmaster_core::node::FIRST;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::shelf::ShelfError;
@@ -236,8 +236,8 @@ fn of_source(error: ShelfError, path: &Path) -> PrepareError {
 }
 
 /// Describes this node for a rescue or salvage, which creates a new cluster.
-fn rescued(config: &Config) -> Rescued {
-    Rescued {
+fn rescued(config: &Config) -> RescueNodeConfig {
+    RescueNodeConfig {
         cluster: config.cluster.clone(),
         node: config.node,
         members: config.members.iter().map(Member::message).collect(),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use packmaster_core::control::disk_of;
 use packmaster_core::datadir::rescue;
-use packmaster_core::datadir::rescue::{RescueError, Rescued};
+use packmaster_core::datadir::rescue::{RescueError, RescueNodeConfig};
 use packmaster_core::node::FIRST;
 use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::{CURRENT, RECOVERING, generation_of};
@@ -108,7 +108,7 @@ fn rescue_of(decision: &SalvageDecision) -> Option<(&Rescue, [u8; 16])> {
 /// Carries out the decision of `ctl salvage`, if there is one. On the chosen node, `rescue::carry_out` must follow.
 pub(in crate::node) fn carry_out(
     disk: &Arc<dyn Disk>,
-    me: &Rescued,
+    me: &RescueNodeConfig,
     log: &Logger,
 ) -> Result<(), RescueError> {
     let disk = &**disk;
@@ -146,7 +146,7 @@ fn lead(
     disk: &dyn Disk,
     rescue: &Rescue,
     accepted: &str,
-    me: &Rescued,
+    me: &RescueNodeConfig,
     log: &Logger,
 ) -> Result<(), RescueError> {
     if let Some(decided) = rescue::decided(disk)?.filter(|decided| decided.id == rescue.id) {
@@ -180,7 +180,7 @@ fn follow(
     disk: &dyn Disk,
     rescue: &Rescue,
     disk_uuid: [u8; 16],
-    me: &Rescued,
+    me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
     put_data_aside(disk, "", rescue, me)?;
     rescue::put_memory_aside(disk, rescue)?;
@@ -196,7 +196,7 @@ fn put_data_aside(
     disk: &dyn Disk,
     keep: &str,
     rescue: &Rescue,
-    me: &Rescued,
+    me: &RescueNodeConfig,
 ) -> Result<(), RescueError> {
     let has_data =
         |name: &String| DamagedFileReader::is_blank(disk, name).is_ok_and(|is_blank| !is_blank);

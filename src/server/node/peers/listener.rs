@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use packmaster_core::admin::dispatch::{Handler, handler_of, make_printable};
+use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
 use packmaster_core::types::NodeId;
@@ -515,7 +515,7 @@ pub(in crate::node) async fn answer_admin(
         request.asked_by = shown.asked_by(&request.asked_by);
         make_printable(&mut request);
         let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
-            None if let (Handler::Session, Some(durus)) =
+            None if let (AdminHandlerKind::Session, Some(durus)) =
                 (handler_of(&request), port.gateway.durus()) =>
             {
                 info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);

@@ -1,7 +1,7 @@
 //! The metrics that come from the status: about this node, and what it knows of the cluster.
 
 use packmaster_core::admin::model::{
-    Disbelieved, NodeStatus, PackNode, RebaseStatus, Status, Verdict,
+    NodeStatus, OddityStatus, PackNode, RebaseStatus, Status, Verdict,
 };
 use packmaster_core::admin::words::NodeRole;
 
@@ -42,7 +42,7 @@ pub fn put(status: &Status, out: &mut Exposition) {
         certificates.iter().map(|certificate| (&certificate.name, certificate.expires_seconds));
     let disbelieved = |node: &NodeStatus| -> u64 {
         let is_own =
-            |case: &&Disbelieved| case.kind == "number" && case.seen_by == status.answered_by;
+            |case: &&OddityStatus| case.kind == "number" && case.seen_by == status.answered_by;
         node.disbelieved.iter().filter(is_own).map(|case| case.times).sum()
     };
     metrics! { out;

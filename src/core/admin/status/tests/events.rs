@@ -1,7 +1,7 @@
 use packmaster_proto::control::Decision;
 
 use super::*;
-use crate::admin::events::Events;
+use crate::admin::events::EventDetector;
 use crate::admin::history::history;
 use crate::types::Now;
 
@@ -9,7 +9,7 @@ fn at(ms: u64) -> Now {
     Now { mono_us: 1000 * ms, wall_us: 1000 * ms }
 }
 
-fn step(events: &mut Events, view: &ClusterView, ms: u64) -> String {
+fn step(events: &mut EventDetector, view: &ClusterView, ms: u64) -> String {
     let events =
         events.step(&status(view), &history("", &view.state, 0).unwrap().decisions, at(ms));
     events
@@ -21,7 +21,7 @@ fn step(events: &mut Events, view: &ClusterView, ms: u64) -> String {
 
 #[test]
 fn changes_of_state_are_events_unless_they_pass_with_an_election() {
-    let (mut events, well) = (Events::new(at(0)), cluster(3));
+    let (mut events, well) = (EventDetector::new(at(0)), cluster(3));
     let (mut fenced, mut ill) = (well.clone(), well.clone());
     fenced.state.fencing = Some(FenceCommand::default());
     edit(&mut ill, 3).quarantined = Some("its log is gone".into());
@@ -42,7 +42,7 @@ fn changes_of_state_are_events_unless_they_pass_with_an_election() {
 
 #[test]
 fn each_decision_since_the_start_is_one_event() {
-    let (mut events, mut view) = (Events::new(at(100)), cluster(3));
+    let (mut events, mut view) = (EventDetector::new(at(100)), cluster(3));
     for (what, node, wanted) in [
         ("opened", 1, "role slave"),
         // From now on, the clock of the leader does not matter.

@@ -9,7 +9,7 @@ use packmaster_proto::control::{Elect, Reason};
 use super::super::{ElectionOutcome, Report, decide};
 use crate::control::{ApplyOutcome, State, command};
 use crate::failover::controller::ControllerAction;
-use crate::failover::fixture::{Fixture, NIGHT_US, bytes20};
+use crate::failover::fixture::{ControllerFixture, NIGHT_US, bytes20};
 use crate::replication::wire::Position;
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, Seq, Tip};
 
@@ -47,7 +47,7 @@ fn damaged(bound: Option<u64>) -> Report {
 
 /// Epoch 2 is fenced. Process 1 of node 1 was elected in epoch 1.
 fn fenced(nodes: u64) -> State {
-    let mut fixture = Fixture::of(nodes);
+    let mut fixture = ControllerFixture::of(nodes);
     let reason = Reason::MasterSilent.into();
     fixture.ok(Kind::Fence(pb::FenceCommand { epoch: 2, reason, ..Default::default() }));
     fixture.state
@@ -181,7 +181,7 @@ fn an_epoch_ends_for_a_node_that_counts_from_the_next_on() {
         other => panic!("{other:?}"),
     };
     for (known, reason) in [(1, Reason::Recover), (0, Reason::NotOpened)] {
-        let mut fixture = Fixture::new();
+        let mut fixture = ControllerFixture::new();
         fixture.beats.values_mut().for_each(|beat| beat.command_level = 1);
         fixture.beat(3).command_level = known;
         assert_eq!(fence(fixture.decide()), None);

@@ -12,10 +12,10 @@ use super::Plan;
 use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
-use crate::failover::health::PeerStatus;
+use crate::failover::health::PeerLiveness;
 use crate::node::handlers::admin::{member_named, try_out};
 use crate::node::state::{Context, consensus, members, peers};
-use crate::policy::quorums::{self, Voters};
+use crate::policy::quorums::{self, VoterCounts};
 use crate::types::{NodeId, Now};
 
 /// Plans `ctl member replace`. The old disk may have transactions that only one other voter has. So all other members
@@ -140,7 +140,7 @@ pub(super) fn ask_accept_loss(
     let may_run = |id: &NodeId| {
         let status = cx.peers.health().peer_status(*id, cx.setup.timing.silence_ms, cx.now);
         *id != cx.setup.id
-            && matches!(status, PeerStatus::Silent { .. })
+            && matches!(status, PeerLiveness::Silent { .. })
             && members::other_disk(*id, cx).is_none()
     };
     if let Some(silent) =
@@ -307,7 +307,11 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
             voters
         });
         let may_shrink = state.may_shrink() && raft.iter().any(|id| state.is_witness(*id));
-        quorums::survives(Voters::count(&raft, votes), Voters::count(&data, works), may_shrink)
+        quorums::survives(
+            VoterCounts::count(&raft, votes),
+            VoterCounts::count(&data, works),
+            may_shrink,
+        )
     };
     // During an election, and until the next heartbeats, no voter is in sync. So those that vote are counted instead.
     let (when, works): (_, &dyn Fn(&NodeId) -> bool) = match survives(None, &in_step) {

@@ -12,7 +12,7 @@ use crate::durus::{CloseReason, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::clients::startup_queue::StartupQueue;
 use crate::node::state::{Context, Setup};
-use crate::replication::unanswered::OpenRequests;
+use crate::replication::unanswered::UnansweredRequests;
 use crate::shelf::{Kind, Shelf};
 use crate::types::{Generation, Seq};
 
@@ -29,7 +29,7 @@ pub struct Clients {
     /// transactions are committed or cut off.
     held: bool,
     startup_queue: StartupQueue,
-    requests: OpenRequests,
+    requests: UnansweredRequests,
     counting: Option<top::ActivityCount>,
 }
 
@@ -42,7 +42,7 @@ impl Clients {
             has_served: false,
             held: false,
             startup_queue: StartupQueue::default(),
-            requests: OpenRequests::default(),
+            requests: UnansweredRequests::default(),
             counting: None,
         }
     }

@@ -18,7 +18,7 @@ use crate::node::handlers::clients::Clients;
 use crate::node::state::{
     Action, Context, Damage, HandlerResult, Input, members, peers, stop, voter,
 };
-use crate::replication::requests::{Reply, Request, put_still_cached};
+use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
 use crate::replication::wire;
 use crate::shelf::{Prefetched, Shelf};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
@@ -217,7 +217,7 @@ impl Clients {
         let earlier = cx.file.applied_epoch() >= epoch || mutants::broken(Mutant::CarriedSentAgain);
         let again_max = cx.setup.sent_again_bytes_max;
         for (id, ask) in self.requests.take_due(epoch, earlier, again_max, &self.sessions, cx.now) {
-            let request = Request { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
+            let request = RequestEnvelope { epoch, boot: cx.setup.boot, incarnation: 0, id, ask };
             voter::ask_master(master, request, cx);
         }
     }
@@ -377,8 +377,8 @@ impl Clients {
     }
 
     /// Handles the master's answer to a request. Late and implausible answers are ignored, and the request is repeated.
-    pub fn on_client_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
-        let Reply { epoch, boot, id, answer } = reply;
+    pub fn on_client_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
+        let ReplyEnvelope { epoch, boot, id, answer } = reply;
         if boot != cx.setup.boot
             || !self.requests.awaits(epoch, id)
             || !peers::is_plausible_answer(from, &answer, cx)

@@ -11,11 +11,11 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{ASK_AGAIN_MS, Retry};
+use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::{Answer, RequestKind};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, local_file, peers};
-use crate::replication::requests::{Reply, Request};
+use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::replication::wire;
 use crate::types::{Epoch, NodeId, Seq};
 
@@ -30,7 +30,7 @@ pub struct Confirmation {
     epoch: Epoch,
     master: NodeId,
     stage: Stage,
-    asked: Retry,
+    asked: RetryTimer,
 }
 
 /// The progress of a confirmation. `len` is the length of the master's file in bytes.
@@ -53,7 +53,7 @@ impl Confirmation {
         let id = cx.setup.boot.0.wrapping_add(number) | OWN_ID;
         // The master's answer to its own node also covers the acknowledged commits that only the master has.
         let stage = if master == cx.setup.id { Stage::Syncing { len: 0 } } else { Stage::Probing };
-        Confirmation { id, epoch, master, stage, asked: Retry::default() }
+        Confirmation { id, epoch, master, stage, asked: RetryTimer::default() }
     }
 
     pub fn is_of(&self, epoch: Epoch) -> bool {
@@ -80,7 +80,7 @@ impl Confirmation {
                 let boot = cx.setup.boot;
                 cx.ask(
                     self.master,
-                    Request { epoch, boot, incarnation: 0, id, ask: RequestKind::Sync },
+                    RequestEnvelope { epoch, boot, incarnation: 0, id, ask: RequestKind::Sync },
                 );
             }
         }
@@ -95,7 +95,7 @@ impl Confirmation {
         }
     }
 
-    pub fn on_reply(&mut self, from: NodeId, reply: &Reply, cx: &mut Context) {
+    pub fn on_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
         let Stage::Syncing { len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
         if !is_awaited || !peers::is_plausible_answer(from, &reply.answer, cx) {

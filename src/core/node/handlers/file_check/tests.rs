@@ -50,7 +50,8 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
     assert!(matches!(core.role, Role::None));
     let before = core.cx.file.durable();
     let nameless = Some("no room".to_owned());
-    core.file_checker.on_checked(FileCheck { nameless, ..FileCheck::default() }, &mut core.cx);
+    core.file_checker
+        .on_checked(FileCheckFindings { nameless, ..FileCheckFindings::default() }, &mut core.cx);
     commit(core.cx.file.shelf_mut(), &[(0, b"more", &[])]);
     let (generation, tip) = (core.cx.file.generation(), core.cx.file.tip());
     core.cx.file.on_appended(generation, tip);
@@ -59,7 +60,7 @@ fn writes_to_a_file_without_a_name_do_not_count_until_the_name_is_restored() {
         !core.role.in_step(&core.cx) && core.role.failing(&core.cx).unwrap().contains("no room")
     );
     assert!(full_heartbeat(&core).report().state.contains("was removed or replaced"));
-    core.file_checker.on_checked(FileCheck::default(), &mut core.cx);
+    core.file_checker.on_checked(FileCheckFindings::default(), &mut core.cx);
     assert_eq!(core.cx.file.durable(), tip);
     assert_eq!(core.role.failing(&core.cx), None);
     assert_eq!(core.file_checker.files_report(&core.cx), None, "nothing is missing any more");

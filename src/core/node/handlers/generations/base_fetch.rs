@@ -26,10 +26,10 @@ use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::new_base::NewBase;
 use crate::node::handlers::generations::rebase::Rebase;
 use crate::node::state::{Context, GenerationJob, HandlerResult, Purpose, bad, jobs};
-use crate::pack::blocks::{Check, Checked, Parts};
-use crate::pack::{Blocks, Job, JobError, JobOutcome};
+use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
+use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
-use crate::replication::sources::{Plan, Sources};
+use crate::replication::sources::{BaseFetchSources, BlockFetchScheduler};
 use crate::replication::wire;
 use crate::storage::DiskFile;
 use crate::storage::task::{DiskTask, TaskDone};
@@ -43,7 +43,7 @@ const PARTIAL: &str = "fetching";
 pub struct BaseFetch {
     id: u64,
     record: GenerationRecord,
-    sources: Sources,
+    sources: BaseFetchSources,
     stage: BaseFetchStage,
 }
 
@@ -64,7 +64,7 @@ enum BaseFetchStage {
 #[derive(Default, Serialize, Deserialize)]
 struct ListDownload {
     asked: Option<(NodeId, Now)>,
-    parts: Option<(NodeId, Parts)>,
+    parts: Option<(NodeId, PartialHashList)>,
     /// Peers that could not send the list, and when they were last asked.
     not_now: BTreeMap<NodeId, Now>,
 }
@@ -72,7 +72,7 @@ struct ListDownload {
 /// The complete list of a base's block hashes, and the peer that sent it.
 #[derive(Serialize, Deserialize)]
 struct List {
-    blocks: Arc<Blocks>,
+    blocks: Arc<BaseBlockHashes>,
     from: NodeId,
 }
 
@@ -81,7 +81,7 @@ struct List {
 struct BlockDownload {
     list: List,
     file: Arc<dyn DiskFile>,
-    plan: Plan,
+    plan: BlockFetchScheduler,
     /// Bytes of the base that are on the disk and verified.
     done: u64,
 }
@@ -90,7 +90,7 @@ struct BlockDownload {
 #[derive(Default, Serialize, Deserialize)]
 pub struct FetchHistory {
     /// The hash of the last fetched base, and its sources. Some of them are not asked for a while.
-    sources: Option<(Chain, Sources)>,
+    sources: Option<(Chain, BaseFetchSources)>,
     /// The generation whose base no peer has any more.
     given_up: Option<Generation>,
     /// This process has written to an unfinished base.
@@ -137,7 +137,7 @@ impl Generations {
         let me = cx.setup.id;
         let mut sources = match self.past_fetches.sources.take() {
             Some((base, sources)) if base == record.base_hash => sources,
-            _ => Sources::new(
+            _ => BaseFetchSources::new(
                 cx.control.data_members().map(|member| member.id).filter(|id| *id != me),
             ),
         };
@@ -295,7 +295,7 @@ impl Generations {
         if there.is_ok_and(|len| len > 0 && len <= base_len) {
             let job = jobs::start_job(
                 GenerationJob::CheckPartial,
-                Job::Check(Check::new(name, list.blocks.clone())),
+                Job::Check(CheckCopyJob::new(name, list.blocks.clone())),
                 cx,
             );
             self.rebase_stats.at("check", 0, base_len, now);
@@ -341,7 +341,7 @@ impl Generations {
             std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(ListDownload::default()));
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
-            Ok(JobOutcome::Checked(Checked { file, have })) => {
+            Ok(JobOutcome::Checked(CopyCheckResult { file, have })) => {
                 self.continue_fetch(list, file, have, cx);
                 self.poll_fetch(cx);
             }
@@ -394,7 +394,7 @@ impl Generations {
             }
         }
         self.past_fetches.begun = true;
-        let plan = Plan::new(have, cx.setup.fetch_bytes_per_s_max);
+        let plan = BlockFetchScheduler::new(have, cx.setup.fetch_bytes_per_s_max);
         self.rebase_stats.at("fetch", done, blocks.base_len(), cx.now);
         self.set_stage(BaseFetchStage::Fetching(Box::new(BlockDownload {
             list,
@@ -581,7 +581,7 @@ fn take_part(
         return bad(format!("blocks of {} bytes", answer.block_bytes));
     }
     if listing.parts.is_none() {
-        listing.parts = Some((from, Parts::new(answer.base_len, block_bytes)?));
+        listing.parts = Some((from, PartialHashList::new(answer.base_len, block_bytes)?));
     }
     let (_, parts) = listing.parts.as_mut().expect("just made");
     Ok(parts.take(answer.base_len, answer.first, &answer.hashes)?)

@@ -19,8 +19,8 @@ use crate::node::state::{
     BlockListState, Context, Extent, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
     jobs, local_file,
 };
-use crate::pack::blocks::{List, Read};
-use crate::pack::{Blocks, Job, JobError, JobOutcome};
+use crate::pack::blocks::{HashBlocksJob, ReadBlockJob};
+use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
 use crate::replication::{points, wire};
 use crate::shelf::Shelf;
 use crate::types::{Generation, NodeId, Seq, Tip};
@@ -37,7 +37,7 @@ const LIST_HASHES: usize = 8192;
 pub struct FetchServer {
     /// By job: the node that asked, and the answer without its data.
     reads: BTreeMap<u64, (NodeId, pb::FetchReply)>,
-    waiting: VecDeque<(NodeId, pb::FetchReply, Read)>,
+    waiting: VecDeque<(NodeId, pb::FetchReply, ReadBlockJob)>,
 }
 
 /// The end of the transaction after `seq`, if other nodes may have it.
@@ -55,7 +55,7 @@ fn listing(job: u64, cx: &Context) -> Option<Generation> {
     lists.find(|(_, (_, listed))| is_it(listed)).map(|(generation, _)| *generation)
 }
 
-fn on_listed(generation: Generation, blocks: Blocks, cx: &mut Context) {
+fn on_listed(generation: Generation, blocks: BaseBlockHashes, cx: &mut Context) {
     let Some(&(base, _)) = cx.file.lists().get(&generation) else { return };
     let record = cx.control.generation_record(generation);
     let agreed =
@@ -113,7 +113,8 @@ impl Generations {
             None => {}
             Some(shelf) if fetch.offset < shelf.base_end() => {
                 let len = len.min(shelf.base_end() - fetch.offset);
-                let read = Read { name: shelf.name().to_string(), offset: fetch.offset, len };
+                let read =
+                    ReadBlockJob { name: shelf.name().to_string(), offset: fetch.offset, len };
                 if self.fetch_server.waiting.len() < WAITING_MAX {
                     self.fetch_server.waiting.push_back((from, reply, read));
                 }
@@ -172,7 +173,8 @@ impl Generations {
                     Some((_, BlockListState::Damaged(_))) => {}
                     None => {
                         list.counting = true;
-                        let work = Job::List(List::new(name, base_len, cx.setup.block_bytes));
+                        let work =
+                            Job::List(HashBlocksJob::new(name, base_len, cx.setup.block_bytes));
                         let job = jobs::start_job(GenerationJob::Serve, work, cx);
                         cx.file.put_list(generation, base, BlockListState::Counting { job });
                     }

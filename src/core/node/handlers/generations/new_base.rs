@@ -17,7 +17,7 @@ use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, file_of_base};
 use crate::node::state::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
-use crate::pack::{Blocks, Build, Built, EarlierState, Job, JobError, JobOutcome};
+use crate::pack::{BaseBlockHashes, Build, Built, Job, JobError, JobOutcome, RestoreBuildParams};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
@@ -49,7 +49,7 @@ pub enum NewBase {
     /// A job reads back a base that was fetched. `lister` has sent the list of its blocks.
     Verifying {
         job: u64,
-        blocks: Arc<Blocks>,
+        blocks: Arc<BaseBlockHashes>,
         lister: NodeId,
     },
     /// The disk is renaming a fetched base to its final name.
@@ -100,7 +100,7 @@ impl NewBase {
         let state = Chain::from_slice(&source.chain)
             .filter(|_| source.generation != 0)
             .map(|chain| (Seq(source.seq), chain));
-        let past = EarlierState {
+        let past = RestoreBuildParams {
             state,
             cut: shelf.tip_at(cut).ok()??,
             time_us: shelf.meta_at(cut).ok()??.time_us,
@@ -119,7 +119,7 @@ impl NewBase {
     /// Starts to verify a fetched base, all of whose blocks are durable.
     pub fn fetched(
         record: &GenerationRecord,
-        blocks: Arc<Blocks>,
+        blocks: Arc<BaseBlockHashes>,
         lister: NodeId,
         cx: &mut Context,
     ) -> NewBase {
@@ -285,7 +285,7 @@ fn give_name(
     from: String,
     generation: Generation,
     base_hash: Chain,
-    blocks: Option<Arc<Blocks>>,
+    blocks: Option<Arc<BaseBlockHashes>>,
     cx: &mut Context,
 ) -> (u64, String) {
     if let Some(blocks) = blocks {

@@ -8,11 +8,13 @@ use packmaster_proto::control::{NodeReport, OldFile};
 use serde::{Deserialize, Serialize};
 
 use super::{Generations, is_left};
-use crate::delays::{OLD_FILES_EVERY_MS, Retry};
+use crate::delays::{OLD_FILES_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, archive, local_file, peers, way_back};
 use crate::policy::disk_space;
-use crate::policy::keep::{KeepReason, OldGeneration, OtherMember, Rules, why_kept};
+use crate::policy::keep::{
+    KeepReason, MemberGeneration, OldGenerationSize, RetentionInputs, why_kept,
+};
 use crate::storage::task::generation_of;
 use crate::types::{Generation, Now};
 
@@ -22,7 +24,7 @@ const FREED_WITHIN_MS: u64 = 30_000;
 /// The data files of older generations, as they were when the directory was last searched.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OldFiles {
-    searched: Retry,
+    searched: RetryTimer,
     /// Oldest first.
     files: Vec<RetainedFile>,
     /// After the removal of a pre-restore file: the expected free space in bytes, and when the removal began.
@@ -133,7 +135,7 @@ impl Generations {
         if !due || !settled {
             return;
         }
-        self.old_files.searched = Retry::since(cx.now);
+        self.old_files.searched = RetryTimer::since(cx.now);
         // Other code notices a disk that does not answer.
         let Ok(mut names) = cx.setup.disk.list() else { return };
         if cx.control.pack().is_none() && cx.file.next().is_none() {
@@ -170,12 +172,12 @@ impl Generations {
 
     fn remove_old(&mut self, cx: &mut Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
-        let mut members: Vec<OtherMember> = others
+        let mut members: Vec<MemberGeneration> = others
             .map(|member| {
                 let beat = cx.peers.health().beat(member.id);
                 let position = beat.and_then(|beat| beat.position.as_ref());
                 let generation = position.map(|position| position.generation);
-                OtherMember {
+                MemberGeneration {
                     name: member.name.clone(),
                     generation,
                     answers: peers::is_heard(member.id, cx),
@@ -189,14 +191,14 @@ impl Generations {
             && !is_short
             && !mutants::broken(Mutant::UnarchivedRemoved)
         {
-            members.push(OtherMember::archive(archive::newest_report(cx)));
+            members.push(MemberGeneration::archive(archive::newest_report(cx)));
         }
         let since = cx
             .control
             .generations()
             .map(|record| (record.number.0, record.since_wall_us))
             .collect();
-        let rules = Rules {
+        let rules = RetentionInputs {
             settings: &cx.settings,
             keep_generations: u64::from(cx.setup.keep_generations),
             members: &members,
@@ -205,11 +207,11 @@ impl Generations {
             ages_wall_us: cx.clock.ages_us(),
             ways_back: &way_back::kept(cx),
         };
-        let old: Vec<OldGeneration> = self
+        let old: Vec<OldGenerationSize> = self
             .old_files
             .files
             .iter()
-            .map(|file| OldGeneration { generation: file.generation.0, bytes: file.bytes })
+            .map(|file| OldGenerationSize { generation: file.generation.0, bytes: file.bytes })
             .collect();
         let mut reasons = why_kept(&old, &rules).into_iter();
         let gone = Vec::from_iter(self.old_files.files.extract_if(.., |file| {

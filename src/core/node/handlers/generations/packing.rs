@@ -16,7 +16,7 @@ use progress::Progress;
 use serde::{Deserialize, Serialize};
 
 use crate::control::{BuiltBase, Pack, Seal};
-use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::new_base::{BaseDefect, BaseProgress, NewBase};
@@ -40,7 +40,7 @@ enum MarkState {
     },
     /// The pack is to be cancelled. If it still exists after a while, the mark is tried again.
     Failed {
-        proposed: Retry,
+        proposed: RetryTimer,
     },
     /// From now on commits that refer to dead objects are refused.
     Done {
@@ -48,7 +48,7 @@ enum MarkState {
         f: Seq,
         /// Length of the new base in bytes, approximately.
         kept_bytes: u64,
-        proposed: Retry,
+        proposed: RetryTimer,
     },
 }
 
@@ -60,18 +60,18 @@ enum BuildState {
     /// `proposed`: when this node last proposed what it has built.
     Making {
         base: NewBase,
-        proposed: Retry,
+        proposed: RetryTimer,
     },
     /// `LocalFile::next` follows the current file.
     Following {
-        proposed: Retry,
+        proposed: RetryTimer,
     },
     Failed(String),
 }
 
 impl BuildState {
     fn making(base: NewBase) -> BuildState {
-        BuildState::Making { base, proposed: Retry::default() }
+        BuildState::Making { base, proposed: RetryTimer::default() }
     }
 }
 
@@ -91,7 +91,7 @@ pub struct PackRun {
     /// The pack whose seal has shown how much of the file is garbage.
     sealed: Option<PackId>,
     /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
-    foreign: Retry,
+    foreign: RetryTimer,
     /// The progress of the running job.
     progress: Progress,
     /// When the present activity began.
@@ -157,7 +157,7 @@ fn settled(cx: &Context) -> Seq {
     }
 }
 
-fn is_due(proposed: Retry, cx: &Context) -> bool {
+fn is_due(proposed: RetryTimer, cx: &Context) -> bool {
     proposed.is_due(PROPOSE_AGAIN_MS, cx.now)
 }
 
@@ -188,7 +188,7 @@ impl Generations {
             BaseProgress::Open { shelf, removed } => {
                 cx.file.begin_next(NextGeneration::new(*shelf, removed, cx.now));
                 self.pack.begin(cx.now);
-                BuildState::Following { proposed: Retry::default() }
+                BuildState::Following { proposed: RetryTimer::default() }
             }
             BaseProgress::Damaged(error) if cx.control.restoring().is_some() => {
                 self.pack.lacks_source = Some(error.to_string());
@@ -421,7 +421,7 @@ impl Generations {
                     consensus::propose(CommandKind::PackReady(ready), cx);
                     cx.file.note_said_ready();
                 }
-                let proposed = if complete { Retry::since(cx.now) } else { proposed };
+                let proposed = if complete { RetryTimer::since(cx.now) } else { proposed };
                 self.pack.building = BuildState::Following { proposed };
             }
             other => self.pack.building = other,
@@ -435,7 +435,7 @@ impl Generations {
         pack: &Pack,
         file: String,
         built: Built,
-        mut proposed: Retry,
+        mut proposed: RetryTimer,
         cx: &mut Context,
     ) {
         let mine = BuiltBase {

@@ -22,7 +22,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
 use crate::node::state::{Context, HandlerResult, bad, local_file};
 use crate::replication::points;
-use crate::replication::transfer::Key;
+use crate::replication::transfer::TransactionKey;
 use crate::replication::wire::{self, Position};
 use crate::shelf;
 use crate::types::{Chain, Generation, NodeId, Now, Seq, Tip};
@@ -80,7 +80,7 @@ pub struct TailFetch {
     /// The length of the source's file in bytes, according to the source.
     file_len: u64,
     /// The transaction that is being fetched.
-    next: Option<Key>,
+    next: Option<TransactionKey>,
     /// How many bytes to ask for, and how long the last answer took.
     ask_bytes: u64,
     took_ms: Option<u64>,
@@ -91,7 +91,7 @@ pub struct TailFetch {
 pub struct LateProbe {
     id: u64,
     source: NodeId,
-    next: Key,
+    next: TransactionKey,
 }
 
 impl TailFetch {
@@ -113,7 +113,7 @@ impl TailFetch {
 }
 
 /// Keeps the data of a late answer, if it still continues this node's file.
-fn keep_fetched(next: &Key, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
+fn keep_fetched(next: &TransactionKey, reply: &pb::FetchReply, cx: &mut Context) -> HandlerResult {
     let ours = (cx.file.generation(), cx.file.base_hash(), cx.file.tip());
     let offset = reply.offset.checked_sub(next.prev.offset);
     let of_use = ours == (next.generation, next.base_hash, next.prev)
@@ -366,7 +366,7 @@ impl Generations {
         };
         let end = wire::tip("next", Some(next))?;
         let (generation, base_hash) = (fetch.generation, fetch.base_hash);
-        let next = Key { generation, base_hash, prev: point, end };
+        let next = TransactionKey { generation, base_hash, prev: point, end };
         let len = next.bytes().filter(|_| end.offset <= fetch.file_len);
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
         fetch.next = Some(next);

@@ -11,7 +11,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{ProxyForgotten, ProxyReport};
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{ROOT_HOLDER_SILENT_MS, Retry};
+use crate::delays::{ROOT_HOLDER_SILENT_MS, RetryTimer};
 use crate::node::state::{Context, consensus, peers};
 use crate::types::{BootId, Now};
 
@@ -23,7 +23,7 @@ const CHECKS: u64 = 20;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Expiry {
     missed: BTreeMap<BootId, u64>,
-    checked: Retry,
+    checked: RetryTimer,
     /// The proxy that blocks the root, and since when no node has heard from it.
     blocker: Option<(BootId, Now)>,
 }

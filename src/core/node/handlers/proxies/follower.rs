@@ -13,7 +13,7 @@ use super::feed::{self, Feed, Flip};
 use super::proof::{Claim, Proof};
 use crate::durus::{Answer, Limits, RequestKind};
 use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
-use crate::replication::requests::{self, Reply, Request};
+use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
 /// A proxy that follows this node.
@@ -200,7 +200,7 @@ impl Follower {
 
     pub fn pass_request(&self, request: pb::ClientRequest, cx: &mut Context) -> HandlerResult {
         let request = requests::request(request)?;
-        let Request { epoch, boot, incarnation, id, .. } = request;
+        let RequestEnvelope { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {
             RequestKind::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
             RequestKind::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
@@ -210,7 +210,7 @@ impl Follower {
             return bad("it asks in the name of another");
         }
         if let Some(why) = self.refusal(&request.ask, cx) {
-            let reply = Reply { epoch, boot, id, answer: Answer::Refused(why) };
+            let reply = ReplyEnvelope { epoch, boot, id, answer: Answer::Refused(why) };
             self.send(Kind::Reply(requests::put_reply(reply)), cx);
         } else if let Some((_, master)) = peers::followed_master(cx).filter(|(of, _)| *of == epoch)
         {

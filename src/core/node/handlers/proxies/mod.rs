@@ -23,11 +23,11 @@ use self::expiry::Expiry;
 use self::feed::Flip;
 use self::follower::Follower;
 use crate::admin::shell::printable;
-use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, Retry};
+use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, voter};
 use crate::replication::quorum::majority;
-use crate::replication::requests::{self, Reply};
+use crate::replication::requests::{self, ReplyEnvelope};
 use crate::shelf::Prefetched;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
@@ -55,7 +55,7 @@ pub struct Proxies {
     /// The members that keep data, as they are reported to proxies.
     members: Vec<Member>,
     /// When `known` and `members` were last brought up to date.
-    learned: Retry,
+    learned: RetryTimer,
 }
 
 /// The connection of one proxy, which need not follow this node.
@@ -141,7 +141,7 @@ impl Proxies {
         Ok(())
     }
 
-    pub fn on_reply(&mut self, from: NodeId, reply: Reply, cx: &mut Context) {
+    pub fn on_reply(&mut self, from: NodeId, reply: ReplyEnvelope, cx: &mut Context) {
         if let Some(follower) = self.follower(reply.boot)
             && peers::is_plausible_answer(from, &reply.answer, cx)
         {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::state::{Context, HandlerResult, JobPurpose, bad, jobs, local_file};
-use crate::pack::blocks::Read;
+use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
@@ -83,7 +83,7 @@ impl BlockRepair {
             Ok(name) if self.lending.reads.len() < READS_MAX => {
                 let job = jobs::start_job(
                     JobPurpose::ServeBlocks,
-                    Job::Read(Read { name, offset, len }),
+                    Job::Read(ReadBlockJob { name, offset, len }),
                     cx,
                 );
                 self.lending.reads.insert(job, (from, reply));

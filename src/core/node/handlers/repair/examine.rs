@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{BlockRepair, after_repair};
-use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, Retry};
+use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, RetryTimer};
 use crate::node::state::{
     Context, DamagedContent, Examination, JobDone, JobPurpose, jobs, local_file,
 };
@@ -22,7 +22,7 @@ pub(super) struct ExaminationProgress {
     /// The job, and the transaction as of which it marks.
     running: Option<(u64, Seq)>,
     /// When the last attempt was made, and how many in a row have failed.
-    tried: Retry,
+    tried: RetryTimer,
     failures: u32,
     /// An object was lost as of this transaction. The result cannot change before there is a newer transaction.
     lost_at: Option<Seq>,
@@ -63,7 +63,7 @@ impl BlockRepair {
     pub fn on_examined(&mut self, done: JobDone, cx: &mut Context) {
         let examining = &mut self.examining;
         let Some((_, seq)) = examining.running.take_if(|(job, _)| *job == done.job) else { return };
-        examining.tried = Retry::since(cx.now);
+        examining.tried = RetryTimer::since(cx.now);
         match done.result {
             Ok(outcome) => {
                 if let JobOutcome::Marked(marked) = outcome {

@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::RepairBlocker;
 use super::block_server::REPAIR_BYTES_MAX;
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
-use crate::failover::health::PeerStatus;
+use crate::failover::health::PeerLiveness;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::repair::{BlockRepair, after_repair};
 use crate::node::state::{Context, HandlerResult, JobPurpose, Purpose, bad, jobs, local_file};
-use crate::pack::blocks::Parts;
-use crate::pack::{BlockVerifier, Job, JobError, JobOutcome, Proof, Verification};
+use crate::pack::blocks::PartialHashList;
+use crate::pack::{BlockVerdict, BlockVerifier, Job, JobError, JobOutcome, Proof};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_of;
@@ -69,7 +69,7 @@ enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
         asked: Option<BlockRequest>,
-        parts: Option<Parts>,
+        parts: Option<PartialHashList>,
         not: BTreeSet<NodeId>,
     },
     Ours {
@@ -142,7 +142,7 @@ impl RepairTask {
 }
 
 fn is_alive(peer: NodeId, cx: &Context) -> bool {
-    cx.peers.health().peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerStatus::Alive
+    cx.peers.health().peer_status(peer, cx.setup.timing.silence_ms, cx.now) == PeerLiveness::Alive
 }
 
 impl BlockRepair {
@@ -244,7 +244,7 @@ impl BlockRepair {
 impl BlockRepair {
     /// This node's bytes are right, so the table of checksums was wrong. Where the table cannot be corrected, the same
     /// bytes are written again.
-    fn on_ours_right(&mut self, judged: Verification, cx: &mut Context) {
+    fn on_ours_right(&mut self, judged: BlockVerdict, cx: &mut Context) {
         cx.damage.count_vouched(judged.vouched);
         if judged.unvouched.is_empty() {
             return self.end_right(
@@ -512,7 +512,7 @@ impl BlockRepair {
         self.poll_case(cx);
     }
 
-    fn on_fetched_verified(&mut self, from: NodeId, judged: Verification, cx: &mut Context) {
+    fn on_fetched_verified(&mut self, from: NodeId, judged: BlockVerdict, cx: &mut Context) {
         let Some(case) = &mut self.case else { return };
         if judged.right {
             let patches = std::mem::take(&mut case.got);

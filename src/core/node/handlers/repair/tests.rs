@@ -13,11 +13,11 @@ use crate::node::handlers::role::{Role, slave};
 use crate::node::state::{Change, local_file, voter};
 use crate::node::testing::{asked_for, carry_out, first_of, says};
 use crate::node::{Action, Core, Input};
-use crate::pack::blocks::Lister;
+use crate::pack::blocks::BlockHasher;
 use crate::replication::wire;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
-use crate::storage::mirror::MirrorDisk;
+use crate::storage::mirror::ShadowCheckedDisk;
 use crate::storage::task::{CURRENT, FIRST};
 use crate::storage::{CHECK_BLOCK, Disk};
 use crate::types::{BootId, ConnId, Epoch, Generation, Now, Seq, Tip};
@@ -34,14 +34,14 @@ fn at(ms: u64) -> Now {
 /// checks all reads.
 struct Fixture {
     core: Core,
-    disk: MirrorDisk,
+    disk: ShadowCheckedDisk,
     good: Vec<u8>,
     now: Now,
 }
 
 impl Fixture {
     fn new(nodes: u64) -> Fixture {
-        let disk = MirrorDisk::default();
+        let disk = ShadowCheckedDisk::default();
         let mut shelf = Shelf::create(&disk, FIRST).unwrap();
         for nth in 0..40u64 {
             commit(&mut shelf, &[(nth, &[nth as u8; 1000], &[])]);
@@ -502,7 +502,7 @@ fn agreed(generation: pb::GenerationRecord) -> crate::control::State {
 fn a_base_is_checked_with_the_agreed_list_from_a_peer() {
     let mut fixture = Fixture::new(3);
     let end = fixture.core.cx.file.shelf().base_end();
-    let mut lister = Lister::new(64);
+    let mut lister = BlockHasher::new(64);
     lister.push(&fixture.good[..end as usize]);
     let list = lister.finish();
     let record = pb::GenerationRecord {
@@ -628,7 +628,8 @@ fn a_read_of_an_older_file_for_another_node_starts_no_repair() {
     fixture.core.cx.file.keep_old(Generation(7), old);
     fixture.disk.flip("old", 8200);
     for (purpose, found) in [(JobPurpose::ServeBlocks, 0), (JobPurpose::Copy, 1)] {
-        let read = crate::pack::blocks::Read { name: "old".into(), offset: 8192, len: 4096 };
+        let read =
+            crate::pack::blocks::ReadBlockJob { name: "old".into(), offset: 8192, len: 4096 };
         jobs::start_job(purpose, crate::pack::Job::Read(read), &mut fixture.core.cx);
         let out = asked_for(&mut fixture.core);
         fixture.carry_out(out);
@@ -664,7 +665,8 @@ fn a_master_whose_slave_reports_wrong_data_repairs_its_own_file() {
     let before = before.filter(|tip| tip.offset <= place).last().unwrap();
     let tip = fixture.core.cx.file.tip();
     let Role::Master(master) = &mut fixture.core.role else { panic!("no master") };
-    let follower = crate::replication::follower::Follower::new(tip, Default::default(), at(0));
+    let follower =
+        crate::replication::follower::FollowerProgress::new(tip, Default::default(), at(0));
     master.set_started(tip.seq, NodeId(2), follower);
     let reply = rep::AppendReply {
         boot: 11,

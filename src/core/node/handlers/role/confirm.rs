@@ -15,7 +15,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::proxy::{self, MasterPosition, Voter};
 use packmaster_proto::replication as pb;
 
-use crate::delays::{ASK_AGAIN_MS, Retry};
+use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::Answer;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
@@ -106,7 +106,7 @@ impl Role {
             }
         };
         if let Some(round) = round {
-            master.confirm_sent = Retry::since(now);
+            master.confirm_sent = RetryTimer::since(now);
             let confirm = pb::Confirm { epoch: master.epoch.0, boot: boot.0, round };
             let voters: Vec<NodeId> = master.followers.keys().copied().collect();
             for voter in voters {

@@ -4,7 +4,7 @@ use packmaster_proto::control::{Beat, NodeReport};
 
 use crate::node::handlers::role::Role;
 use crate::node::state::{Context, local_file, members};
-use crate::plausible::Claim;
+use crate::plausible::PeerClaimKind;
 use crate::policy::disk_space;
 
 impl Role {
@@ -20,7 +20,7 @@ impl Role {
             return Some(text);
         }
         // If this node were elected, it would never learn of it.
-        if cx.peers.claims().stands(Claim::OtherLog, cx.now) {
+        if cx.peers.claims().stands(PeerClaimKind::OtherLog, cx.now) {
             return Some("its Raft log and the Raft leader's differ in what is committed, so it learns of no decision: \
                 the disk of one of the two nodes was reset"
                 .into());

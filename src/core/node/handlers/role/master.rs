@@ -12,7 +12,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::durus::{Answer, BaseOids, CommitData, FirstRoot, Holder, OidPool, Reservations};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
@@ -21,10 +21,10 @@ use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::Registration;
 use crate::node::handlers::role::serve::{OidRequest, RequestOrigin};
 use crate::node::state::{Context, Event, HandlerResult, MastershipInfo, bad, local_file};
-use crate::replication::confirm::Confirm;
-use crate::replication::follower::{AppendAck, Follower};
+use crate::replication::confirm::ReadConfirmRounds;
+use crate::replication::follower::{AppendAck, FollowerProgress};
 use crate::replication::points::newest_match;
-use crate::replication::quorum::Quorum;
+use crate::replication::quorum::QuorumAckTracker;
 use crate::replication::transfer::TransferCounter;
 use crate::replication::wire::{self, Position};
 use crate::shelf::{self, TxBuilder, TxMeta};
@@ -56,12 +56,12 @@ pub struct Master {
     pub(super) open: bool,
     /// How much data this node's own file has received since the election.
     pub(super) moved: TransferCounter,
-    pub(super) quorum: Quorum,
-    pub(super) followers: BTreeMap<NodeId, Follower>,
+    pub(super) quorum: QuorumAckTracker,
+    pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
     pub(super) missed: missed::CatchUpReads,
     /// Reads that wait until a majority has confirmed this mastership.
-    pub(super) confirm: Confirm<RequestOrigin>,
-    pub(super) confirm_sent: Retry,
+    pub(super) confirm: ReadConfirmRounds<RequestOrigin>,
+    pub(super) confirm_sent: RetryTimer,
     /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
     pub(super) registered: BTreeMap<Holder, Registration>,
@@ -71,11 +71,11 @@ pub struct Master {
     pub(super) oids: OidPool,
     /// Requests that wait for the next block of oids.
     pub(super) oids_wanted: VecDeque<OidRequest>,
-    pub(super) block_asked: Retry,
+    pub(super) block_asked: RetryTimer,
     /// Blocks of oids that arrived before this master opened.
     pub(super) oid_blocks: Vec<(Oid, Oid)>,
     /// When a pack was last proposed for a client. Reset when the replicated state changes.
-    pub(super) pack_asked: Retry,
+    pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: Handover,
     pub(super) reservations: Reservations<RequestOrigin>,
@@ -107,20 +107,20 @@ impl Master {
             start: None,
             open: false,
             moved: TransferCounter::default(),
-            quorum: Quorum::new(voters.iter().copied(), Seq(u64::MAX)),
+            quorum: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
             missed: missed::CatchUpReads::default(),
-            confirm: Confirm::new(me, voters.iter().copied()),
+            confirm: ReadConfirmRounds::new(me, voters.iter().copied()),
             voters,
-            confirm_sent: Retry::since(now),
+            confirm_sent: RetryTimer::since(now),
             in_flight: BTreeMap::new(),
             registered: BTreeMap::new(),
             refused: BTreeMap::new(),
             oids: OidPool::default(),
             oids_wanted: VecDeque::new(),
-            block_asked: Retry::default(),
+            block_asked: RetryTimer::default(),
             oid_blocks: Vec::new(),
-            pack_asked: Retry::default(),
+            pack_asked: RetryTimer::default(),
             opened_at: None,
             handover: Handover::default(),
             reservations: Reservations::default(),
@@ -140,7 +140,7 @@ impl Master {
             cx.control.data_members().map(|member| member.id).filter(is_other).collect();
         self.followers.retain(|id, _| slaves.contains(id));
         for id in slaves {
-            let new = || Follower::new(tip, cx.setup.pacing, cx.now);
+            let new = || FollowerProgress::new(tip, cx.setup.pacing, cx.now);
             self.followers.entry(id).or_insert_with(new);
         }
     }
@@ -193,7 +193,7 @@ impl Role {
         let epoch = master.epoch;
         let start = before.seq.next();
         master.start = Some(start);
-        master.quorum = Quorum::new(master.voters.iter().copied(), start);
+        master.quorum = QuorumAckTracker::new(master.voters.iter().copied(), start);
         // Members that are not voters follow, too, but their acknowledgements do not count.
         master.followers = BTreeMap::new();
         master.lead_all(before, cx);

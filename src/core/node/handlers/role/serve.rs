@@ -9,7 +9,7 @@ use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{OidBlock, PackStart};
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, Retry};
+use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, RetryTimer};
 use crate::durus::{
     Allocation, Answer, BLOCK_OIDS_MAX, CommitCheck, CommitData, CommitRequest, Holder,
     RequestKind, SessionKey,
@@ -22,7 +22,7 @@ use crate::node::handlers::role::large_commits::is_large;
 use crate::node::handlers::role::master::next_time_us;
 use crate::node::state::{Context, HandlerResult, consensus, peers};
 use crate::plausible::{SESSION_MAX, within};
-use crate::replication::requests::{Reply, Request};
+use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
 use crate::shelf::{self, TxBuilder, TxMeta};
 use crate::types::{BootId, CommitId, Epoch, Generation, NodeId, Oid, Seq};
 
@@ -77,7 +77,7 @@ pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
     let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
     cx.peers.note_awaited(node, seq);
-    cx.reply(node, Reply { epoch, boot, id, answer });
+    cx.reply(node, ReplyEnvelope { epoch, boot, id, answer });
 }
 
 /// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
@@ -367,11 +367,11 @@ impl Role {
     pub fn on_client_request(
         &mut self,
         from: NodeId,
-        request: Request,
+        request: RequestEnvelope,
         cx: &mut Context,
     ) -> HandlerResult {
         let Role::Master(master) = &*self else { return Ok(()) };
-        let Request { epoch, boot, incarnation, id, ask } = request;
+        let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
         if !master.open || epoch != master.epoch {
             return Ok(());
         }
@@ -477,7 +477,7 @@ impl Role {
         if asked || enough && soon || (enough || is_new) && master.oids_wanted.is_empty() {
             return;
         }
-        master.block_asked = Retry::since(now);
+        master.block_asked = RetryTimer::since(now);
         let below = from.0.saturating_add(OID_BLOCK);
         if mutants::broken(Mutant::OidsBeforeRaft) {
             return self.use_block(from, Oid(below), cx);

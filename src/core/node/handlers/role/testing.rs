@@ -2,7 +2,7 @@
 
 use crate::durus::OidPool;
 use crate::node::handlers::role::master::Master;
-use crate::replication::follower::Follower;
+use crate::replication::follower::FollowerProgress;
 use crate::types::{NodeId, Seq};
 
 impl Master {
@@ -11,7 +11,7 @@ impl Master {
     }
 
     /// The epoch has begun at `start`, and has this slave.
-    pub fn set_started(&mut self, start: Seq, slave: NodeId, follower: Follower) {
+    pub fn set_started(&mut self, start: Seq, slave: NodeId, follower: FollowerProgress) {
         self.start = Some(start);
         self.followers.insert(slave, follower);
     }

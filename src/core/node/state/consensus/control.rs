@@ -11,16 +11,16 @@ use prost::Message;
 use super::Consensus;
 use crate::control::{self, INSTALL_NEWER, Phase, Refusal, Settings, State};
 use crate::delays::{
-    CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, Retry, YIELD_AGAIN_MS,
+    CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer, YIELD_AGAIN_MS,
 };
 use crate::failover::controller::View;
-use crate::failover::health::PeerStatus;
+use crate::failover::health::PeerLiveness;
 use crate::milestones::{self, Decided, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Action, Change, Context, HandlerResult, REMEDY, bad, consensus, local_file, peers, voter,
 };
-use crate::plausible::{Claim, Implausible};
+use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, asks_for_vote};
 use crate::replication::quorum::majority;
 use crate::storage::DiskError;
@@ -62,7 +62,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
     match cx.raft.driver.step(&message) {
         Ok(()) => {
             if message.msg_type == HEARTBEAT {
-                cx.peers.claims_mut().withdraw(from, Claim::RaftLogForgotten);
+                cx.peers.claims_mut().withdraw(from, PeerClaimKind::RaftLogForgotten);
             }
             Ok(())
         }
@@ -74,7 +74,7 @@ pub fn on_raft_message(from: NodeId, message: RaftMessage, cx: &mut Context) -> 
             on_raft_claim(from, &message, (claim, &number), cx)
         }
         Err(error @ DriverError::Contradicts { .. }) => {
-            cx.peers.claims_mut().make(from, Claim::OtherLog, cx.now);
+            cx.peers.claims_mut().make(from, PeerClaimKind::OtherLog, cx.now);
             report_implausible(from, &error.to_string(), cx);
             Ok(())
         }
@@ -106,7 +106,7 @@ fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
     }
     let silence_ms = cx.setup.timing.silence_ms;
     let is_dead = |id: &NodeId| {
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Refused
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Refused
             || cx.peers.health().is_overdue(*id)
     };
     if cx.raft.driver.leader().filter(is_dead).is_some() {
@@ -120,12 +120,12 @@ fn leave_dead_leader(message: &RaftMessage, cx: &mut Context) {
 fn on_raft_claim(
     from: NodeId,
     message: &RaftMessage,
-    (claim, number): (Claim, &Implausible),
+    (claim, number): (PeerClaimKind, &ImplausibleNumber),
     cx: &mut Context,
 ) -> HandlerResult {
     if !cx.peers.claims_mut().make(from, claim, cx.now) {
         let what = number.to_string();
-        if claim != Claim::RaftLogForgotten {
+        if claim != PeerClaimKind::RaftLogForgotten {
             report_implausible(from, &what, cx);
         } else if cx.peers.disbelieved_mut().note(from, OddityKind::Number, &what, cx.now) {
             slog::warn!(cx.log, "a peer sends what can't be true unless this disk was reset; it counts only if it is \
@@ -135,7 +135,7 @@ fn on_raft_claim(
         }
         return Ok(());
     }
-    if claim == Claim::FarAhead {
+    if claim == PeerClaimKind::FarAhead {
         return Ok(cx.raft.driver.step_claimed(message)?);
     }
     let name = cx.control.name_of(from);
@@ -227,7 +227,7 @@ fn replace_dead_leader(cx: &mut Context) {
 fn plan_campaign(steps_min: u64, cx: &mut Context) {
     let (me, silence_ms) = (cx.setup.id, cx.setup.timing.silence_ms);
     let alive = |id: &NodeId| {
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Alive
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
             && !cx.peers.health().is_overdue(*id)
     };
     let others = cx.control.raft_voters().into_iter();
@@ -246,13 +246,13 @@ fn yield_leadership(cx: &mut Context) {
     let silence_ms = cx.setup.timing.silence_ms;
     let fine = |id: &NodeId| {
         let says = cx.peers.health().beat(*id);
-        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerStatus::Alive
+        cx.peers.health().peer_status(*id, silence_ms, cx.now) == PeerLiveness::Alive
             && says.is_some_and(|beat| beat.failing.is_empty() && beat.takes_part)
     };
     let others = cx.control.raft_voters().into_iter();
     let Some(to) = others.filter(|id| *id != cx.setup.id).find(fine) else { return };
     slog::warn!(cx.log, "the disk hangs: this node asks another one to lead Raft"; "ms" => ms, "to" => to.0);
-    cx.raft.yielded = Retry::since(cx.now);
+    cx.raft.yielded = RetryTimer::since(cx.now);
     cx.raft.driver.transfer_leader(to);
 }
 
@@ -435,7 +435,7 @@ pub fn poll_member_up(cx: &mut Context) {
     {
         return;
     }
-    cx.raft.member_up_sent = Retry::since(cx.now);
+    cx.raft.member_up_sent = RetryTimer::since(cx.now);
     let disk_uuid = bytes::Bytes::copy_from_slice(&cx.setup.disk_uuid);
     let member = MemberMessage { disk_uuid, ..cx.setup.me.clone() };
     propose(CommandKind::MemberUp(MemberUp { member: Some(member) }), cx);
@@ -564,7 +564,7 @@ fn changes_members(command: &Command) -> bool {
 
 /// The data of a snapshot contains the Raft index and term at which it was taken. The message must name the same ones,
 /// because they become the end of this node's log. With wrong ones, no leader could ever continue this log.
-pub fn check_snapshot(message: &RaftMessage) -> Result<(), Implausible> {
+pub fn check_snapshot(message: &RaftMessage) -> Result<(), ImplausibleNumber> {
     let Some(snapshot) = &message.snapshot else { return Ok(()) };
     let place = SnapshotPlace::decode(&snapshot.data[..]).unwrap_or_default();
     if place == SnapshotPlace::default() || mutants::broken(Mutant::FarIndexBelieved) {
@@ -575,7 +575,7 @@ pub fn check_snapshot(message: &RaftMessage) -> Result<(), Implausible> {
         ("snapshot term", snapshot.term, place.raft_term),
     ];
     match both.into_iter().find(|(_, theirs, ours)| theirs != ours) {
-        Some((what, theirs, ours)) => Err(Implausible { what, theirs, ours }),
+        Some((what, theirs, ours)) => Err(ImplausibleNumber { what, theirs, ours }),
         None => Ok(()),
     }
 }

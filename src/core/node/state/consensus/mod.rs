@@ -7,7 +7,7 @@ use packmaster_proto::control::Command;
 use serde::{Deserialize, Serialize};
 
 pub use self::{control::*, proposal::*};
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::raft::Driver;
 use crate::types::Now;
 
@@ -22,7 +22,7 @@ pub struct Consensus {
     /// When Raft last had nothing more to give to the disk.
     all_given: Now,
     /// When this leader last asked another node to lead.
-    yielded: Retry,
+    yielded: RetryTimer,
     /// The Raft log was last compacted up to this index.
     compacted_index: u64,
     /// A command was proposed since Raft was last polled.
@@ -30,7 +30,7 @@ pub struct Consensus {
     /// Requested packs that this leader has not checked yet.
     packs_asked: Vec<Command>,
     /// When this node last announced its disk and addresses to the cluster (`MemberUp`).
-    member_up_sent: Retry,
+    member_up_sent: RetryTimer,
     /// The last change of the members for which this node has logged how its configuration differs.
     configuration_told: Option<u64>,
 }
@@ -43,11 +43,11 @@ impl Consensus {
             campaign_due_us: None,
             persist_since: None,
             all_given: now,
-            yielded: Retry::default(),
+            yielded: RetryTimer::default(),
             compacted_index: 0,
             proposed: false,
             packs_asked: Vec::new(),
-            member_up_sent: Retry::default(),
+            member_up_sent: RetryTimer::default(),
             configuration_told: None,
         }
     }

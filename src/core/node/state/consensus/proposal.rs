@@ -9,7 +9,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Command, RestoreSeal};
 
 use crate::node::state::{Context, HandlerResult, consensus};
-use crate::plausible::{Implausible, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::plausible::{ImplausibleNumber, OID_AHEAD_MAX, SEQ_AHEAD_MAX, within};
 use crate::types::NodeId;
 
 /// Whether the leader may propose another node's command. If not, the sender will repeat it. `ctl status` names the
@@ -96,14 +96,19 @@ fn is_of_master(from: NodeId, command: &Command, cx: &mut Context) -> bool {
     let master = cx.control.master().map(|(master, _)| master);
     let present = command.on_epoch == cx.control.epoch().0;
     if let Some(ours) = master.filter(|master| *master != from && present) {
-        let number = Implausible { what: "master of the epoch", theirs: from.0, ours: ours.0 };
+        let number =
+            ImplausibleNumber { what: "master of the epoch", theirs: from.0, ours: ours.0 };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
     present && master == Some(from)
 }
 
-fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), Implausible> {
-    if node == from.0 { Ok(()) } else { Err(Implausible { what, theirs: node, ours: from.0 }) }
+fn speaks_for(what: &'static str, node: u64, from: NodeId) -> Result<(), ImplausibleNumber> {
+    if node == from.0 {
+        Ok(())
+    } else {
+        Err(ImplausibleNumber { what, theirs: node, ours: from.0 })
+    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use packmaster_proto::control::TailLost;
 use packmaster_proto::control::command::Kind as CommandKind;
 use serde::{Deserialize, Serialize};
 
-use crate::delays::{LOSS_AGAIN_MS, Retry};
+use crate::delays::{LOSS_AGAIN_MS, RetryTimer};
 use crate::node::state::{Context, consensus};
 use crate::shelf::Kind;
 use crate::storage::{Disk, DiskError};
@@ -34,13 +34,13 @@ const UNTOLD_MAX: usize = 64;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Losses {
     untold: Vec<TailLost>,
-    sent: Retry,
+    sent: RetryTimer,
 }
 
 impl Losses {
     /// `untold`: losses that earlier processes of this node have not reported.
     pub fn new(untold: Vec<TailLost>) -> Losses {
-        Losses { untold, sent: Retry::default() }
+        Losses { untold, sent: RetryTimer::default() }
     }
 
     /// How many losses must still be reported.
@@ -106,7 +106,7 @@ pub fn poll_losses(cx: &mut Context) {
     let judged: Vec<TailLost> =
         cx.losses.untold.iter().filter(|lost| is_over(lost)).cloned().collect();
     if !judged.is_empty() {
-        cx.losses.sent = Retry::since(cx.now);
+        cx.losses.sent = RetryTimer::since(cx.now);
     }
     for lost in judged {
         consensus::propose(CommandKind::TailLost(lost), cx);

@@ -22,7 +22,7 @@ pub use self::{
 };
 use crate::durus::{CommitCheck, CommitChecker, CommitContext, CommitRequest, OidPool};
 use crate::node::state::{Context, HandlerResult, members};
-use crate::replication::transfer::Incoming;
+use crate::replication::transfer::TransactionAssembler;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
@@ -59,7 +59,7 @@ pub struct LocalFile {
     /// Finds conflicts and repeated commits among the newest transactions.
     checker: CommitChecker,
     /// What has arrived of a transaction that is sent in pieces.
-    incoming: Incoming,
+    incoming: TransactionAssembler,
     /// If the current file has lost its name: why the name cannot be given back.
     nameless: Option<String>,
     /// What was written to the current file while it had no name. It counts as durable when the file has its name
@@ -92,7 +92,7 @@ impl LocalFile {
             old: BTreeMap::new(),
             lists: BTreeMap::new(),
             checker,
-            incoming: Incoming::default(),
+            incoming: TransactionAssembler::default(),
             nameless: None,
             held_nameless: None,
             fetched_bytes: 0,
@@ -107,13 +107,13 @@ impl LocalFile {
     getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
     getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
     getters!(ref lists: BTreeMap<Generation, (Chain, BlockListState)>, checker: CommitChecker);
-    getters!(ref incoming: Incoming);
+    getters!(ref incoming: TransactionAssembler);
 
     pub fn shelf_mut(&mut self) -> &mut Shelf {
         &mut self.shelf
     }
 
-    pub fn incoming_mut(&mut self) -> &mut Incoming {
+    pub fn incoming_mut(&mut self) -> &mut TransactionAssembler {
         &mut self.incoming
     }
 
@@ -209,7 +209,7 @@ impl LocalFile {
     }
 
     pub fn forget_incoming(&mut self) {
-        self.incoming = Incoming::default();
+        self.incoming = TransactionAssembler::default();
     }
 
     /// Bytes that were committed since the last pack.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::LocalFile;
 use crate::control::Refusal;
 use crate::node::state::{Context, local_file, members};
-use crate::pack::Blocks;
+use crate::pack::BaseBlockHashes;
 use crate::shelf::{Shelf, blocks_of};
 use crate::types::{Chain, Generation, Seq};
 
@@ -45,9 +45,9 @@ pub enum BlockListState {
     Counting {
         job: u64,
     },
-    Here(Arc<Blocks>),
+    Here(Arc<BaseBlockHashes>),
     /// This node's own base does not have the agreed blocks.
-    Damaged(Blocks),
+    Damaged(BaseBlockHashes),
 }
 
 impl LocalFile {
@@ -58,12 +58,12 @@ impl LocalFile {
     }
 
     /// Keeps the block list of one of this node's bases.
-    pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<Blocks>) {
+    pub fn keep_list(&mut self, generation: Generation, base: Chain, blocks: Arc<BaseBlockHashes>) {
         self.put_list(generation, base, BlockListState::Here(blocks));
     }
 
     /// The list of a base's blocks, if this node has it.
-    pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<Blocks>> {
+    pub fn list_here(&self, generation: Generation, base: Chain) -> Option<Arc<BaseBlockHashes>> {
         match self.lists.get(&generation) {
             Some((of, BlockListState::Here(blocks))) if *of == base => Some(blocks.clone()),
             _ => None,
@@ -130,7 +130,12 @@ pub fn file_of<'a>(generation: u64, base_hash: &[u8], cx: &'a Context) -> Option
 
 /// Marks as suspect the blocks in which this node's own list of a base differs from the agreed list, which has just
 /// arrived.
-pub fn suspect_by_list(generation: Generation, base: Chain, agreed: &Blocks, cx: &mut Context) {
+pub fn suspect_by_list(
+    generation: Generation,
+    base: Chain,
+    agreed: &BaseBlockHashes,
+    cx: &mut Context,
+) {
     let Some((of, BlockListState::Damaged(ours))) = cx.file.lists.get(&generation) else {
         return;
     };

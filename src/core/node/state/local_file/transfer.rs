@@ -8,7 +8,7 @@ use packmaster_proto::replication as pb;
 
 use super::LocalFile;
 use crate::node::state::HandlerResult;
-use crate::replication::transfer::Key;
+use crate::replication::transfer::TransactionKey;
 use crate::replication::wire::{self, WireError};
 use crate::shelf::ShelfError;
 use crate::types::{Chain, Generation, Tip};
@@ -27,8 +27,8 @@ impl Piece {
     }
 
     /// Identifies the transaction that the piece belongs to.
-    pub fn key(&self, generation: Generation, base_hash: Chain, prev: Tip) -> Key {
-        Key { generation, base_hash, prev, end: self.end }
+    pub fn key(&self, generation: Generation, base_hash: Chain, prev: Tip) -> TransactionKey {
+        TransactionKey { generation, base_hash, prev, end: self.end }
     }
 }
 
@@ -52,7 +52,7 @@ impl LocalFile {
     }
 
     /// Keeps a piece from a master whose epoch has ended, if it belongs to the transaction that this node is receiving.
-    pub fn take_late_piece(&mut self, key: &Key, piece: &Piece) -> HandlerResult {
+    pub fn take_late_piece(&mut self, key: &TransactionKey, piece: &Piece) -> HandlerResult {
         let ours = (self.shelf.generation(), self.shelf.base_hash(), self.shelf.tip());
         if ours == (key.generation, key.base_hash, key.prev) && self.incoming.is_free_for(key) {
             self.incoming.take(key, piece.offset, &piece.data)?;

@@ -5,8 +5,8 @@ use packmaster_proto::control::{Beat, FlowReport, Keepalive, Lane, Rot};
 use serde::{Deserialize, Serialize};
 
 use super::followed_master;
-use crate::delays::Retry;
-use crate::failover::flow::{DataNeed, FlowLimits, Observation};
+use crate::delays::RetryTimer;
+use crate::failover::flow::{DataNeed, PeerObservation, StallTimeouts};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, local_file, members, voter};
 use crate::policy::links::Links;
@@ -22,7 +22,7 @@ const KEEPALIVE_EVERY_MS: u64 = 300;
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct FlowCheck {
     at: Now,
-    keepalive: Retry,
+    keepalive: RetryTimer,
     /// This node cannot serve, because data does not flow to or from the master. The master itself may be this node.
     pub(super) is_cut_off: bool,
     /// The peers with which this node has a stalled link, by the report of either end.
@@ -34,12 +34,12 @@ pub fn flow_report(cx: &Context) -> Option<FlowReport> {
     let (timing, health) = (&cx.setup.timing, &cx.peers.health);
     let is_heard =
         |id| health.peer(id).is_some_and(|peer| cx.now.since_ms(peer.heard) < timing.silence_ms);
-    Some(cx.peers.flow.report(is_heard, FlowLimits::of(timing)?, cx.now))
+    Some(cx.peers.flow.report(is_heard, StallTimeouts::of(timing)?, cx.now))
 }
 
 /// Checks whether data flows on each link, and sends keepalives. To be called at every tick of Raft.
 pub fn check_flow(cx: &mut Context) {
-    let Some((before, limits)) = flow_report(cx).zip(FlowLimits::of(&cx.setup.timing)) else {
+    let Some((before, limits)) = flow_report(cx).zip(StallTimeouts::of(&cx.setup.timing)) else {
         return;
     };
     observe(&before, limits, cx);
@@ -60,7 +60,7 @@ fn recent_heartbeat(id: NodeId, cx: &Context) -> Option<&Beat> {
     cx.peers.health.recent_heartbeat(id, cx.setup.timing.silence_ms, cx.now)
 }
 
-fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
+fn observe(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
     let (now, timing) = (cx.now, &cx.setup.timing);
     // Time in which this node itself has stalled does not count.
     let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
@@ -79,7 +79,7 @@ fn observe(own: &FlowReport, limits: FlowLimits, cx: &mut Context) {
         if beat.flow.is_none() || beat.views.iter().all(|view| view.node != cx.setup.id.0) {
             continue;
         }
-        let observed = Observation { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
+        let observed = PeerObservation { boot: beat.boot, need: need(id, beat, cx), is_in_doubt };
         cx.peers.flow.advance(id, &observed, elapsed_ms, limits, now);
     }
 }

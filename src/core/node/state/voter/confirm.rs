@@ -4,7 +4,7 @@ use super::is_accused;
 use crate::durus::RequestKind;
 use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
-use crate::replication::requests::Request;
+use crate::replication::requests::RequestEnvelope;
 use crate::types::{Epoch, NodeId};
 
 /// Whether this node is certain that it has promised `epoch`, and no newer one.
@@ -20,7 +20,7 @@ pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
 }
 
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
-pub fn ask_master(master: NodeId, mut request: Request, cx: &mut Context) {
+pub fn ask_master(master: NodeId, mut request: RequestEnvelope, cx: &mut Context) {
     if let RequestKind::Sync | RequestKind::ConfirmedSync = request.ask {
         request.ask = if confirms(request.epoch, cx) {
             RequestKind::ConfirmedSync

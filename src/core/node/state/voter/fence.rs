@@ -12,7 +12,7 @@ use crate::control::EPOCH_MAX;
 use crate::failover::election::Report;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, HandlerResult, consensus, voter};
-use crate::plausible::{EPOCH_AHEAD_MAX, Implausible, within};
+use crate::plausible::{EPOCH_AHEAD_MAX, ImplausibleNumber, within};
 use crate::replication::wire::{self, Position};
 use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId};
 
@@ -60,7 +60,7 @@ pub fn is_plausible_epoch(
     if near.is_ok() && epoch.0 < EPOCH_MAX {
         return true;
     }
-    let number = Implausible { what, theirs: epoch.0, ours: ours.0 };
+    let number = ImplausibleNumber { what, theirs: epoch.0, ours: ours.0 };
     consensus::report_implausible(from, &number.to_string(), cx);
     false
 }
@@ -109,7 +109,7 @@ fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> boo
     let told = beat.and_then(|beat| beat.position.as_ref()).map(|position| position.generation);
     let theirs = report.position.generation.0;
     if let Some(ours) = told.filter(|told| *told != theirs) {
-        let number = Implausible { what: "generation of its file", theirs, ours };
+        let number = ImplausibleNumber { what: "generation of its file", theirs, ours };
         consensus::report_implausible(from, &number.to_string(), cx);
     }
     told == Some(theirs)

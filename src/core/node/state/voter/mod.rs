@@ -19,7 +19,7 @@ pub use self::{
     barrier::*, confirm::*, disks::*, fence::*, legacy_quarantine::*, new_disk::*, outdated::*,
     rejoin::*, rollback_check::*, standing::*,
 };
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::node::state::{Context, Event};
 use crate::storage::loss::LossBound;
 use crate::types::{BootId, Epoch, NodeId};
@@ -60,11 +60,11 @@ pub struct Voter {
     /// For each member that has lost its Raft log: the process whose `Rejoin` was applied here.
     rejoined: BTreeMap<NodeId, BootId>,
     /// On the leader: when each rejoining member was last helped.
-    rejoin_helped: BTreeMap<NodeId, Retry>,
+    rejoin_helped: BTreeMap<NodeId, RetryTimer>,
     /// Members whose disks were replaced by commands that this node has not applied yet.
     newer_disks: BTreeMap<NodeId, NewerDisk>,
     /// When this node last gave up leading Raft, since a member did not know its disk.
-    led_for_stale: Retry,
+    led_for_stale: RetryTimer,
 }
 
 impl Voter {
@@ -77,7 +77,7 @@ impl Voter {
         amnesia_check: Option<RollbackCheck>,
         recovering: Option<LossBound>,
     ) -> Voter {
-        let lost = LostPromise::Unknown { barrier_proposed: Retry::default() };
+        let lost = LostPromise::Unknown { barrier_proposed: RetryTimer::default() };
         Voter {
             promised,
             promise_durable: promised,
@@ -92,7 +92,7 @@ impl Voter {
             rejoined: BTreeMap::new(),
             rejoin_helped: BTreeMap::new(),
             newer_disks: BTreeMap::new(),
-            led_for_stale: Retry::default(),
+            led_for_stale: RetryTimer::default(),
         }
     }
 

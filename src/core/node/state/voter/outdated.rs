@@ -16,7 +16,7 @@ use packmaster_proto::control::{Beat, OddityKind};
 use crate::control::is_successor;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Change, Context, Purpose, Trust, consensus, peers, voter};
-use crate::plausible::Claim;
+use crate::plausible::PeerClaimKind;
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::majority;
 use crate::storage::task::{DiskTask, REJOINING};
@@ -68,7 +68,7 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
             must use only one of the two clusters: stop the nodes of the other one";
         return consensus::on_peer_odd(from, OddityKind::Stranger, what, cx);
     }
-    let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
+    let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
     // An earlier process may have exited between writing its two marker files.
     if !stands || matches!(cx.voter.trust, Trust::Quarantined(_) | Trust::Superseded(_)) {
         return;

@@ -17,7 +17,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Rejoin, Rejoined};
 
 use super::Voter;
-use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::node::state::consensus::check_snapshot;
 use crate::node::state::{Change, Context, HandlerResult, Purpose, bad, consensus, peers, voter};
 use crate::storage::task::{DiskTask, REJOINING};
@@ -30,7 +30,7 @@ impl Voter {
     pub fn on_rejoin(&mut self, rejoin: &Rejoin) {
         let node = NodeId(rejoin.node);
         self.rejoined.insert(node, BootId(rejoin.boot));
-        self.rejoin_helped.insert(node, Retry::default());
+        self.rejoin_helped.insert(node, RetryTimer::default());
     }
 }
 

@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 use super::Voter;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Change, Context, Purpose, REMEDY, Trust, consensus, voter};
-use crate::plausible::{Claim, EPOCH_AHEAD_MAX, SEQ_AHEAD_MAX, within};
+use crate::plausible::{EPOCH_AHEAD_MAX, PeerClaimKind, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
 use crate::types::{Epoch, NodeId, Now, Seq};
@@ -83,7 +83,7 @@ impl Voter {
 
 /// Whether another node claims that this node has forgotten something, and the claim is not settled.
 pub fn is_accused(cx: &Context) -> bool {
-    [Claim::DiskForgotten, Claim::Unsettled, Claim::RaftLogForgotten]
+    [PeerClaimKind::DiskForgotten, PeerClaimKind::Unsettled, PeerClaimKind::RaftLogForgotten]
         .iter()
         .any(|claim| cx.peers.claims().is_made(*claim, cx.now))
         && !mutants::broken(Mutant::AmnesiacTakesPart)
@@ -133,15 +133,15 @@ pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     let view = view.map_or(View::Fine, |view| check_peer_view(from, beat, &view, cx));
     match view {
         View::Fine => {
-            cx.peers.claims_mut().withdraw(from, Claim::DiskForgotten);
-            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
+            cx.peers.claims_mut().withdraw(from, PeerClaimKind::DiskForgotten);
+            cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
         }
         View::Unsettled => {
-            cx.peers.claims_mut().make(from, Claim::Unsettled, cx.now);
+            cx.peers.claims_mut().make(from, PeerClaimKind::Unsettled, cx.now);
         }
         View::Below(why) => {
-            cx.peers.claims_mut().withdraw(from, Claim::Unsettled);
-            let stands = cx.peers.claims_mut().make(from, Claim::DiskForgotten, cx.now);
+            cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
+            let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
             if stands || mutants::broken(Mutant::ViewBelieved) {
                 quarantine_amnesiac(&why, cx);
             }

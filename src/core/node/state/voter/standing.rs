@@ -8,7 +8,7 @@ use packmaster_proto::control::{Quarantine, QuarantineCause};
 use serde::{Deserialize, Serialize};
 
 use super::Voter;
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 
 /// Whether this node can trust its own file and promises. Unless it can, it neither votes nor acknowledges.
 #[derive(Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub enum RaftMemory {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum LostPromise {
     /// Raft has not yet shown which epoch the lost promise can have been for.
-    Unknown { barrier_proposed: Retry },
+    Unknown { barrier_proposed: RetryTimer },
     /// A new promise is being written.
     Written,
 }

@@ -107,8 +107,12 @@ fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
     requests.take_due(Epoch(4), true, 0, sessions, now);
     requests.registers(Epoch(5), sessions, now);
     let boot = core.cx.setup.boot;
-    let grant =
-        |epoch| Reply { epoch: Epoch(epoch), boot, id: 61, answer: Answer::Oids(vec![Oid(16360)]) };
+    let grant = |epoch| ReplyEnvelope {
+        epoch: Epoch(epoch),
+        boot,
+        id: 61,
+        answer: Answer::Oids(vec![Oid(16360)]),
+    };
     core.clients.on_client_reply(NodeId(2), grant(4), &mut core.cx);
     assert!(!core.clients.requests.is_empty(), "the new master is asked");
     core.clients.send_open(Epoch(5), NodeId(2), &mut core.cx);
@@ -172,7 +176,7 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
         assert_eq!(asked(&core), [first]);
     }
     let boot = core.cx.setup.boot;
-    let reply = Reply { epoch: Epoch(5), boot, id: first, answer: Answer::Done };
+    let reply = ReplyEnvelope { epoch: Epoch(5), boot, id: first, answer: Answer::Done };
     core.clients.on_client_reply(NodeId(2), reply, &mut core.cx);
     assert!(asked(&core).is_empty());
     client_says(&mut core, CLIENT, b"P");
@@ -264,7 +268,7 @@ fn with_unsent_commit() -> (Core, Core) {
         let id =
             node.clients.requests.iter().find(|(_, ask)| **ask == RequestKind::Sync).unwrap().0;
         let (boot, answer) = (node.cx.setup.boot, Answer::Synced(Seq(0)));
-        let reply = Reply { epoch: Epoch(4), boot, id, answer };
+        let reply = ReplyEnvelope { epoch: Epoch(4), boot, id, answer };
         node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);
         out.append(&mut asked_for(&mut node));
     }

@@ -10,7 +10,7 @@ use crate::node::state::local_file;
 use crate::node::testing::first_of_three;
 use crate::node::{Action, Core, Input};
 use crate::pack::Build;
-use crate::pack::blocks::Lister;
+use crate::pack::blocks::BlockHasher;
 use crate::shelf::Shelf;
 use crate::shelf::testing::commit;
 use crate::storage::Disk;
@@ -22,12 +22,12 @@ const BLOCK: u64 = 64;
 /// The base of a second generation, as nodes 2 and 3 have it.
 struct Base {
     bytes: Vec<u8>,
-    blocks: Blocks,
+    blocks: BaseBlockHashes,
     record: control_pb::GenerationRecord,
 }
 
-fn list(bytes: &[u8]) -> Blocks {
-    let mut lister = Lister::new(BLOCK);
+fn list(bytes: &[u8]) -> BaseBlockHashes {
+    let mut lister = BlockHasher::new(BLOCK);
     lister.push(bytes);
     lister.finish()
 }
@@ -166,7 +166,7 @@ impl Node {
     }
 
     /// Node `of` must be asked for the list, and sends it in parts.
-    fn is_listed(&mut self, of: u64, lists: &Blocks) {
+    fn is_listed(&mut self, of: u64, lists: &BaseBlockHashes) {
         while let Some((to, Kind::BlockListRequest(request))) = self.asked.first().cloned() {
             assert_eq!(to, of, "the node that is asked for the list");
             self.asked.clear();

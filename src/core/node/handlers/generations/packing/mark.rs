@@ -6,7 +6,7 @@ use roaring::RoaringTreemap;
 
 use super::{MarkState, is_due, restore, settled};
 use crate::control::{Pack, Seal};
-use crate::delays::{PROPOSE_AGAIN_MS, Retry};
+use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::Mutant;
 use crate::node::handlers::generations::Generations;
 use crate::node::state::{
@@ -81,7 +81,7 @@ impl Generations {
         match done.result {
             Ok(JobOutcome::Marked(marked)) => self.on_marked(marked, extensions, cx),
             Err(error) if !done.damaged => {
-                self.pack.marking = MarkState::Failed { proposed: Retry::since(cx.now) };
+                self.pack.marking = MarkState::Failed { proposed: RetryTimer::since(cx.now) };
                 let way_on = match error {
                     JobError::Lost { .. } | JobError::TooDamaged { .. } => {
                         "; if no node and no backup can repair that, see `packmaster ctl salvage`"
@@ -103,7 +103,7 @@ impl Generations {
                     "kept" => marked.kept.len(), "dead" => marked.dead.len(),
                         "took_ms" => cx.now.since_ms(self.pack.began));
                 cx.file.note_dropped(Some(std::mem::take(&mut marked.dead)));
-                let (p, f, proposed) = (marked.p, marked.f, Retry::since(cx.now));
+                let (p, f, proposed) = (marked.p, marked.f, RetryTimer::since(cx.now));
                 let kept_bytes = marked.kept_bytes + MAP_SLOT_BYTES * marked.kept.len();
                 self.pack.marking = MarkState::Done { p, f, kept_bytes, proposed };
                 cx.free(marked);
@@ -158,7 +158,7 @@ impl Generations {
         let now = cx.now;
         let Some((id, generation)) = self.pack.of else { return };
         let MarkState::Done { p, f, kept_bytes, proposed } = &mut self.pack.marking else { return };
-        *proposed = Retry::since(now);
+        *proposed = RetryTimer::since(now);
         let (p, f, kept_bytes) = (*p, *f, *kept_bytes);
         let dead_count = cx.file.dropped().map_or(0, RoaringTreemap::len);
         let Ok(Some(cut)) = cx.file.shelf().tip_at(f) else { return };

@@ -146,7 +146,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::delays::Retry;
+    use crate::delays::RetryTimer;
     use crate::node::Core;
     use crate::node::state::NextGeneration;
     use crate::node::testing::first_of_three;
@@ -174,7 +174,7 @@ mod tests {
             ..NextGeneration::new(next, Some(removed), NOW)
         });
         core.generations.pack.of = Some((PackId(7), Generation(2)));
-        core.generations.pack.building = BuildState::Following { proposed: Retry::default() };
+        core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };
         let told = |core: &Core| {
             let told = core.generations.pack_progress(&core.cx).unwrap();
             (told.phase, told.permille)

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 
 use super::{BuildState, MarkState, settled};
 use crate::control::{GenerationRecord, Pack, Seal};
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::new_base::{NewBase, source_file};
@@ -76,7 +76,7 @@ impl Generations {
             .filter(|revived| revived.is_empty() || revived.is_disjoint(&cx.file.shelf().oids()));
         self.pack.reuses_oids = unused.is_none();
         cx.file.note_revived(unused);
-        let (cut, proposed) = (settled(cx), Retry::since(cx.now));
+        let (cut, proposed) = (settled(cx), RetryTimer::since(cx.now));
         self.pack.marking = MarkState::Done { p: cut, f: cut, kept_bytes: 0, proposed };
         self.propose_seal(cx);
     }
@@ -133,7 +133,7 @@ impl Generations {
         self.pack.mine = pack.agreed();
         cx.file.begin_next(NextGeneration::new(shelf, None, cx.now));
         self.pack.begin(cx.now);
-        self.pack.building = BuildState::Following { proposed: Retry::default() };
+        self.pack.building = BuildState::Following { proposed: RetryTimer::default() };
     }
 
     /// Reports a fetched base through Raft, since a node counts as ready only with a base that it has reported.

@@ -47,7 +47,7 @@ fn re_chaining() -> Core {
         .file
         .begin_next(NextGeneration { durable, ..NextGeneration::new(shelf, Some(removed), at(0)) });
     core.generations.pack.of = Some((PackId(7), Generation(2)));
-    core.generations.pack.building = BuildState::Following { proposed: Retry::default() };
+    core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };
     core
 }
 

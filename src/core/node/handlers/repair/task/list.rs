@@ -7,11 +7,11 @@ use packmaster_proto::replication as pb;
 
 use super::{BUSY_MAX, BlockRequest, RepairStage};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
-use crate::failover::health::PeerStatus;
+use crate::failover::health::PeerLiveness;
 use crate::node::handlers::repair::BlockRepair;
 use crate::node::handlers::repair::task::plan::{agreed_list, agreed_root, new_case};
 use crate::node::state::{Context, RepairBlocker, local_file};
-use crate::pack::blocks::Parts;
+use crate::pack::blocks::PartialHashList;
 use crate::replication::wire;
 use crate::types::NodeId;
 
@@ -51,7 +51,7 @@ impl BlockRepair {
         }
         let health = cx.peers.health();
         let is_there = |id: &&NodeId| {
-            !not.contains(id) && health.peer_status(**id, timing, now) == PeerStatus::Alive
+            !not.contains(id) && health.peer_status(**id, timing, now) == PeerLiveness::Alive
         };
         let Some(peer) = others.iter().find(is_there).copied() else {
             case.without_list = true;
@@ -62,7 +62,7 @@ impl BlockRepair {
             id: case.id,
             generation: case.generation.0,
             base_hash: wire::put_chain(case.base_hash),
-            first: parts.as_ref().map_or(0, Parts::next),
+            first: parts.as_ref().map_or(0, PartialHashList::next),
         };
         cx.send(peer, Kind::BlockListRequest(request));
     }
@@ -79,7 +79,7 @@ impl BlockRepair {
             return false;
         };
         let RepairStage::Listing { asked, parts, not } = &mut case.stage else { return true };
-        let next = parts.as_ref().map_or(0, Parts::next);
+        let next = parts.as_ref().map_or(0, PartialHashList::next);
         let Some(it) = asked.as_mut().filter(|it| it.of == from && !it.rests) else { return true };
         if answer.counting {
             (it.busy, it.rests, it.at) = (it.busy + 1, true, now);
@@ -90,7 +90,7 @@ impl BlockRepair {
         let taken = fits.then(|| {
             let mut known = match parts.take() {
                 Some(known) => known,
-                None => Parts::new(answer.base_len, block_bytes).ok()?,
+                None => PartialHashList::new(answer.base_len, block_bytes).ok()?,
             };
             let whole = known.take(answer.base_len, answer.first, &answer.hashes).ok()?;
             Some((known, whole))

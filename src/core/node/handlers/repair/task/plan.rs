@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{RepairStage, RepairTask};
 use crate::node::state::Context;
-use crate::pack::{Blocks, Proof};
+use crate::pack::{BaseBlockHashes, Proof};
 use crate::shelf::Shelf;
 use crate::storage::CHECK_BLOCK;
 use crate::types::{BlockRoot, Chain, Generation};
@@ -88,7 +88,7 @@ pub fn new_case(
 }
 
 /// The list of a base's blocks, if this node has it and its root hash is the agreed one.
-pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<Blocks>> {
+pub(super) fn agreed_list(shelf: &Shelf, cx: &Context) -> Option<Arc<BaseBlockHashes>> {
     let root = agreed_root(shelf.generation(), shelf.base_hash(), cx)?;
     cx.file.list_here(shelf.generation(), shelf.base_hash()).filter(|blocks| blocks.root() == root)
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::durus::RequestKind;
 use crate::node::testing::open_master;
 use crate::node::{Action, Core};
-use crate::replication::requests::Request;
+use crate::replication::requests::RequestEnvelope;
 use crate::types::Now;
 
 const EPOCH: u64 = 3;
@@ -43,8 +43,13 @@ fn a_sync_carries_the_confirmation_of_the_node_and_not_the_claim_of_a_proxy() {
     for (epoch, ask, sender_confirms) in
         [(EPOCH, RequestKind::Sync, true), (EPOCH - 1, RequestKind::ConfirmedSync, false)]
     {
-        let request =
-            Request { epoch: Epoch(epoch), boot: BootId(PROXY), incarnation: 1, id: 1, ask };
+        let request = RequestEnvelope {
+            epoch: Epoch(epoch),
+            boot: BootId(PROXY),
+            incarnation: 1,
+            id: 1,
+            ask,
+        };
         voter::ask_master(NodeId(2), request, &mut core.cx);
         let Some(Action::Send { message, .. }) = core.cx.out.pop() else {
             panic!("nothing was sent")

@@ -7,7 +7,7 @@ use packmaster_proto::replication as pb;
 use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
 use crate::node::state::{Context, local_file};
-use crate::replication::follower::{AppendPayload, Plan};
+use crate::replication::follower::{AppendPayload, NextAppend};
 use crate::replication::wire;
 use crate::shelf::ShelfError;
 use crate::types::{NodeId, Tip};
@@ -33,7 +33,7 @@ impl Role {
         }
     }
 
-    fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<Plan> {
+    fn plan_append(&mut self, id: NodeId, cx: &mut Context) -> Option<NextAppend> {
         let (tip, committed, now) = (cx.file.tip(), cx.file.committed(), cx.now);
         let Role::Master(master) = self else { return None };
         let shelf = cx.file.shelf();
@@ -68,7 +68,7 @@ impl Role {
     }
 
     /// Sends the planned append to a slave. Returns how many bytes of transactions were sent.
-    fn send_append(&mut self, id: NodeId, plan: Plan, cx: &mut Context) -> u64 {
+    fn send_append(&mut self, id: NodeId, plan: NextAppend, cx: &mut Context) -> u64 {
         // A slave is never ahead of this node. But a guessed position may belong to a file that this node has replaced.
         let Ok(Some(prev)) = cx.file.shelf().tip_at(plan.prev.seq.min(cx.file.tip().seq)) else {
             return 0;

@@ -9,7 +9,7 @@ use packmaster_proto::replication::client_request::Ask;
 use roaring::RoaringTreemap;
 
 use super::known_ahead;
-use crate::delays::Retry;
+use crate::delays::RetryTimer;
 use crate::durus::Holder;
 use crate::node::state::{Purpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
@@ -492,7 +492,7 @@ fn a_clients_pack_is_proposed_again_if_the_proposal_was_lost() {
     for (ms, proposed_ms) in [(2, 2), (301, 2), (302, 302)] {
         let out = says(&mut core, at(ms), 2, asks(21, ms, Ask::Pack(pb::Pack {})));
         assert_eq!(answered(&out), [(21, ms)]);
-        assert_eq!(core.role.master().unwrap().pack_asked, Retry::since(at(proposed_ms)));
+        assert_eq!(core.role.master().unwrap().pack_asked, RetryTimer::since(at(proposed_ms)));
     }
 }
 
