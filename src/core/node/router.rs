@@ -18,24 +18,25 @@ use serde::{Deserialize, Serialize};
 
 use self::heartbeat::{full_heartbeat, own_heartbeat};
 use super::handlers::clients::Clients;
-use super::handlers::file_check::FileChecker;
+use super::handlers::file_check::FilePresenceChecker;
 use super::handlers::generations;
 use super::handlers::generations::Generations;
 use super::handlers::indexer::{Indexer, ScrubFindings};
-use super::handlers::leader::Leader;
-use super::handlers::proxies::Proxies;
+use super::handlers::leader::ControllerRunner;
+use super::handlers::proxies::ConnectedProxies;
 use super::handlers::reconstruct::Reconstruction;
 use super::handlers::repair::BlockRepair;
 use super::handlers::role::Role;
-use super::handlers::scrub::Scrub;
+use super::handlers::scrub::ScrubScheduler;
 use super::handlers::{admin, copies, heartbeats};
 use crate::admin::dispatch::{AdminHandlerKind, handler_of};
 use crate::control::{ApplyOutcome, Mastership, Phase, State};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
-    Action, BadMessage, Context, Event, IgnoreReason, Input, JobPurpose, Loopback, Poll, Purpose,
-    archive, consensus, jobs, local_file, members, peers, stop, time, voter, way_back,
+    Action, BadMessage, Context, DiskTaskPurpose, Event, IgnoreReason, Input, JobPurpose,
+    LoopbackMessage, Poll, archive, consensus, jobs, local_file, members, peers, stop, time, voter,
+    way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -58,17 +59,17 @@ pub struct Core {
     pub(super) work: Work,
     pub(super) role: Role,
     pub(super) clients: Clients,
-    pub(super) proxies: Proxies,
+    pub(super) proxies: ConnectedProxies,
     pub(super) generations: Generations,
     pub(super) repair: BlockRepair,
     pub(super) reconstruction: Reconstruction,
-    pub(super) scrub: Scrub,
+    pub(super) scrub: ScrubScheduler,
     pub(super) indexer: Indexer,
-    pub(super) file_checker: FileChecker,
-    pub(super) leader: Leader,
-    pub(super) heartbeats: heartbeats::Heartbeats,
+    pub(super) file_checker: FilePresenceChecker,
+    pub(super) leader: ControllerRunner,
+    pub(super) heartbeats: heartbeats::HeartbeatSender,
     pub(super) admin: admin::Admin,
-    pub(super) copies: copies::Copies,
+    pub(super) copies: copies::FileCopyServer,
 }
 
 impl Core {
@@ -376,28 +377,30 @@ impl Core {
             Err(error) => return stop::on_disk_failed(&error, cx),
         };
         match purpose {
-            Purpose::Append { generation, tip } => cx.file.on_appended(generation, tip),
-            Purpose::AppendNext { generation, tip } => cx.file.on_next_appended(generation, tip),
-            Purpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
-            Purpose::CutBack => cx.emit(Event::CutDone),
-            Purpose::Flip => cx.heartbeat_soon(),
-            Purpose::BaseNamed => self.generations.on_base_named(task, cx),
-            Purpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
-            Purpose::BaseBlock { fetch, block } => {
+            DiskTaskPurpose::Append { generation, tip } => cx.file.on_appended(generation, tip),
+            DiskTaskPurpose::AppendNext { generation, tip } => {
+                cx.file.on_next_appended(generation, tip)
+            }
+            DiskTaskPurpose::Promise { epoch } => self.role.on_promise_durable(epoch, cx),
+            DiskTaskPurpose::CutBack => cx.emit(Event::CutDone),
+            DiskTaskPurpose::Flip => cx.heartbeat_soon(),
+            DiskTaskPurpose::BaseNamed => self.generations.on_base_named(task, cx),
+            DiskTaskPurpose::BaseFile { fetch } => self.generations.on_base_file(fetch, done, cx),
+            DiskTaskPurpose::BaseBlock { fetch, block } => {
                 self.generations.on_block_written(fetch, block, cx)
             }
-            Purpose::Recovered => self.role.on_recovered(cx),
-            Purpose::Rejoined => voter::on_rejoining_ended(cx),
-            Purpose::Founded => voter::on_founded(cx),
-            Purpose::Outdated => voter::on_outdated_marked(cx),
-            Purpose::Repair => self.repair.on_blocks_written(task, done, cx),
-            Purpose::Reconstruct => self.reconstruction.on_written(task, done, cx),
-            Purpose::Names => {
+            DiskTaskPurpose::Recovered => self.role.on_recovered(cx),
+            DiskTaskPurpose::Rejoined => voter::on_rejoining_ended(cx),
+            DiskTaskPurpose::Founded => voter::on_founded(cx),
+            DiskTaskPurpose::Outdated => voter::on_outdated_marked(cx),
+            DiskTaskPurpose::Repair => self.repair.on_blocks_written(task, done, cx),
+            DiskTaskPurpose::Reconstruct => self.reconstruction.on_written(task, done, cx),
+            DiskTaskPurpose::Names => {
                 if let TaskDone::Looked(looked) = done {
                     self.file_checker.on_checked(looked, cx);
                 }
             }
-            Purpose::Housekeeping => {}
+            DiskTaskPurpose::Housekeeping => {}
         }
     }
 
@@ -500,12 +503,12 @@ impl Core {
             any = true;
             let me = self.cx.setup.id;
             match message {
-                Loopback::Message(message) => self.route(me, message),
-                Loopback::Request(request) => {
+                LoopbackMessage::Message(message) => self.route(me, message),
+                LoopbackMessage::Request(request) => {
                     let done = self.role.on_client_request(me, request, &mut self.cx);
                     self.cx.note_refused(me, done);
                 }
-                Loopback::Reply(reply) => self.on_reply(me, reply),
+                LoopbackMessage::Reply(reply) => self.on_reply(me, reply),
             }
             self.on_events();
         }

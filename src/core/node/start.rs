@@ -45,12 +45,12 @@ use std::path::Path;
 use sha1::{Digest, Sha1};
 use slog::o;
 
-use self::votes::Votes;
+use self::votes::RecoveredVotingState;
 use crate::control::{Member, Role as MemberRole, Settings, State};
 use crate::durus::CommitChecker;
 use crate::node::handlers::clients::Clients;
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::leader::Leader;
+use crate::node::handlers::leader::ControllerRunner;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
@@ -164,7 +164,7 @@ pub fn start_with(
     let promised = votes::read_promise(&*disk, &mut votes.lost)?;
     remove_unfinished(&*disk)?;
     crate::storage::file_check::clear(&*disk, &now.wall_us.to_string())?;
-    let OpenedData { mut shelf, checker, reconstructed } =
+    let OpenedDataFile { mut shelf, checker, reconstructed } =
         open_data(&setup, &votes, promised, verified, hashing, now, &log)?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
@@ -178,12 +178,13 @@ pub fn start_with(
     let checker = at(shelf.name(), checker.map_or_else(|| remember(&shelf), Ok))?;
     shelf.cache_records(setup.record_cache_bytes);
     slog::info!(log, "started"; "generation" => shelf.generation().0, "tip" => %shelf.tip(), "promised" => promised.0);
-    let parts = Parts { shelf, checker, raft, control: State::new(votes.founders), voter, losses };
+    let parts =
+        StateFromDisk { shelf, checker, raft, control: State::new(votes.founders), voter, losses };
     Ok((assemble(setup, parts, now, log)?, raft_log))
 }
 
 /// The data file, as the start has opened it.
-struct OpenedData {
+struct OpenedDataFile {
     shelf: Shelf,
     /// Known if the file was opened by its saved index.
     checker: Option<CommitChecker>,
@@ -194,13 +195,13 @@ struct OpenedData {
 /// Opens the current data file: `verified` if that is still it, or else by its saved index, or else by reading it all.
 fn open_data(
     setup: &Setup,
-    votes: &Votes,
+    votes: &RecoveredVotingState,
     promised: Epoch,
     verified: Option<Shelf>,
     hashing: Box<dyn Hashing>,
     now: Now,
     log: &slog::Logger,
-) -> Result<OpenedData, StartError> {
+) -> Result<OpenedDataFile, StartError> {
     let (disk, others) = (&setup.disk, votes.others);
     let was_used = setup.born
         || (votes.rejoins && !votes.is_new)
@@ -222,11 +223,11 @@ fn open_data(
         let now = Now { wall_us: now.wall_us + 1, ..now };
         data_file::open_current(disk, promised, log, now, others, true, Box::new(Sha1::new()))
     })?;
-    Ok(OpenedData { shelf, checker, reconstructed })
+    Ok(OpenedDataFile { shelf, checker, reconstructed })
 }
 
 /// What the start has read from the disk.
-struct Parts {
+struct StateFromDisk {
     shelf: Shelf,
     checker: CommitChecker,
     raft: Driver,
@@ -235,15 +236,20 @@ struct Parts {
     losses: Losses,
 }
 
-fn assemble(setup: Setup, parts: Parts, now: Now, log: slog::Logger) -> Result<Core, StartError> {
-    let Parts { shelf, checker, raft, control, voter, losses } = parts;
+fn assemble(
+    setup: Setup,
+    parts: StateFromDisk,
+    now: Now,
+    log: slog::Logger,
+) -> Result<Core, StartError> {
+    let StateFromDisk { shelf, checker, raft, control, voter, losses } = parts;
     let peers =
         Peers::new(control.members().map(|member| member.id).filter(|id| *id != setup.id), now);
     let is_verified = !shelf.has_doubts() && shelf.opened_by().is_none();
     let scrub = match shelf.opened_by() {
-        Some(index) => scrub::Scrub::owing(index.tip.seq),
-        None if is_verified => scrub::Scrub::verified_at(now),
-        None => scrub::Scrub::waiting(),
+        Some(index) => scrub::ScrubScheduler::owing(index.tip.seq),
+        None if is_verified => scrub::ScrubScheduler::verified_at(now),
+        None => scrub::ScrubScheduler::waiting(),
     };
     Ok(Core {
         work: Work::default(),
@@ -254,13 +260,13 @@ fn assemble(setup: Setup, parts: Parts, now: Now, log: slog::Logger) -> Result<C
         reconstruction: reconstruct::Reconstruction::new(set_aside::read(&*setup.disk)?),
         scrub,
         indexer: indexer::Indexer::new(&shelf),
-        file_checker: file_check::FileChecker::begin_at(now),
+        file_checker: file_check::FilePresenceChecker::begin_at(now),
         has_more_work: false,
-        leader: Leader::default(),
-        heartbeats: heartbeats::Heartbeats::default(),
+        leader: ControllerRunner::default(),
+        heartbeats: heartbeats::HeartbeatSender::default(),
         admin: admin::Admin::default(),
         proxies: Default::default(),
-        copies: copies::Copies::default(),
+        copies: copies::FileCopyServer::default(),
         cx: Context {
             log,
             now,

@@ -64,7 +64,7 @@ const OPEN_MAX: usize = 1000;
 pub struct Admin {
     /// The last number in use. A request gets a new number each time it is given to a leader.
     count: u64,
-    open: BTreeMap<u64, OpenRequest>,
+    open: BTreeMap<u64, PendingAdminRequest>,
     heard: ForwardedRequests,
 }
 
@@ -76,7 +76,7 @@ impl Admin {
 
 /// An administrator's request that is not answered yet.
 #[derive(Serialize, Deserialize)]
-struct OpenRequest {
+struct PendingAdminRequest {
     /// The shell's number for the answer.
     request: u64,
     message: AdminRequest,
@@ -88,7 +88,7 @@ struct OpenRequest {
     forwarded: RetryTimer,
 }
 
-impl OpenRequest {
+impl PendingAdminRequest {
     /// Sends the request to the leader of the present term, if that is due.
     fn forward(&mut self, number: u64, leader: NodeId, cx: &mut Context) {
         if !self.forwarded.take(FORWARD_AGAIN_MS, cx.now) {
@@ -164,15 +164,15 @@ fn ask_setting(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let ConfigSet { name, value } = set;
     let checked = settings::canonical(&name, &value)?;
     let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
     if checked.as_deref() == cx.control.setting(&name) {
-        return Ok(Plan::Already(format!("{name} is {shown:?} already")));
+        return Ok(AdminRequestPlan::Already(format!("{name} is {shown:?} already")));
     }
     let after = seen.setting_changed;
-    Ok(Plan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
+    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
 }
 
 fn lag_of(target: NodeId, cx: &Context) -> String {
@@ -193,7 +193,9 @@ fn lag_of(target: NodeId, cx: &Context) -> String {
 
 impl Admin {
     fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
-        let Some(OpenRequest { request, message, .. }) = self.open.remove(&number) else { return };
+        let Some(PendingAdminRequest { request, message, .. }) = self.open.remove(&number) else {
+            return;
+        };
         cx.answer_request(request, rejection::answer(&message, done));
     }
 
@@ -207,7 +209,8 @@ impl Admin {
         let asked = asked.ok_or("an answer without a recipient")?;
         let reply = AdminReply::decode(reply)?;
         // A late answer of an earlier leader says nothing about what the present one does.
-        let fits = |open: &OpenRequest| open.given == Some(term) && open.message.id == reply.id;
+        let fits =
+            |open: &PendingAdminRequest| open.given == Some(term) && open.message.id == reply.id;
         if is_ours(&asked, cx)
             && self.open.get(&asked.number).is_some_and(fits)
             && let Some(open) = self.open.remove(&asked.number)
@@ -364,8 +367,8 @@ fn answer_as_leader(
         verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
     };
     match decided {
-        Ok(Plan::Already(done)) => Some(Ok(done)),
-        Ok(Plan::For(kind)) => {
+        Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
+        Ok(AdminRequestPlan::For(kind)) => {
             let done = what_was_done(&kind, cx);
             let refused =
                 consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
@@ -384,7 +387,7 @@ fn ask_other(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     match verb {
         Some(Verb::Promote(promote)) if promote.accept_loss => {
             ask_accept_loss(&promote, asked_by, seen, own, cx)
@@ -394,7 +397,7 @@ fn ask_other(
         Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
         Some(Verb::NoteHook(hook)) => {
             let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
-            Ok(Plan::For(CommandKind::HookRan(ran)))
+            Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
         }
         Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
         Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
@@ -449,11 +452,11 @@ fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> 
 }
 
 /// Answers a dry run: whether the command would be refused, and if not, what it would do.
-fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<Plan, Refusal> {
+fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<AdminRequestPlan, Refusal> {
     let mut state = cx.control.clone();
     let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
     match state.apply(state.applied() + 1, &command) {
-        ApplyOutcome::Changed => Ok(Plan::Already(what)),
+        ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
         ApplyOutcome::Refused(why) => Err(why),
     }
 }
@@ -464,14 +467,18 @@ fn ask_pack(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     match verb {
         PackVerb::Start => {
             preflight(&consensus::view(own, cx))?;
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let generation = current.number.next().0;
             let after = seen.packs_changed;
-            Ok(Plan::For(CommandKind::PackStart(PackStart { generation, asked_by, after })))
+            Ok(AdminRequestPlan::For(CommandKind::PackStart(PackStart {
+                generation,
+                asked_by,
+                after,
+            })))
         }
         PackVerb::Cancel => {
             if cx.control.cancellable().is_none() {
@@ -484,7 +491,12 @@ fn ask_pack(
             let current = cx.control.generation().ok_or("there is no generation yet")?;
             let (pack, generation) = (seen.pack, current.number.next().0);
             let why = "asked for".to_string();
-            Ok(Plan::For(CommandKind::PackCancel(PackCancel { pack, generation, why, asked_by })))
+            Ok(AdminRequestPlan::For(CommandKind::PackCancel(PackCancel {
+                pack,
+                generation,
+                why,
+                asked_by,
+            })))
         }
     }
 }
@@ -510,7 +522,8 @@ impl Admin {
         self.count += 1;
         let seen = seen(&message, cx);
         let forwarded = RetryTimer::default();
-        let open = OpenRequest { request, message, seen, since: cx.now, given: None, forwarded };
+        let open =
+            PendingAdminRequest { request, message, seen, since: cx.now, given: None, forwarded };
         self.open.insert(self.count, open);
     }
 
@@ -551,7 +564,7 @@ impl Admin {
         let open = self.open.remove(&number).expect("it is open");
         self.count += 1;
         let (number, given) = (self.count, Some(cx.raft.driver().term()));
-        let open = OpenRequest { given, forwarded: RetryTimer::default(), ..open };
+        let open = PendingAdminRequest { given, forwarded: RetryTimer::default(), ..open };
         let open = self.open.entry(number).or_insert(open);
         if leader != cx.setup.id {
             return open.forward(number, leader, cx);
@@ -592,7 +605,7 @@ impl Admin {
 }
 
 /// What must be done to fulfil a request.
-enum Plan {
+enum AdminRequestPlan {
     /// Nothing, since the state is as requested already.
     Already(String),
     For(CommandKind),

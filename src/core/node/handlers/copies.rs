@@ -19,7 +19,7 @@ use crate::control::Refusal;
 use crate::delays::CONFIRM_COPY_MS;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, Extent, FETCH_BYTES_MAX, JobPurpose, ServedFile, jobs, local_file,
+    Context, FETCH_BYTES_MAX, JobPurpose, ServedFile, VisibleExtent, jobs, local_file,
 };
 use crate::pack::blocks::ReadBlockJob;
 use crate::pack::{Job, JobError, JobOutcome};
@@ -30,7 +30,7 @@ use crate::types::{NodeId, Now};
 mod confirm;
 mod list;
 
-use confirm::Confirmation;
+use confirm::MasterConfirmation;
 pub use confirm::is_own_id;
 
 /// Greatest number of concurrent reads for all tools, and of lists that wait for their confirmation.
@@ -41,27 +41,27 @@ const ORPHANS: &str = "orphans/";
 const ORPHANS_MAX: usize = 1000;
 
 /// Returns the files that tools may copy, newest generation first, or why there are none.
-pub type Files<'a> = &'a dyn Fn(Extent, &Context) -> Result<Vec<ServedFile>, Refusal>;
+pub type Files<'a> = &'a dyn Fn(VisibleExtent, &Context) -> Result<Vec<ServedFile>, Refusal>;
 
 /// The requests of tools that are not answered yet.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Copies {
+pub struct FileCopyServer {
     /// The reads in progress, by job: the shell's number of the request, and the tool's.
     reads: BTreeMap<u64, (u64, u64)>,
-    lists: Vec<OpenList>,
+    lists: Vec<PendingFileListRequest>,
     /// Number of confirmations that this process has begun.
     begun: u64,
 }
 
 /// A request for the list of files that waits for its confirmation.
 #[derive(Serialize, Deserialize)]
-struct OpenList {
+struct PendingFileListRequest {
     /// The shell's number of the request, and the tool's.
     request: u64,
     id: u64,
     since: Now,
     /// None while there is no master to ask.
-    confirmation: Option<Confirmation>,
+    confirmation: Option<MasterConfirmation>,
 }
 
 /// The files that were kept aside.
@@ -77,7 +77,7 @@ fn orphans(cx: &Context) -> Result<Vec<OfferedFile>, DiskError> {
     last.into_iter().map(offered).collect()
 }
 
-impl Copies {
+impl FileCopyServer {
     /// Handles a request of a copying tool; None if the request is of another kind. A list is answered when it is
     /// confirmed, and a read when its job has ended.
     pub fn on_copying(
@@ -94,11 +94,16 @@ impl Copies {
                 Err(error) => refusal(id, error.to_string()),
             },
             Some(Verb::ListFiles(ListFiles { allow_stale: true, .. })) => {
-                listed(id, Extent::Held, files, cx)
+                listed(id, VisibleExtent::Held, files, cx)
             }
             Some(Verb::ListFiles(_)) => match self.may_wait(cx) {
                 Ok(()) => {
-                    self.lists.push(OpenList { request, id, since: cx.now, confirmation: None });
+                    self.lists.push(PendingFileListRequest {
+                        request,
+                        id,
+                        since: cx.now,
+                        confirmation: None,
+                    });
                     return Some(());
                 }
                 Err(why) => elsewhere(id, why.0),
@@ -128,15 +133,15 @@ impl Copies {
         if self.lists.len() >= LISTS_MAX {
             return Err(too_many(cx));
         }
-        local_file::may_give(Extent::Committed, cx)
+        local_file::may_give(VisibleExtent::Committed, cx)
     }
 
     /// Asks the master, and answers the requests for lists that are confirmed or have waited too long.
     pub fn poll_lists(&mut self, files: Files<'_>, cx: &mut Context) {
-        let Copies { lists, begun, .. } = self;
+        let FileCopyServer { lists, begun, .. } = self;
         lists.retain_mut(|list| {
             let reply = if list.poll(begun, cx) {
-                listed(list.id, Extent::Committed, files, cx)
+                listed(list.id, VisibleExtent::Committed, files, cx)
             } else if cx.now.since_ms(list.since) >= CONFIRM_COPY_MS {
                 elsewhere(list.id, list.why_open(cx))
             } else {
@@ -157,7 +162,7 @@ impl Copies {
         self.confirmations().for_each(|confirmation| confirmation.on_reply(from, reply, cx));
     }
 
-    fn confirmations(&mut self) -> impl Iterator<Item = &mut Confirmation> {
+    fn confirmations(&mut self) -> impl Iterator<Item = &mut MasterConfirmation> {
         self.lists.iter_mut().filter_map(|list| list.confirmation.as_mut())
     }
 
@@ -175,7 +180,7 @@ impl Copies {
         let (name, len) = match read.orphan.as_str() {
             "" => {
                 let is_stale = read.file & STALE_FILE != 0;
-                let extent = if is_stale { Extent::Held } else { Extent::Committed };
+                let extent = if is_stale { VisibleExtent::Held } else { VisibleExtent::Committed };
                 let mut given = files(extent, cx)?.into_iter();
                 let file = given.find(|file| file.id() == read.file & !STALE_FILE);
                 let file = file.ok_or("that generation is gone: list the files again")?;
@@ -212,7 +217,7 @@ impl Copies {
     }
 }
 
-impl OpenList {
+impl PendingFileListRequest {
     /// Whether the list can be given now. `begun` counts the confirmations.
     fn poll(&mut self, begun: &mut u64, cx: &mut Context) -> bool {
         if mutants::broken(Mutant::CopyUnconfirmed) {
@@ -225,7 +230,7 @@ impl OpenList {
         self.confirmation.take_if(|confirmation| !confirmation.is_of(epoch));
         let confirmation = self.confirmation.get_or_insert_with(|| {
             *begun += 1;
-            Confirmation::new(*begun, (epoch, master), cx)
+            MasterConfirmation::new(*begun, (epoch, master), cx)
         });
         confirmation.poll(cx)
     }
@@ -239,7 +244,7 @@ impl OpenList {
     }
 }
 
-fn listed(id: u64, extent: Extent, files: Files<'_>, cx: &Context) -> AdminReply {
+fn listed(id: u64, extent: VisibleExtent, files: Files<'_>, cx: &Context) -> AdminReply {
     match files(extent, cx) {
         Ok(given) => list::reply(id, &given, extent, cx),
         Err(why) => elsewhere(id, why.0),

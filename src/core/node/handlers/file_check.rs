@@ -11,7 +11,7 @@ use packmaster_proto::control::FilesReport;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{NAMES_EVERY_MS, RetryTimer, SAY_AGAIN_MS};
-use crate::node::state::{Action, Context, Event, Purpose, local_file};
+use crate::node::state::{Action, Context, DiskTaskPurpose, Event, local_file};
 use crate::storage::DiskError;
 use crate::storage::file_check::{ExpectedFiles, FileCheckFindings};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, DiskTask, REJOINING};
@@ -19,7 +19,7 @@ use crate::types::Now;
 
 /// The periodic check that this node's files still exist under their names.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct FileChecker {
+pub(in crate::node) struct FilePresenceChecker {
     /// When the next check begins, in microseconds of the monotonic clock.
     due_us: u64,
     checking: bool,
@@ -31,9 +31,12 @@ pub(in crate::node) struct FileChecker {
     said: RetryTimer,
 }
 
-impl FileChecker {
-    pub(in crate::node) fn begin_at(now: Now) -> FileChecker {
-        FileChecker { due_us: now.mono_us + 1000 * NAMES_EVERY_MS, ..FileChecker::default() }
+impl FilePresenceChecker {
+    pub(in crate::node) fn begin_at(now: Now) -> FilePresenceChecker {
+        FilePresenceChecker {
+            due_us: now.mono_us + 1000 * NAMES_EVERY_MS,
+            ..FilePresenceChecker::default()
+        }
     }
 
     fn is_checking(&self) -> bool {
@@ -46,8 +49,8 @@ fn expected(cx: &Context) -> ExpectedFiles {
     // A lost promise must not be replaced by a smaller one.
     let trusted = cx.voter.quarantined().is_none() && cx.voter.lost_promise().is_none();
     // A marker file that is being removed must not be expected.
-    let recovered = cx.tasks.has(|purpose| matches!(purpose, Purpose::Recovered));
-    let rejoined = cx.tasks.has(|purpose| matches!(purpose, Purpose::Rejoined));
+    let recovered = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Recovered));
+    let rejoined = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Rejoined));
     let rejoins = cx.voter.rejoins() && !cx.voter.is_new() && !rejoined;
     let marks = [
         (CONFIRMED, cx.voter.is_rollback_confirmed()),
@@ -66,7 +69,7 @@ fn expected(cx: &Context) -> ExpectedFiles {
     }
 }
 
-impl FileChecker {
+impl FilePresenceChecker {
     pub(in crate::node) fn names_due_us(&self) -> u64 {
         if self.is_checking() { u64::MAX } else { self.due_us }
     }
@@ -76,7 +79,7 @@ impl FileChecker {
             return;
         }
         let expected = expected(cx);
-        cx.disk(Purpose::Names, DiskTask::LookAtNames(expected));
+        cx.disk(DiskTaskPurpose::Names, DiskTask::LookAtNames(expected));
         cx.out.push(Action::RaftLook);
         (self.checking, self.checking_raft_log) = (true, true);
     }
@@ -116,7 +119,7 @@ impl FileChecker {
 
     /// The results of the file checks, for this node's report; None if there is nothing to report.
     pub(in crate::node) fn files_report(&self, cx: &Context) -> Option<FilesReport> {
-        let FileChecker { restored, failed, .. } = self;
+        let FilePresenceChecker { restored, failed, .. } = self;
         let report = FilesReport {
             restored: *restored,
             nameless: cx.file.nameless().cloned().unwrap_or_default(),
@@ -141,7 +144,7 @@ fn on_nameless(nameless: Option<String>, cx: &mut Context) {
     }
 }
 
-impl FileChecker {
+impl FilePresenceChecker {
     pub(in crate::node) fn on_checked(&mut self, looked: FileCheckFindings, cx: &mut Context) {
         self.checking = false;
         self.due_us = cx.now.mono_us + 1000 * NAMES_EVERY_MS;

@@ -9,7 +9,7 @@ use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::control::{Beat, Disbelief, Lacking, NodeReport};
 use serde::{Deserialize, Serialize};
 
-use self::lag::OldestMissing;
+use self::lag::OldestMissingByMember;
 use crate::delays::{
     BEAT_SOON_US, COMPLAIN_EVERY_MS, FREE_SPACE_EVERY_MS, PROCESS_EVERY_MS, REPORT_EVERY_MS,
     RetryTimer,
@@ -22,24 +22,24 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// When this node last sent heartbeats, and which peers have had a full report.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Heartbeats {
+pub struct HeartbeatSender {
     sent: Option<Now>,
     complained: BTreeMap<NodeId, RetryTimer>,
     free_space_read: RetryTimer,
     /// For each connected peer: when it last got a report on the present connection.
-    told: BTreeMap<NodeId, ReportSent>,
-    lacking: OldestMissing,
+    told: BTreeMap<NodeId, ReportSendTimes>,
+    lacking: OldestMissingByMember,
 }
 
 /// When one peer was last sent each part of this node's report.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct ReportSent {
+struct ReportSendTimes {
     report: RetryTimer,
     /// When the peer last got the part of a report that says where and how this process runs.
     process: RetryTimer,
 }
 
-impl Heartbeats {
+impl HeartbeatSender {
     /// When the next heartbeat is due, in microseconds of the monotonic clock.
     pub fn due_us(&self, cx: &Context) -> u64 {
         match self.sent {
@@ -50,7 +50,7 @@ impl Heartbeats {
     }
 
     pub fn on_peer_up(&mut self, peer: NodeId) {
-        self.told.insert(peer, ReportSent::default());
+        self.told.insert(peer, ReportSendTimes::default());
     }
 
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
@@ -109,7 +109,7 @@ fn told_disbeliefs(cx: &Context) -> Vec<Disbelief> {
     told.collect()
 }
 
-impl Heartbeats {
+impl HeartbeatSender {
     fn read_free_space(&mut self, cx: &mut Context) {
         if self.free_space_read.take(FREE_SPACE_EVERY_MS, cx.now) {
             cx.file.note_free_bytes(cx.setup.disk.free_bytes().ok());
@@ -156,7 +156,7 @@ pub fn on_heartbeat(from: NodeId, mut beat: Beat, cx: &mut Context) -> HandlerRe
     Ok(())
 }
 
-impl Heartbeats {
+impl HeartbeatSender {
     /// Whether a heartbeat is due. If so, also reads the free space of the disk from time to time.
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let due = cx.now.mono_us >= self.due_us(cx) && !cx.is_exited();
@@ -182,7 +182,7 @@ impl Heartbeats {
         cx.is_heartbeat_soon() || other_members(cx).iter().any(due)
     }
 
-    /// `beat` must have a report if [`Heartbeats::reports`] returns true.
+    /// `beat` must have a report if [`HeartbeatSender::reports`] returns true.
     pub fn send(&mut self, beat: &Beat, cx: &mut Context) {
         self.sent = Some(cx.now);
         let soon = cx.is_heartbeat_soon();

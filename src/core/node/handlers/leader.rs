@@ -12,13 +12,13 @@ use crate::types::{Epoch, NodeId};
 
 /// Runs the failover controller while this node is the Raft leader.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Leader {
+pub(in crate::node) struct ControllerRunner {
     controller: Controller,
     /// When the controller runs next, in microseconds of the monotonic clock.
     due_us: u64,
 }
 
-impl Leader {
+impl ControllerRunner {
     /// Whether the controller must run now. A node that is no longer the leader forgets what it knew as leader.
     pub(in crate::node) fn is_due(&mut self, cx: &mut Context) -> bool {
         if !cx.raft.driver().is_leader() || cx.voter.quarantined().is_some() {

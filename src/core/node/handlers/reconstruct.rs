@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{LENDER_PATIENCE_MS, RESTORE_AFTER_MS, RESTORE_AGAIN_MS_MAX};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Context, Event, HandlerResult, JobPurpose, Purpose, bad, jobs, local_file, peers, voter,
+    Context, DiskTaskPurpose, Event, HandlerResult, JobPurpose, bad, jobs, local_file, peers, voter,
 };
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -52,14 +52,14 @@ pub(in crate::node) struct Reconstruction {
     /// The file that a start has put aside, while this node recovers.
     kept: Option<SetAsideFile>,
     /// None while nothing needs to be reconstructed.
-    pause: Option<Pause>,
-    attempt: Option<Attempt>,
+    pause: Option<ReconstructionBackoff>,
+    attempt: Option<ReconstructionAttempt>,
     lending: compare_server::CompareServer,
 }
 
 /// The backoff before the next attempt, and what the failed attempts have shown.
 #[derive(Serialize, Deserialize)]
-struct Pause {
+struct ReconstructionBackoff {
     since: Now,
     ms: u64,
     /// How many attempts have ended without success.
@@ -72,19 +72,19 @@ struct Pause {
 
 /// One attempt to reconstruct the damaged file from the other nodes' copies.
 #[derive(Serialize, Deserialize)]
-struct Attempt {
+struct ReconstructionAttempt {
     damaged: DamagedFile,
     /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached `offset`.
     peers: Vec<NodeId>,
     offset: u64,
     /// The blocks of each node that differ.
     copies: BTreeMap<NodeId, Patches>,
-    stage: Stage,
+    stage: ReconstructionStage,
 }
 
 /// The stage that an attempt has reached.
 #[derive(Serialize, Deserialize)]
-enum Stage {
+enum ReconstructionStage {
     Summing { job: u64 },
     Asking { id: u64, sums: Bytes, at: Now, repeats: u32 },
     Merging { job: u64, checksum: u32 },
@@ -92,13 +92,13 @@ enum Stage {
     Writing { task: u64, blocks: Vec<u64> },
 }
 
-impl Attempt {
+impl ReconstructionAttempt {
     fn job(&self) -> Option<u64> {
         match self.stage {
-            Stage::Summing { job } | Stage::Merging { job, .. } | Stage::Saving { job } => {
-                Some(job)
-            }
-            Stage::Asking { .. } | Stage::Writing { .. } => None,
+            ReconstructionStage::Summing { job }
+            | ReconstructionStage::Merging { job, .. }
+            | ReconstructionStage::Saving { job } => Some(job),
+            ReconstructionStage::Asking { .. } | ReconstructionStage::Writing { .. } => None,
         }
     }
 
@@ -118,7 +118,7 @@ impl Attempt {
             sums: sums.clone(),
         };
         cx.send(*peer, Kind::CompareRequest(request));
-        self.stage = Stage::Asking { id, sums, at: cx.now, repeats };
+        self.stage = ReconstructionStage::Asking { id, sums, at: cx.now, repeats };
     }
 }
 
@@ -148,7 +148,7 @@ impl Reconstruction {
     pub(in crate::node) fn poll_reconstruction(&mut self, cx: &mut Context) {
         self.kept.take_if(|_| cx.voter.recovering().is_none());
         let Some(damaged) = self.damaged(cx) else { return self.rest(cx) };
-        let pause = self.pause.get_or_insert_with(|| Pause {
+        let pause = self.pause.get_or_insert_with(|| ReconstructionBackoff {
             since: cx.now,
             ms: RESTORE_AFTER_MS,
             failures: 0,
@@ -156,7 +156,7 @@ impl Reconstruction {
             useless: None,
         });
         if let Some(attempt) = &mut self.attempt {
-            if let Stage::Asking { sums, at, repeats, .. } = &attempt.stage
+            if let ReconstructionStage::Asking { sums, at, repeats, .. } = &attempt.stage
                 && cx.now.since_ms(*at) >= LENDER_PATIENCE_MS
             {
                 if attempt.offset > 0 && *repeats < REPEATS_MAX {
@@ -173,8 +173,8 @@ impl Reconstruction {
         }
         let peers = running.iter().rev().map(|(id, _)| *id).collect();
         pause.asked = running;
-        let (copies, stage) = (BTreeMap::new(), Stage::Summing { job: 0 });
-        self.attempt = Some(Attempt { damaged, peers, offset: 0, copies, stage });
+        let (copies, stage) = (BTreeMap::new(), ReconstructionStage::Summing { job: 0 });
+        self.attempt = Some(ReconstructionAttempt { damaged, peers, offset: 0, copies, stage });
         self.continue_comparison(cx);
     }
 
@@ -237,7 +237,7 @@ impl Reconstruction {
         let damaged = attempt.damaged.clone();
         if !attempt.peers.is_empty() {
             let job = start(ReconstructJob::Sums(damaged, attempt.offset..attempt.until()), cx);
-            attempt.stage = Stage::Summing { job };
+            attempt.stage = ReconstructionStage::Summing { job };
             return;
         }
         let copies: Vec<Patches> = std::mem::take(&mut attempt.copies).into_values().collect();
@@ -252,8 +252,10 @@ impl Reconstruction {
         if is_useless {
             return self.fail(cx);
         }
-        attempt.stage =
-            Stage::Merging { job: start(ReconstructJob::Merge(damaged, copies), cx), checksum };
+        attempt.stage = ReconstructionStage::Merging {
+            job: start(ReconstructJob::Merge(damaged, copies), cx),
+            checksum,
+        };
     }
 
     /// Handles another node's answer: those of its blocks that differ from this node's.
@@ -264,7 +266,7 @@ impl Reconstruction {
         cx: &mut Context,
     ) -> HandlerResult {
         let Some(attempt) = &mut self.attempt else { return Ok(()) };
-        let Stage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
+        let ReconstructionStage::Asking { id, sums, .. } = &attempt.stage else { return Ok(()) };
         if (reply.id, Some(&from)) != (*id, attempt.peers.last()) {
             return Ok(());
         }
@@ -330,8 +332,10 @@ impl Reconstruction {
     // ---- the result ----
 
     fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
-        if let Some(Attempt { damaged: DamagedFile::Kept(kept), stage, .. }) = &self.attempt
-            && let (Stage::Merging { checksum, .. }, Some(pause)) = (stage, &mut self.pause)
+        if let Some(ReconstructionAttempt { damaged: DamagedFile::Kept(kept), stage, .. }) =
+            &self.attempt
+            && let (ReconstructionStage::Merging { checksum, .. }, Some(pause)) =
+                (stage, &mut self.pause)
         {
             pause.useless = Some(*checksum);
             if cx.voter.note_unrestored_at(Some(offset)) {
@@ -356,7 +360,7 @@ impl Reconstruction {
                     epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
                 let continues = (!has_it && !shelf.is_placeholder()).then(|| shelf.tip());
                 let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
-                (!is_short).then(|| Stage::Saving { job: start(save, cx) })
+                (!is_short).then(|| ReconstructionStage::Saving { job: start(save, cx) })
             }
             DamagedFile::InUse { name, .. }
                 if has_it && name == shelf.name() && !cx.file.cutting() =>
@@ -373,7 +377,11 @@ impl Reconstruction {
 
     /// The disk has written the reconstructed blocks of the current file, or has failed to.
     pub(in crate::node) fn on_written(&mut self, done: u64, result: TaskDone, cx: &mut Context) {
-        let Some(Attempt { damaged, stage: Stage::Writing { task, blocks }, .. }) = &self.attempt
+        let Some(ReconstructionAttempt {
+            damaged,
+            stage: ReconstructionStage::Writing { task, blocks },
+            ..
+        }) = &self.attempt
         else {
             return;
         };
@@ -395,7 +403,7 @@ impl Reconstruction {
 }
 
 /// Starts to write verified blocks to the current file. None if there are no blocks, or no space to keep the old ones.
-fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
+fn write(blocks: Patches, cx: &mut Context) -> Option<ReconstructionStage> {
     let free = cx.setup.disk.free_bytes().unwrap_or(u64::MAX);
     if blocks.is_empty() || free < blocks.len() as u64 * CHECK_BLOCK + FREE_BYTES_MIN {
         return None;
@@ -405,8 +413,8 @@ fn write(blocks: Patches, cx: &mut Context) -> Option<Stage> {
     let (name, blocks) = (shelf.name(), blocks.into_iter().collect());
     let patch =
         BlockPatch::of_node(shelf.file(), name, shelf.generation(), shelf.base_hash(), blocks, now);
-    Some(Stage::Writing {
-        task: cx.disk(Purpose::Reconstruct, DiskTask::Mend(patch)),
+    Some(ReconstructionStage::Writing {
+        task: cx.disk(DiskTaskPurpose::Reconstruct, DiskTask::Mend(patch)),
         blocks: offsets,
     })
 }

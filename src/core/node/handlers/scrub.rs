@@ -23,7 +23,7 @@ use crate::types::{Generation, Now, Seq, Tip};
 
 /// The handler that schedules scrub passes, and keeps their results.
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::node) struct Scrub {
+pub(in crate::node) struct ScrubScheduler {
     running: Option<ScrubRun>,
     /// When the file was last verified, or when that was last tried.
     last: Option<Now>,
@@ -56,15 +56,15 @@ struct ScrubRun {
     is_owed: bool,
 }
 
-impl Scrub {
+impl ScrubScheduler {
     /// The state after a start that has read and verified the whole file.
-    pub(in crate::node) fn verified_at(now: Now) -> Scrub {
-        Scrub { last: Some(now), ..Scrub::default() }
+    pub(in crate::node) fn verified_at(now: Now) -> ScrubScheduler {
+        ScrubScheduler { last: Some(now), ..ScrubScheduler::default() }
     }
 
     /// The state after a start that has not read the file up to `seq`: a pass is owed.
-    pub(in crate::node) fn owing(seq: Seq) -> Scrub {
-        Scrub { owed: Some(seq), ..Scrub::default() }
+    pub(in crate::node) fn owing(seq: Seq) -> ScrubScheduler {
+        ScrubScheduler { owed: Some(seq), ..ScrubScheduler::default() }
     }
 
     pub(in crate::node) fn is_owed(&self) -> bool {
@@ -82,13 +82,13 @@ impl Scrub {
     }
 
     /// The state after a start that has found damaged blocks. A pass begins when they are repaired.
-    pub(in crate::node) fn waiting() -> Scrub {
+    pub(in crate::node) fn waiting() -> ScrubScheduler {
         let waits = "blocks of the base were damaged at the start".to_string();
-        Scrub { waits: Some(waits), ..Scrub::default() }
+        ScrubScheduler { waits: Some(waits), ..ScrubScheduler::default() }
     }
 }
 
-impl Scrub {
+impl ScrubScheduler {
     /// Notes that another file has become current. That file was verified when it was opened.
     pub(in crate::node) fn scrubbed(&mut self, cx: &mut Context) {
         cx.file.note_verified(cx.file.durable().seq, cx.now);
@@ -188,7 +188,7 @@ impl Scrub {
     }
 }
 
-impl Scrub {
+impl ScrubScheduler {
     pub(in crate::node) fn poll_scrub(&mut self, is_moving: bool, cx: &mut Context) {
         self.tell_rates(cx);
         let current = cx.file.generation();

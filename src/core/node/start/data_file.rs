@@ -115,7 +115,12 @@ pub(super) fn open_current(
         let (end, bound) = how_far(&name, &*file, len, noted)?;
         let loss = LossBound { epoch: promised, generation, end, bound };
         let piece = torn.as_ref().map(|_| Piece { offset: tip.offset, name: keep_as });
-        note_loss(&**disk, loss, &DamagedStart { name: &name, generation, len, noted }, piece)?;
+        note_loss(
+            &**disk,
+            loss,
+            &DamagedFileAtStart { name: &name, generation, len, noted },
+            piece,
+        )?;
     } else if tip.offset < noted {
         let ends = match torn {
             Some(_) => "ends inside its last transaction: cut there, the piece is kept",
@@ -190,7 +195,7 @@ fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
 }
 
 /// A damaged file, as this start has found it.
-struct DamagedStart<'a> {
+struct DamagedFileAtStart<'a> {
     name: &'a str,
     generation: Generation,
     len: u64,
@@ -202,7 +207,7 @@ struct DamagedStart<'a> {
 fn note_loss(
     disk: &dyn Disk,
     loss: LossBound,
-    found: &DamagedStart<'_>,
+    found: &DamagedFileAtStart<'_>,
     piece: Option<Piece>,
 ) -> Result<(), DiskError> {
     let Some(piece) = piece else { return loss::write(disk, loss) };
@@ -304,7 +309,7 @@ fn begin_anew(
         let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
         keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));
         let piece = keep_as.clone().map(|name| Piece { offset: 0, name });
-        let found = DamagedStart { name, generation, len, noted };
+        let found = DamagedFileAtStart { name, generation, len, noted };
         note_loss(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
     } else {
         loss::write(disk, unknown)?;

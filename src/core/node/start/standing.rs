@@ -2,10 +2,10 @@
 
 use packmaster_proto::control::{Quarantine, QuarantineCause};
 
-use super::votes::{MissingFiles, Votes};
+use super::votes::{MissingFiles, RecoveredVotingState};
 use super::{StartError, at, put_back};
 use crate::mutants::{self, Mutant};
-use crate::node::state::{REMEDY, RaftMemory, RollbackCheck, Trust, Voter};
+use crate::node::state::{OwnDiskTrust, REMEDY, RaftLogCondition, RollbackCheck, Voter};
 use crate::shelf::Shelf;
 use crate::storage::loss::{self, LossBound};
 use crate::storage::task::{AMNESIAC, CONFIRMED, RECOVERING};
@@ -19,14 +19,14 @@ const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raf
 /// Creates the voter, and makes durable what limits it. `reconstructed` is the end of a reconstructed file.
 pub(super) fn voter(
     disk: &dyn Disk,
-    votes: &Votes,
+    votes: &RecoveredVotingState,
     promised: Epoch,
     shelf: &Shelf,
     reconstructed: Option<Tip>,
     now: Now,
     log: &slog::Logger,
 ) -> Result<Voter, StartError> {
-    let Votes { ref recovered, ref lost, others, is_new, rejoins, .. } = *votes;
+    let RecoveredVotingState { ref recovered, ref lost, others, is_new, rejoins, .. } = *votes;
     let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
     let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
     put_back::forget(disk)?;
@@ -50,15 +50,15 @@ pub(super) fn voter(
     let rollback_check =
         ((!blank || rejoins) && others).then(|| RollbackCheck::new(now, shelf.tip().seq));
     let memory = match (is_new, rejoins) {
-        (true, _) => RaftMemory::New,
-        (false, true) => RaftMemory::Lost,
-        (false, false) => RaftMemory::Kept,
+        (true, _) => RaftLogCondition::New,
+        (false, true) => RaftLogCondition::Lost,
+        (false, false) => RaftLogCondition::Kept,
     };
     let trust = match quarantined {
-        None => Trust::Sound,
-        Some(why) if rollback_confirmed => Trust::Amnesiac(why),
-        Some(why) if amnesiac => Trust::Suspected(why),
-        Some(why) => Trust::Quarantined(why),
+        None => OwnDiskTrust::Sound,
+        Some(why) if rollback_confirmed => OwnDiskTrust::Amnesiac(why),
+        Some(why) if amnesiac => OwnDiskTrust::Suspected(why),
+        Some(why) => OwnDiskTrust::Quarantined(why),
     };
     Ok(Voter::new(promised, trust, memory, is_promise_lost, rollback_check, recovering))
 }

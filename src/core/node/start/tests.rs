@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::{StartError, start};
 use crate::control;
-use crate::node::state::{Change, local_file, voter};
+use crate::node::state::{StandingChange, local_file, voter};
 use crate::node::testing::{
     asked_for, carry_out, elect_second, first_of, own_generation, setup_of,
 };
@@ -184,7 +184,7 @@ fn a_lost_promise_is_restored_from_the_raft_log() {
         on(&disk, true);
         let mut core = on(&disk, true);
         assert_eq!(core.cx.voter.quarantined(), None);
-        core.cx.voter.change(Change::Checked);
+        core.cx.voter.change(StandingChange::Checked);
         let generation = own_generation(&core);
         elect_second(&mut core, 5, generation);
         assert!(

@@ -13,7 +13,7 @@ use crate::storage::{Disk, DiskError};
 use crate::types::Epoch;
 
 /// What the Raft log and the files beside it say about this node's part in the cluster.
-pub(super) struct Votes {
+pub(super) struct RecoveredVotingState {
     /// The content of the Raft log.
     pub recovered: Recovered,
     /// The members in the configuration, with which Raft began.
@@ -31,7 +31,7 @@ pub(super) struct Votes {
 pub(super) fn open_raft_log(
     setup: &Setup,
     log: &slog::Logger,
-) -> Result<(RaftLog, Votes), StartError> {
+) -> Result<(RaftLog, RecoveredVotingState), StartError> {
     let disk = &setup.disk;
     let mut lost = find_lost(&**disk, setup.born)?;
     let opened = match lost.raft_log {
@@ -83,7 +83,7 @@ pub(super) fn open_raft_log(
     if let Some(repaired) = &recovered.repaired {
         slog::warn!(log, "the Raft log was repaired from its second copy"; "what" => repaired);
     }
-    Ok((raft_log, Votes { recovered, founders, lost, others, is_new, rejoins }))
+    Ok((raft_log, RecoveredVotingState { recovered, founders, lost, others, is_new, rejoins }))
 }
 
 /// The epoch that this node has promised; 0 if there is none. Notes a damaged promise in `lost`.

@@ -15,7 +15,7 @@ use crate::node::state::local_file::{AcknowledgedPosition, Tasks};
 use crate::node::state::members::Members;
 use crate::node::state::stop::Shutdown;
 use crate::node::state::{
-    Action, Consensus, Damage, Event, Jobs, LocalFile, Losses, Peers, Purpose, Setup, Voter,
+    Action, Consensus, Damage, DiskTaskPurpose, Event, Jobs, LocalFile, Losses, Peers, Setup, Voter,
 };
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::storage::task::DiskTask;
@@ -80,7 +80,7 @@ pub struct Context {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Queues {
     /// Messages from this node to itself.
-    loopback: VecDeque<Loopback>,
+    loopback: VecDeque<LoopbackMessage>,
     /// There is news that other nodes wait for: the next heartbeat is sent early.
     heartbeat_soon: bool,
     /// The controller must run again, if this node is the Raft leader.
@@ -88,19 +88,19 @@ pub struct Queues {
     events: VecDeque<Event>,
     exited: bool,
     #[serde(skip)]
-    end: Option<End>,
+    end: Option<PendingExit>,
 }
 
 /// A message from this node to itself. Requests of its own clients to the master, and the answers, are not encoded.
 #[derive(Serialize, Deserialize)]
-pub enum Loopback {
+pub enum LoopbackMessage {
     Message(PeerMessage),
     Request(RequestEnvelope),
     Reply(ReplyEnvelope),
 }
 
 /// The action that makes this process exit, and its place among the queued actions.
-struct End {
+struct PendingExit {
     /// The number of actions that were queued before the exit.
     after: usize,
     action: Action,
@@ -111,7 +111,7 @@ impl Context {
     pub fn send(&mut self, to: NodeId, kind: Kind) {
         let message = PeerMessage { kind: Some(kind) };
         if to == self.setup.id {
-            self.own.loopback.push_back(Loopback::Message(message));
+            self.own.loopback.push_back(LoopbackMessage::Message(message));
         } else {
             self.out.push(Action::Send { to, message });
         }
@@ -121,7 +121,7 @@ impl Context {
     pub fn ask(&mut self, master: NodeId, request: RequestEnvelope) {
         self.peers.flow_mut().on_request(self.now);
         if master == self.setup.id {
-            self.own.loopback.push_back(Loopback::Request(request))
+            self.own.loopback.push_back(LoopbackMessage::Request(request))
         } else {
             self.send(master, Kind::ClientRequest(requests::put_request(request)))
         }
@@ -129,7 +129,7 @@ impl Context {
 
     pub fn reply(&mut self, to: NodeId, reply: ReplyEnvelope) {
         if to == self.setup.id {
-            self.own.loopback.push_back(Loopback::Reply(reply))
+            self.own.loopback.push_back(LoopbackMessage::Reply(reply))
         } else {
             self.send(to, Kind::ClientReply(requests::put_reply(reply)))
         }
@@ -142,12 +142,12 @@ impl Context {
         }
     }
 
-    pub fn next_loopback(&mut self) -> Option<Loopback> {
+    pub fn next_loopback(&mut self) -> Option<LoopbackMessage> {
         self.own.loopback.pop_front()
     }
 
     /// Gives a task to the disk. Returns its number.
-    pub fn disk(&mut self, purpose: Purpose, work: DiskTask) -> u64 {
+    pub fn disk(&mut self, purpose: DiskTaskPurpose, work: DiskTask) -> u64 {
         let task = self.tasks.begin(purpose, &work, self.now);
         self.out.push(Action::Disk { task, work });
         task
@@ -202,7 +202,7 @@ impl Context {
     fn end_with(&mut self, action: Action) {
         let first = !std::mem::replace(&mut self.own.exited, true);
         if first {
-            self.own.end = Some(End { after: self.out.len(), action });
+            self.own.end = Some(PendingExit { after: self.out.len(), action });
         }
     }
 
@@ -212,7 +212,7 @@ impl Context {
 
     /// Drops the actions queued after `exit`, and returns the action that ends the process; None without an exit.
     pub fn ends(&mut self) -> Option<Action> {
-        let End { after, action } = self.own.end.take()?;
+        let PendingExit { after, action } = self.own.end.take()?;
         self.out.truncate(after);
         Some(action)
     }

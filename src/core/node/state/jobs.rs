@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::state::{Action, Context, DamagedContent, local_file, stop};
+use crate::node::state::{Action, Context, DamageRelevance, local_file, stop};
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::ShelfError;
 
@@ -113,7 +113,7 @@ pub fn check_job(
     }
     // A client may have linked an object again that was garbage when the damage was examined.
     if let Err(error @ JobError::Lost { .. }) = &result {
-        local_file::note_finding(DamagedContent::Needed(error.to_string()), cx);
+        local_file::note_finding(DamageRelevance::Needed(error.to_string()), cx);
     }
     // A read for another node starts no repair of an older file. Nodes with the same damage would ask each other
     // without end.

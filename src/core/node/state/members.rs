@@ -34,13 +34,13 @@ pub enum IgnoreReason {
 #[derive(Default, Serialize, Deserialize)]
 pub struct Members {
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
-    other_disks: BTreeMap<NodeId, OtherDisk>,
+    other_disks: BTreeMap<NodeId, UnexpectedMemberDisk>,
     /// Members whose last heartbeat came from this cluster's successor after a rescue. They may have kept their disks.
     in_successor: BTreeSet<NodeId>,
     /// Nodes that ask to join, as they describe themselves, and when they last did.
     newcomers: BTreeMap<NodeId, (MemberMessage, Now)>,
     /// Members that have reported another address than the cluster knows, and are not admitted at that address yet.
-    moved: BTreeMap<NodeId, NewAddress>,
+    moved: BTreeMap<NodeId, ReportedMemberAddress>,
     /// The address of a second process that ran while the member answered. Only an administrator can move it there.
     twins: BTreeMap<NodeId, String>,
     /// Newer members that other nodes have reported.
@@ -54,7 +54,7 @@ const NEWCOMERS_MAX: usize = 16;
 
 /// A disk from which a member sends heartbeats, although the replicated state has another disk for that member.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct OtherDisk {
+pub struct UnexpectedMemberDisk {
     pub uuid: [u8; 16],
     /// The node remembers nothing that was promised under its id, so the disk can replace the known one.
     pub can_replace: bool,
@@ -66,7 +66,7 @@ pub struct OtherDisk {
 
 /// An address that a member reports, and that the replicated state does not have.
 #[derive(Serialize, Deserialize)]
-pub struct NewAddress {
+pub struct ReportedMemberAddress {
     pub peer: String,
     /// The certificate of the process at this address proves that it is the member.
     pub certified: bool,
@@ -90,7 +90,7 @@ impl Members {
     /// Notes a message that a member has sent from another disk than the cluster knows.
     fn on_other_disk(&mut self, from: NodeId, uuid: [u8; 16], said: PeerMessage, now: Now) {
         if let Some(MessageKind::Beat(beat)) = said.kind {
-            let disk = OtherDisk {
+            let disk = UnexpectedMemberDisk {
                 uuid,
                 can_replace: beat.rejoins,
                 is_alone: is_alone(&beat),
@@ -184,13 +184,13 @@ pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx:
         return consensus::on_peer_odd(node, OddityKind::Stranger, &what, cx);
     }
     if member.disk_uuid == Some(disk) && cx.members.twins.get(&node) != Some(&peer) {
-        cx.members.moved.insert(node, NewAddress { peer, certified, heard: cx.now });
+        cx.members.moved.insert(node, ReportedMemberAddress { peer, certified, heard: cx.now });
         cx.heartbeat_soon();
     }
 }
 
 /// Members that wait to be found at a new address, with that address.
-pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &NewAddress)> {
+pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &ReportedMemberAddress)> {
     cx.members.moved.iter().filter_map(|(id, moved)| {
         let member = cx.control.member(*id)?;
         let is_new = cx.now.since_ms(moved.heard) < NEWCOMER_MS && member.peer != moved.peer;
@@ -225,7 +225,7 @@ pub fn on_loss_accepted(accepted: &LossAccepted, cx: &mut Context) {
 }
 
 /// The disk on which this member runs now, if it is another one than the cluster knows.
-pub fn other_disk(id: NodeId, cx: &Context) -> Option<OtherDisk> {
+pub fn other_disk(id: NodeId, cx: &Context) -> Option<UnexpectedMemberDisk> {
     let known = cx.control.member(id)?.disk_uuid;
     let disk = cx.members.other_disks.get(&id)?;
     let is_there = cx.now.since_ms(disk.heard) < cx.setup.timing.silence_ms;

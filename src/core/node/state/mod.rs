@@ -35,15 +35,19 @@ pub mod voter;
 pub mod way_back;
 
 pub use consensus::Consensus;
-pub use context::{BadMessage, Context, HandlerResult, Loopback, bad};
+pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, bad};
 pub use events::{Event, MastershipInfo, RebasedFile};
 pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, Poll};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
-    BlockListState, Damage, DamagedContent, Examination, Extent, FETCH_BYTES_MAX, LocalFile,
-    Losses, NextGeneration, Piece, Purpose, RepairBlocker, ServedFile, cut_before, rechain_onto,
+    BlockListState, Damage, DamageAssessment, DamageRelevance, DiskTaskPurpose, FETCH_BYTES_MAX,
+    LocalFile, Losses, NextGenerationFile, Piece, RepairBlocker, ServedFile, VisibleExtent,
+    cut_before, rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;
 pub use setup::Setup;
-pub use voter::{Change, LostPromise, REMEDY, RaftMemory, RollbackCheck, Trust, Voter};
+pub use voter::{
+    OwnDiskTrust, PromiseRecoveryStage, REMEDY, RaftLogCondition, RollbackCheck, StandingChange,
+    Voter,
+};

@@ -26,7 +26,7 @@ pub use flow::{check_flow, flow_report};
 pub struct Peers {
     health: PeerHealthTable,
     flow: StallDetector,
-    checked: flow::FlowCheck,
+    checked: flow::StallCheckResult,
     /// What peers claim, if a single message does not prove it.
     claims: PeerClaimCounter,
     /// Implausible values from peers, and anything else that is unusual about them.
@@ -50,7 +50,7 @@ impl Peers {
         Peers {
             health,
             flow: StallDetector::default(),
-            checked: flow::FlowCheck::default(),
+            checked: flow::StallCheckResult::default(),
             claims: PeerClaimCounter::default(),
             disbelieved: PeerOddityLog::default(),
             early_registers: BTreeMap::new(),

@@ -4,7 +4,7 @@ use packmaster_proto::admin::{Drain, SchedulePromote, SetPause};
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
-use super::{Plan, member_named, try_out};
+use super::{AdminRequestPlan, member_named, try_out};
 use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;
@@ -20,7 +20,7 @@ pub(super) fn ask_pause(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let until_wall_us = match set.for_ms {
         0 => 0,
         ms => cx.now.wall_us.saturating_add(ms.saturating_mul(1000)),
@@ -31,15 +31,15 @@ pub(super) fn ask_pause(
         let node = member_named(&set.node, cx)?.id.0;
         let state = if set.paused { "paused" } else { "resumed" };
         return Ok(if wanted == maintenance.paused.get(&node).copied() {
-            Plan::Already(format!("{} is {state} already", set.node))
+            AdminRequestPlan::Already(format!("{} is {state} already", set.node))
         } else {
-            Plan::For(Kind::NodePause(NodePause { node, pause: Some(pause) }))
+            AdminRequestPlan::For(Kind::NodePause(NodePause { node, pause: Some(pause) }))
         });
     }
     if wanted != cx.control.paused().then_some(maintenance.pause_until_wall_us) {
-        return Ok(Plan::For(Kind::Pause(pause)));
+        return Ok(AdminRequestPlan::For(Kind::Pause(pause)));
     }
-    Ok(Plan::Already(
+    Ok(AdminRequestPlan::Already(
         match maintenance.paused.keys().next().map(|id| cx.control.name_of(NodeId(*id))) {
             _ if set.paused => {
                 "automatic elections are paused already; `packmaster ctl resume` ends that".into()
@@ -58,17 +58,23 @@ pub(super) fn ask_drain(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let (node, drained) = (member_named(&drain.node, cx)?.id, !drain.undo);
     if drained == cx.control.maintenance().is_drained(node) {
         let state = if drained { "drained" } else { "in service" };
-        return Ok(Plan::Already(format!("{} is {state} already", drain.node)));
+        return Ok(AdminRequestPlan::Already(format!("{} is {state} already", drain.node)));
     }
     if drained {
         may_drain(&consensus::view(own, cx), node)?;
     }
     let (reason, after) = (drain.reason, seen.pause_changed);
-    Ok(Plan::For(Kind::NodeDrain(NodeDrain { node: node.0, drained, asked_by, reason, after })))
+    Ok(AdminRequestPlan::For(Kind::NodeDrain(NodeDrain {
+        node: node.0,
+        drained,
+        asked_by,
+        reason,
+        after,
+    })))
 }
 
 pub(super) fn ask_schedule(
@@ -76,7 +82,7 @@ pub(super) fn ask_schedule(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let SchedulePromote { node, at_wall_us, cancel, dry_run, reason } = promote;
     let id = member_named(&node, cx)?.id.0;
     if cancel
@@ -100,7 +106,7 @@ pub(super) fn ask_schedule(
     if dry_run {
         try_out(kind, format!("{node} would take over {}", when(at_wall_us)), cx)
     } else {
-        Ok(Plan::For(kind))
+        Ok(AdminRequestPlan::For(kind))
     }
 }
 

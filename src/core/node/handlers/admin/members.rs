@@ -8,7 +8,7 @@ use packmaster_proto::control::{
     MemberLeaves, MemberSet, Seen,
 };
 
-use super::Plan;
+use super::AdminRequestPlan;
 use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
@@ -26,7 +26,7 @@ pub(super) fn ask_replace_disk(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Rejection> {
+) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&replace.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let (Some(was), Some(disk)) = (member.disk_uuid, members::other_disk(id, cx)) else {
@@ -89,7 +89,7 @@ pub(super) fn ask_replace_disk(
             cx,
         )
     } else {
-        Ok(Plan::For(kind))
+        Ok(AdminRequestPlan::For(kind))
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) fn ask_accept_loss(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let (name, id, view) =
         (&promote.node, member_named(&promote.node, cx)?.id, consensus::view(own, cx));
     let sound =
@@ -161,7 +161,7 @@ pub(super) fn ask_accept_loss(
         reason,
     });
     if !promote.dry_run {
-        return Ok(Plan::For(kind));
+        return Ok(AdminRequestPlan::For(kind));
     }
     let what = format!(
         "{name} would continue after seq {}. Every later commit would be lost, and nobody knows how many there are. \
@@ -177,10 +177,10 @@ pub(super) fn ask_add_member(
     asked_by: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Plan, Rejection> {
+) -> Result<AdminRequestPlan, Rejection> {
     let name = &add.node;
     if cx.control.member_by_name(name).is_some() {
-        return Ok(Plan::Already(format!("{name} is a member already")));
+        return Ok(AdminRequestPlan::Already(format!("{name} is a member already")));
     }
     let asks = |(member, heard): &&(MemberMessage, Now)| {
         member.name == *name && cx.now.since_ms(*heard) < NEWCOMER_MS
@@ -208,7 +208,7 @@ pub(super) fn ask_add_member(
     if add.dry_run {
         try_change(kind, format!("{name} at {peer} would join as a {role}"), seen, cx)
     } else {
-        Ok(Plan::For(kind))
+        Ok(AdminRequestPlan::For(kind))
     }
 }
 
@@ -218,7 +218,7 @@ pub(super) fn ask_remove_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Rejection> {
+) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&remove.node, cx)?;
     let (name, id) = (&member.name, member.id);
     if !remove.force {
@@ -229,7 +229,7 @@ pub(super) fn ask_remove_member(
     if remove.dry_run {
         try_change(kind, format!("{name} would leave the cluster, and then stop"), seen, cx)
     } else {
-        Ok(Plan::For(kind))
+        Ok(AdminRequestPlan::For(kind))
     }
 }
 
@@ -239,7 +239,7 @@ pub(super) fn ask_set_member(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Rejection> {
+) -> Result<AdminRequestPlan, Rejection> {
     let member = member_named(&set.node, cx)?;
     let (name, id) = (&member.name, member.id);
     let change = set.change.clone().unwrap_or_default();
@@ -248,7 +248,9 @@ pub(super) fn ask_set_member(
     }
     let changes = cx.control.changes_of(id, &change)?;
     if changes.is_empty() {
-        return Ok(Plan::Already(format!("nothing to change: {name} already has these values")));
+        return Ok(AdminRequestPlan::Already(format!(
+            "nothing to change: {name} already has these values"
+        )));
     }
     let steps_down = change.role.as_deref() == Some(Role::Learner.name())
         && (cx.control.voters().contains(&id) || cx.control.raft_voters().contains(&id));
@@ -283,7 +285,7 @@ pub(super) fn ask_set_member(
     if set.dry_run {
         try_change(kind, format!("{name} would be changed: {changes}"), seen, cx)
     } else {
-        Ok(Plan::For(kind))
+        Ok(AdminRequestPlan::For(kind))
     }
 }
 
@@ -358,7 +360,7 @@ fn try_change(
     what: String,
     seen: &Seen,
     cx: &Context,
-) -> Result<Plan, Rejection> {
+) -> Result<AdminRequestPlan, Rejection> {
     try_out(kind, what, cx).map_err(|why| Rejection::by_state(why, seen, cx))
 }
 

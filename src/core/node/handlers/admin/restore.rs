@@ -4,7 +4,7 @@ use packmaster_proto::admin::Restore;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 
-use super::{Plan, try_out};
+use super::{AdminRequestPlan, try_out};
 use crate::control::{self, Refusal};
 use crate::failover::controller::preflight;
 use crate::node::state::{Context, consensus};
@@ -15,7 +15,7 @@ pub(super) fn ask(
     seen: &Seen,
     own: &Beat,
     cx: &Context,
-) -> Result<Plan, Refusal> {
+) -> Result<AdminRequestPlan, Refusal> {
     let view = consensus::view(own, cx);
     if cx.control.pack().is_some() && cx.control.restoring().is_none() {
         return Err("a pack is in progress. Cancel it with `packmaster ctl pack --cancel`, or wait for it with \
@@ -36,7 +36,7 @@ pub(super) fn ask(
     let start = Some(PackStart { generation, asked_by, after: seen.packs_changed });
     let kind = CommandKind::RestoreStart(RestoreStart { start, source: restore.source });
     if !restore.dry_run {
-        return Ok(Plan::For(kind));
+        return Ok(AdminRequestPlan::For(kind));
     }
     consensus::check_level(
         &control::command(cx.control.epoch(), 0, cx.setup.id, kind.clone()),

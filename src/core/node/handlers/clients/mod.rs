@@ -30,7 +30,7 @@ pub struct Clients {
     held: bool,
     startup_queue: StartupQueue,
     requests: UnansweredRequests,
-    counting: Option<top::ActivityCount>,
+    counting: Option<top::ActivitySamplingRun>,
 }
 
 impl Clients {

@@ -22,7 +22,7 @@ const READ_BYTES_MAX: usize = 4 << 20;
 
 /// A count of the clients' activity that is in progress (`ctl top`).
 #[derive(Serialize, Deserialize)]
-pub(super) struct ActivityCount {
+pub(super) struct ActivitySamplingRun {
     since: Now,
     for_ms: u32,
     /// The shell's number and the id of each request.
@@ -36,7 +36,7 @@ impl Clients {
     pub fn ask_top(&mut self, request: u64, id: u64, for_ms: u32, cx: &mut Context) {
         let counting = self.counting.get_or_insert_with(|| {
             self.sessions.begin_count();
-            ActivityCount {
+            ActivitySamplingRun {
                 since: cx.now,
                 for_ms: for_ms.clamp(1, COUNT_MS_MAX),
                 askers: Vec::new(),
@@ -77,9 +77,11 @@ impl Clients {
     }
 
     pub(super) fn poll_top(&mut self, cx: &mut Context) {
-        let is_over =
-            |count: &mut ActivityCount| cx.now.since_ms(count.since) >= u64::from(count.for_ms);
-        let Some(ActivityCount { since, askers, proxies, .. }) = self.counting.take_if(is_over)
+        let is_over = |count: &mut ActivitySamplingRun| {
+            cx.now.since_ms(count.since) >= u64::from(count.for_ms)
+        };
+        let Some(ActivitySamplingRun { since, askers, proxies, .. }) =
+            self.counting.take_if(is_over)
         else {
             return;
         };

@@ -24,18 +24,18 @@ const OWN_ID: u64 = 1 << 63;
 
 /// The probe and the sync that are sent to one master for one request.
 #[derive(Serialize, Deserialize)]
-pub struct Confirmation {
+pub struct MasterConfirmation {
     /// The id of both the probe and the sync.
     id: u64,
     epoch: Epoch,
     master: NodeId,
-    stage: Stage,
+    stage: ConfirmationStage,
     asked: RetryTimer,
 }
 
 /// The progress of a confirmation. `len` is the length of the master's file in bytes.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-enum Stage {
+enum ConfirmationStage {
     Probing,
     Syncing { len: u64 },
     CatchingUp { len: u64, seq: Seq },
@@ -46,14 +46,18 @@ pub fn master_to_ask(cx: &Context) -> Option<(Epoch, NodeId)> {
     peers::followed_master(cx).filter(|_| cx.control.is_open() && local_file::is_current_file(cx))
 }
 
-impl Confirmation {
+impl MasterConfirmation {
     /// `number` must be new in this process.
-    pub fn new(number: u64, (epoch, master): (Epoch, NodeId), cx: &Context) -> Confirmation {
+    pub fn new(number: u64, (epoch, master): (Epoch, NodeId), cx: &Context) -> MasterConfirmation {
         // The answer to a probe does not name the process that has asked, so its id must differ between processes.
         let id = cx.setup.boot.0.wrapping_add(number) | OWN_ID;
         // The master's answer to its own node also covers the acknowledged commits that only the master has.
-        let stage = if master == cx.setup.id { Stage::Syncing { len: 0 } } else { Stage::Probing };
-        Confirmation { id, epoch, master, stage, asked: RetryTimer::default() }
+        let stage = if master == cx.setup.id {
+            ConfirmationStage::Syncing { len: 0 }
+        } else {
+            ConfirmationStage::Probing
+        };
+        MasterConfirmation { id, epoch, master, stage, asked: RetryTimer::default() }
     }
 
     pub fn is_of(&self, epoch: Epoch) -> bool {
@@ -64,19 +68,21 @@ impl Confirmation {
     pub fn poll(&mut self, cx: &mut Context) -> bool {
         let (id, epoch) = (self.id, self.epoch);
         match self.stage {
-            Stage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => return true,
-            Stage::CatchingUp { len, seq } => {
+            ConfirmationStage::CatchingUp { .. } if mutants::broken(Mutant::CopyNotAwaited) => {
+                return true;
+            }
+            ConfirmationStage::CatchingUp { len, seq } => {
                 let (committed, end) = cx.file.committed_end();
                 return committed >= seq && (end >= len || mutants::broken(Mutant::CopyLacksAlone));
             }
             _ if !self.asked.take(ASK_AGAIN_MS, cx.now) => {}
-            Stage::Probing => {
+            ConfirmationStage::Probing => {
                 let generation = cx.file.generation().0;
                 let base_hash = wire::put_chain(cx.file.base_hash());
                 let probe = pb::Probe { id, generation, base_hash, points: Vec::new() };
                 cx.send(self.master, Kind::Probe(probe));
             }
-            Stage::Syncing { .. } => {
+            ConfirmationStage::Syncing { .. } => {
                 let boot = cx.setup.boot;
                 cx.ask(
                     self.master,
@@ -89,20 +95,20 @@ impl Confirmation {
 
     pub fn on_probe_reply(&mut self, from: NodeId, reply: &pb::ProbeReply) {
         let is_awaited = (from, reply.id) == (self.master, self.id);
-        if is_awaited && reply.has_file && matches!(self.stage, Stage::Probing) {
-            self.stage = Stage::Syncing { len: reply.file_len };
+        if is_awaited && reply.has_file && matches!(self.stage, ConfirmationStage::Probing) {
+            self.stage = ConfirmationStage::Syncing { len: reply.file_len };
             self.asked.reset();
         }
     }
 
     pub fn on_reply(&mut self, from: NodeId, reply: &ReplyEnvelope, cx: &mut Context) {
-        let Stage::Syncing { len } = self.stage else { return };
+        let ConfirmationStage::Syncing { len } = self.stage else { return };
         let is_awaited = (from, reply.epoch, reply.id) == (self.master, self.epoch, self.id);
         if !is_awaited || !peers::is_plausible_answer(from, &reply.answer, cx) {
             return;
         }
         match reply.answer {
-            Answer::Synced(seq) => self.stage = Stage::CatchingUp { len, seq },
+            Answer::Synced(seq) => self.stage = ConfirmationStage::CatchingUp { len, seq },
             Answer::RegisterFirst => cx.emit(Event::NotRegistered(self.epoch)),
             _ => {}
         }
@@ -113,15 +119,17 @@ impl Confirmation {
         let master = cx.control.name_of(self.master);
         let is_master = self.master == cx.setup.id;
         match self.stage {
-            Stage::Probing => format!("gets no answer from the master {master}"),
-            Stage::Syncing { .. } if is_master => "gets no answer from a majority".to_owned(),
-            Stage::Syncing { .. } => {
+            ConfirmationStage::Probing => format!("gets no answer from the master {master}"),
+            ConfirmationStage::Syncing { .. } if is_master => {
+                "gets no answer from a majority".to_owned()
+            }
+            ConfirmationStage::Syncing { .. } => {
                 format!("follows the master {master}, which no majority has confirmed")
             }
-            Stage::CatchingUp { .. } if is_master => {
+            ConfirmationStage::CatchingUp { .. } if is_master => {
                 "has commits that are not yet on its own disk and on a majority".to_owned()
             }
-            Stage::CatchingUp { .. } => {
+            ConfirmationStage::CatchingUp { .. } => {
                 format!("is behind the master {master}, or no majority has the newest commits yet")
             }
         }

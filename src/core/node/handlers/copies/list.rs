@@ -5,19 +5,19 @@ use packmaster_proto::admin::{AdminReply, KnownBase, OfferedFile, Provenance, ST
 
 use crate::admin::done_reply;
 use crate::control::GenerationRecord;
-use crate::node::state::{Context, Extent, ServedFile};
+use crate::node::state::{Context, ServedFile, VisibleExtent};
 use crate::replication::wire;
 
-/// Builds the list of files. `Extent::Committed` means that a majority has confirmed the end of the newest file.
-pub fn reply(id: u64, given: &[ServedFile], extent: Extent, cx: &Context) -> AdminReply {
+/// Builds the list of files. `VisibleExtent::Committed` means that a majority has confirmed the end of the newest file.
+pub fn reply(id: u64, given: &[ServedFile], extent: VisibleExtent, cx: &Context) -> AdminReply {
     AdminReply {
         files: given.iter().map(|file| offered(file, extent, cx)).collect(),
-        provenance: Some(provenance(extent == Extent::Committed, cx)),
+        provenance: Some(provenance(extent == VisibleExtent::Committed, cx)),
         ..done_reply(id, String::new(), Vec::new())
     }
 }
 
-fn offered(file: &ServedFile, extent: Extent, cx: &Context) -> OfferedFile {
+fn offered(file: &ServedFile, extent: VisibleExtent, cx: &Context) -> OfferedFile {
     let ServedFile { generation, len, .. } = file;
     let base = if *generation == cx.file.generation() {
         Some(cx.file.base_hash())
@@ -25,7 +25,7 @@ fn offered(file: &ServedFile, extent: Extent, cx: &Context) -> OfferedFile {
         cx.control.generation_record(*generation).map(|record| record.base_hash)
     };
     let base = base.map_or_else(|| file.name.clone(), |base| base.to_string());
-    let stale = if extent == Extent::Held { STALE_FILE } else { 0 };
+    let stale = if extent == VisibleExtent::Held { STALE_FILE } else { 0 };
     OfferedFile {
         id: file.id() | stale,
         name: format!("generation {generation} of {}", cx.setup.cluster),

@@ -78,6 +78,6 @@ fn a_mark_that_is_being_removed_is_not_restored() {
     };
     core.cx.voter.begin_recovery(loss);
     assert_eq!(expected(&core.cx).loss, Some(loss));
-    core.cx.disk(Purpose::Recovered, DiskTask::Remove { names: Vec::new() });
+    core.cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names: Vec::new() });
     assert_eq!(expected(&core.cx).loss, None);
 }

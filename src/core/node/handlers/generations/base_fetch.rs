@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::{LIST_AGAIN_MS, LIST_PATIENCE_MS};
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::generations::new_base::NewBase;
-use crate::node::handlers::generations::rebase::Rebase;
-use crate::node::state::{Context, GenerationJob, HandlerResult, Purpose, bad, jobs};
+use crate::node::handlers::generations::new_base::NewBaseStage;
+use crate::node::handlers::generations::rebase::RebaseStage;
+use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, HandlerResult, bad, jobs};
 use crate::pack::blocks::{CheckCopyJob, CopyCheckResult, PartialHashList};
 use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -50,19 +50,19 @@ pub struct BaseFetch {
 /// The stage that the fetch of a base has reached.
 #[derive(Serialize, Deserialize)]
 enum BaseFetchStage {
-    Listing(ListDownload),
+    Listing(BlockListDownload),
     /// Finding out which blocks an earlier fetch has left on the disk.
     Checking {
         job: u64,
-        list: List,
+        list: FetchedBlockList,
     },
-    Creating(List),
+    Creating(FetchedBlockList),
     Fetching(Box<BlockDownload>),
 }
 
 /// The download of the list of a base's block hashes.
 #[derive(Default, Serialize, Deserialize)]
-struct ListDownload {
+struct BlockListDownload {
     asked: Option<(NodeId, Now)>,
     parts: Option<(NodeId, PartialHashList)>,
     /// Peers that could not send the list, and when they were last asked.
@@ -71,7 +71,7 @@ struct ListDownload {
 
 /// The complete list of a base's block hashes, and the peer that sent it.
 #[derive(Serialize, Deserialize)]
-struct List {
+struct FetchedBlockList {
     blocks: Arc<BaseBlockHashes>,
     from: NodeId,
 }
@@ -79,7 +79,7 @@ struct List {
 /// The download of a base's blocks into a file.
 #[derive(Serialize, Deserialize)]
 struct BlockDownload {
-    list: List,
+    list: FetchedBlockList,
     file: Arc<dyn DiskFile>,
     plan: BlockFetchScheduler,
     /// Bytes of the base that are on the disk and verified.
@@ -121,7 +121,7 @@ fn remove_partials(wanted: Option<&str>, cx: &mut Context) {
     let names: Vec<String> = names.into_iter().filter(of_no_use).collect();
     if !names.is_empty() {
         slog::info!(cx.log, "an unfinished base that nobody wants is removed"; "files" => names.join(", "));
-        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
     }
 }
 
@@ -143,10 +143,10 @@ impl Generations {
         };
         sources.begin_again();
         let id = cx.jobs.next_job();
-        let stage = BaseFetchStage::Listing(ListDownload::default());
+        let stage = BaseFetchStage::Listing(BlockListDownload::default());
         self.base_fetch = Some(BaseFetch { id, record, sources, stage });
         self.past_fetches.tidied = false;
-        self.rebase = Some(Rebase::Fetching);
+        self.rebase = Some(RebaseStage::Fetching);
         cx.heartbeat_soon();
         self.poll_fetch(cx);
     }
@@ -218,7 +218,7 @@ impl Generations {
         }
         self.past_fetches.sources = Some((fetch.record.base_hash, fetch.sources));
         self.rebase_stats.give_up();
-        self.rebase = Some(Rebase::Failed { why, at: cx.now });
+        self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
     /// Handles an opened or lost connection to a peer. Requests on the old connection may be lost.
@@ -267,7 +267,7 @@ impl Generations {
         cx.send(peer, Kind::BlockListRequest(request));
     }
 
-    fn on_list(&mut self, list: List, cx: &mut Context) {
+    fn on_list(&mut self, list: FetchedBlockList, cx: &mut Context) {
         let now = cx.now;
         let Some(fetch) = &mut self.base_fetch else { return };
         if fetch.record.block_root.is_some_and(|agreed| agreed != list.blocks.root()) {
@@ -305,12 +305,12 @@ impl Generations {
         }
     }
 
-    fn create_partial(&mut self, list: List, cx: &mut Context) {
+    fn create_partial(&mut self, list: FetchedBlockList, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
         let name = partial_name(fetch.record.number, fetch.record.base_hash);
         let id = fetch.id;
         self.set_stage(BaseFetchStage::Creating(list));
-        cx.disk(Purpose::BaseFile { fetch: id }, DiskTask::Create { name });
+        cx.disk(DiskTaskPurpose::BaseFile { fetch: id }, DiskTask::Create { name });
     }
 
     fn set_stage(&mut self, stage: BaseFetchStage) {
@@ -337,8 +337,10 @@ impl Generations {
 
     pub fn on_fetch_job(&mut self, result: Result<JobOutcome, JobError>, cx: &mut Context) {
         let Some(fetch) = &mut self.base_fetch else { return };
-        let stage =
-            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(ListDownload::default()));
+        let stage = std::mem::replace(
+            &mut fetch.stage,
+            BaseFetchStage::Listing(BlockListDownload::default()),
+        );
         let BaseFetchStage::Checking { list, .. } = stage else { return fetch.stage = stage };
         match result {
             Ok(JobOutcome::Checked(CopyCheckResult { file, have })) => {
@@ -359,8 +361,10 @@ impl Generations {
         let Some(fetch) = self.base_fetch.as_mut().filter(|fetch| fetch.id == id) else {
             return;
         };
-        let stage =
-            std::mem::replace(&mut fetch.stage, BaseFetchStage::Listing(ListDownload::default()));
+        let stage = std::mem::replace(
+            &mut fetch.stage,
+            BaseFetchStage::Listing(BlockListDownload::default()),
+        );
         match (stage, done) {
             (BaseFetchStage::Creating(list), TaskDone::Created(file)) => {
                 let none = vec![false; list.blocks.count() as usize];
@@ -373,7 +377,7 @@ impl Generations {
 
     fn continue_fetch(
         &mut self,
-        list: List,
+        list: FetchedBlockList,
         file: Arc<dyn DiskFile>,
         have: Vec<bool>,
         cx: &mut Context,
@@ -481,7 +485,7 @@ impl Generations {
             // list is a peer's own, the file is also opened and verified by its seal before anything else reads it.
             let (file, id) = (fetching.file.clone(), fetch.id);
             let work = DiskTask::Append { file, offset, bytes: data };
-            cx.disk(Purpose::BaseBlock { fetch: id, block }, work);
+            cx.disk(DiskTaskPurpose::BaseBlock { fetch: id, block }, work);
         }
         self.poll_fetch(cx);
     }
@@ -505,8 +509,8 @@ impl Generations {
         let (blocks, lister) = (fetching.list.blocks.clone(), fetching.list.from);
         let Some(record) = self.stop_fetching() else { return };
         self.rebase_stats.at("verify", 0, blocks.base_len(), cx.now);
-        let base = NewBase::fetched(&record, blocks, lister, cx);
-        self.rebase = Some(Rebase::Making { base, record });
+        let base = NewBaseStage::fetched(&record, blocks, lister, cx);
+        self.rebase = Some(RebaseStage::Making { base, record });
     }
 
     /// Handles a fetched base whose blocks match the list, but whose hash is wrong. If the list was a peer's own, that
@@ -554,7 +558,7 @@ impl Generations {
         match take_part(listing, from, &answer, block_bytes) {
             Ok(true) => {
                 let (_, parts) = listing.parts.take().expect("just taken into");
-                self.on_list(List { blocks: Arc::new(parts.whole()), from }, cx);
+                self.on_list(FetchedBlockList { blocks: Arc::new(parts.whole()), from }, cx);
                 Ok(())
             }
             Ok(false) => {
@@ -572,7 +576,7 @@ impl Generations {
 
 /// Adds a part of the list. Returns true when the list is complete.
 fn take_part(
-    listing: &mut ListDownload,
+    listing: &mut BlockListDownload,
     from: NodeId,
     answer: &pb::BlockList,
     block_bytes: u64,

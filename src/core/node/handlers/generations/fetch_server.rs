@@ -16,8 +16,8 @@ use crate::control::Refusal;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
 use crate::node::state::{
-    BlockListState, Context, Extent, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
-    jobs, local_file,
+    BlockListState, Context, FETCH_BYTES_MAX, GenerationJob, HandlerResult, ServedFile,
+    VisibleExtent, jobs, local_file,
 };
 use crate::pack::blocks::{HashBlocksJob, ReadBlockJob};
 use crate::pack::{BaseBlockHashes, Job, JobError, JobOutcome};
@@ -34,7 +34,7 @@ const LIST_HASHES: usize = 8192;
 
 /// Reads of bases for other nodes: those in progress, and those that wait.
 #[derive(Default, Serialize, Deserialize)]
-pub struct FetchServer {
+pub struct BaseFetchServer {
     /// By job: the node that asked, and the answer without its data.
     reads: BTreeMap<u64, (NodeId, pb::FetchReply)>,
     waiting: VecDeque<(NodeId, pb::FetchReply, ReadBlockJob)>,
@@ -219,17 +219,17 @@ impl Generations {
 
 impl Generations {
     /// The files that tools may copy, newest generation first.
-    pub fn given(&self, extent: Extent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
+    pub fn given(&self, extent: VisibleExtent, cx: &Context) -> Result<Vec<ServedFile>, Refusal> {
         local_file::may_give(extent, cx)?;
         let len = match extent {
-            Extent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
+            VisibleExtent::Held if mutants::broken(Mutant::StaleOnlyCommitted) => {
                 cx.file.committed_end().1
             }
-            Extent::Held => cx.file.durable().offset,
-            Extent::Committed if mutants::broken(Mutant::CopyUncommitted) => {
+            VisibleExtent::Held => cx.file.durable().offset,
+            VisibleExtent::Committed if mutants::broken(Mutant::CopyUncommitted) => {
                 cx.file.durable().offset
             }
-            Extent::Committed => {
+            VisibleExtent::Committed => {
                 // A copy continues while this node is on its way to a newer generation.
                 let record = cx.control.generation_record(cx.file.generation());
                 if record.is_none_or(|record| record.base_hash != cx.file.base_hash()) {

@@ -15,13 +15,13 @@ use packmaster_proto::control::{Beat, NodeReport};
 use serde::{Deserialize, Serialize};
 
 use crate::node::handlers::generations::base_fetch::BaseFetch;
-use crate::node::handlers::generations::fetch_server::FetchServer;
+use crate::node::handlers::generations::fetch_server::BaseFetchServer;
 use crate::node::handlers::generations::old_files::OldFiles;
 use crate::node::handlers::generations::packing::PackRun;
-use crate::node::handlers::generations::rebase::Rebase;
+use crate::node::handlers::generations::rebase::RebaseStage;
 use crate::node::handlers::generations::rebase_stats::RebaseStats;
 use crate::node::handlers::generations::tail_fetch::TailFetch;
-use crate::node::state::{Context, GenerationJob, JobDone, NextGeneration, local_file};
+use crate::node::state::{Context, GenerationJob, JobDone, NextGenerationFile, local_file};
 use crate::pack::JobOutcome;
 use crate::replication::wire;
 use crate::storage::task::{FIRST, generation_of};
@@ -87,13 +87,13 @@ pub fn file_of_base(names: &[String], generation: Generation, base_hash: &[u8]) 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Generations {
     pack: PackRun,
-    rebase: Option<Rebase>,
+    rebase: Option<RebaseStage>,
     tail_fetch: Option<TailFetch>,
     /// A tail fetch whose epoch has ended. Its last answer may still arrive.
     late_fetch: Option<tail_fetch::LateProbe>,
     base_fetch: Option<BaseFetch>,
     past_fetches: base_fetch::FetchHistory,
-    fetch_server: FetchServer,
+    fetch_server: BaseFetchServer,
     rebase_stats: RebaseStats,
     /// How the last rebase was done, for the status.
     last_rebase: Option<String>,
@@ -126,7 +126,7 @@ impl Generations {
     }
 
     /// Takes the next generation's file if it is complete and was elected. The caller must make it the current file.
-    pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGeneration> {
+    pub fn take_elected(&mut self, cx: &mut Context) -> Option<NextGenerationFile> {
         let is_time = local_file::next_is_elected(cx) && cx.file.next_complete().is_some();
         let next = is_time.then(|| cx.file.take_next())??;
         self.pack.forget_building();

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, file_of_base};
-use crate::node::state::{Context, GenerationJob, JobDone, Purpose, jobs, local_file};
+use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
 use crate::pack::{BaseBlockHashes, Build, Built, Job, JobError, JobOutcome, RestoreBuildParams};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
@@ -26,7 +26,7 @@ use crate::types::{Chain, Generation, NodeId, Seq};
 /// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
 /// wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
-pub enum NewBase {
+pub enum NewBaseStage {
     Building {
         job: u64,
     },
@@ -60,8 +60,8 @@ pub enum NewBase {
 }
 
 /// What has become of a base after a job or a disk task.
-pub enum BaseProgress {
-    Pending(NewBase),
+pub enum BaseStepOutcome {
+    Pending(NewBaseStage),
     /// The base is open under its final name. `removed` is None if the base was fetched.
     Open {
         shelf: Box<Shelf>,
@@ -76,16 +76,16 @@ pub enum BaseProgress {
     },
 }
 
-impl NewBase {
+impl NewBaseStage {
     /// Starts to build `generation`, which a pack has sealed with P and F. The build skips damage that was examined.
-    pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBase {
+    pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();
         let build = Build::new(file, generation, p, f, building_name(job))
             .around(local_file::damage_map_at(p, cx));
         let work = Job::Build(build.with_blocks(cx.setup.block_bytes));
         jobs::start_job_as(job, GenerationJob::NewBase, work, cx);
-        NewBase::Building { job }
+        NewBaseStage::Building { job }
     }
 
     /// Starts to build `generation`, which a restore has sealed at `cut`. None if this node has no file with that
@@ -95,7 +95,7 @@ impl NewBase {
         generation: Generation,
         cut: Seq,
         cx: &mut Context,
-    ) -> Option<NewBase> {
+    ) -> Option<NewBaseStage> {
         let (file, shelf) = (source_file(source, cx)?, cx.file.shelf());
         let state = Chain::from_slice(&source.chain)
             .filter(|_| source.generation != 0)
@@ -113,7 +113,7 @@ impl NewBase {
             Job::Build(build.with_blocks(cx.setup.block_bytes)),
             cx,
         );
-        Some(NewBase::Building { job })
+        Some(NewBaseStage::Building { job })
     }
 
     /// Starts to verify a fetched base, all of whose blocks are durable.
@@ -122,9 +122,9 @@ impl NewBase {
         blocks: Arc<BaseBlockHashes>,
         lister: NodeId,
         cx: &mut Context,
-    ) -> NewBase {
+    ) -> NewBaseStage {
         let work = Job::Open(partial_name(record.number, record.base_hash));
-        NewBase::Verifying {
+        NewBaseStage::Verifying {
             job: jobs::start_job(GenerationJob::NewBase, work, cx),
             blocks,
             lister,
@@ -137,17 +137,19 @@ impl NewBase {
         done: JobDone,
         elected: Option<&GenerationRecord>,
         cx: &mut Context,
-    ) -> BaseProgress {
+    ) -> BaseStepOutcome {
         match (self, done.result) {
-            (NewBase::Building { job }, Ok(JobOutcome::Built(built))) => {
-                BaseProgress::Pending(NewBase::Built { file: building_name(job), built })
+            (NewBaseStage::Building { job }, Ok(JobOutcome::Built(built))) => {
+                BaseStepOutcome::Pending(NewBaseStage::Built { file: building_name(job), built })
             }
-            (NewBase::Building { .. }, Err(error)) if done.damaged => BaseProgress::Damaged(error),
-            (NewBase::Opening { removed, .. }, result) => match verified(result, elected) {
-                Ok(shelf) => BaseProgress::Open { shelf, removed: Some(removed) },
-                Err(why) => BaseProgress::Failed { why, lister: None },
+            (NewBaseStage::Building { .. }, Err(error)) if done.damaged => {
+                BaseStepOutcome::Damaged(error)
+            }
+            (NewBaseStage::Opening { removed, .. }, result) => match verified(result, elected) {
+                Ok(shelf) => BaseStepOutcome::Open { shelf, removed: Some(removed) },
+                Err(why) => BaseStepOutcome::Failed { why, lister: None },
             },
-            (NewBase::Verifying { blocks, lister, .. }, result) => {
+            (NewBaseStage::Verifying { blocks, lister, .. }, result) => {
                 match verified(result, elected) {
                     Ok(mut shelf) => {
                         let record = elected.expect("only elected generations are fetched");
@@ -155,43 +157,50 @@ impl NewBase {
                         let from = partial_name(generation, base_hash);
                         let (task, name) = give_name(from, generation, base_hash, Some(blocks), cx);
                         shelf.set_name(&name);
-                        BaseProgress::Pending(NewBase::NamingFetched { task, shelf })
+                        BaseStepOutcome::Pending(NewBaseStage::NamingFetched { task, shelf })
                     }
-                    Err(why) => BaseProgress::Failed { why, lister: Some(lister) },
+                    Err(why) => BaseStepOutcome::Failed { why, lister: Some(lister) },
                 }
             }
-            (_, Err(error)) => BaseProgress::Failed { why: error.into(), lister: None },
-            (base, Ok(_)) => BaseProgress::Pending(base),
+            (_, Err(error)) => BaseStepOutcome::Failed { why: error.into(), lister: None },
+            (base, Ok(_)) => BaseStepOutcome::Pending(base),
         }
     }
 
     /// Gives the built base its final name, now that it is known to be the agreed one.
-    pub fn agreed(file: String, built: Built, generation: Generation, cx: &mut Context) -> NewBase {
+    pub fn agreed(
+        file: String,
+        built: Built,
+        generation: Generation,
+        cx: &mut Context,
+    ) -> NewBaseStage {
         let (task, name) = give_name(file, generation, built.base_hash, built.blocks, cx);
-        NewBase::Naming { task, name, removed: built.removed }
+        NewBaseStage::Naming { task, name, removed: built.removed }
     }
 
     /// The disk has renamed a file. The rename is recognised by its task number, not by the name: a slow disk may only
     /// now have renamed an earlier file to the same name, and will remove that file next.
-    pub fn on_named(self, done: u64, cx: &mut Context) -> BaseProgress {
+    pub fn on_named(self, done: u64, cx: &mut Context) -> BaseStepOutcome {
         match self {
-            NewBase::Naming { task, name, removed } if task == done => {
+            NewBaseStage::Naming { task, name, removed } if task == done => {
                 let job = jobs::start_job(GenerationJob::NewBase, Job::Open(name.clone()), cx);
-                BaseProgress::Pending(NewBase::Opening { job, name, removed })
+                BaseStepOutcome::Pending(NewBaseStage::Opening { job, name, removed })
             }
-            NewBase::NamingFetched { task, shelf } if task == done => {
-                BaseProgress::Open { shelf, removed: None }
+            NewBaseStage::NamingFetched { task, shelf } if task == done => {
+                BaseStepOutcome::Open { shelf, removed: None }
             }
-            other => BaseProgress::Pending(other),
+            other => BaseStepOutcome::Pending(other),
         }
     }
 
     pub fn job(&self) -> Option<u64> {
         match self {
-            NewBase::Building { job }
-            | NewBase::Opening { job, .. }
-            | NewBase::Verifying { job, .. } => Some(*job),
-            NewBase::Built { .. } | NewBase::Naming { .. } | NewBase::NamingFetched { .. } => None,
+            NewBaseStage::Building { job }
+            | NewBaseStage::Opening { job, .. }
+            | NewBaseStage::Verifying { job, .. } => Some(*job),
+            NewBaseStage::Built { .. }
+            | NewBaseStage::Naming { .. }
+            | NewBaseStage::NamingFetched { .. } => None,
         }
     }
 
@@ -202,15 +211,15 @@ impl NewBase {
         }
         match self {
             // The job removes its unfinished file.
-            NewBase::Building { .. } => {}
+            NewBaseStage::Building { .. } => {}
             // A later fetch continues with this file, or removes it.
-            NewBase::Verifying { .. } => {}
-            NewBase::NamingFetched { shelf, .. } => {
+            NewBaseStage::Verifying { .. } => {}
+            NewBaseStage::NamingFetched { shelf, .. } => {
                 local_file::remove(vec![shelf.name().to_owned()], cx)
             }
-            NewBase::Built { file: name, .. }
-            | NewBase::Naming { name, .. }
-            | NewBase::Opening { name, .. } => local_file::remove(vec![name], cx),
+            NewBaseStage::Built { file: name, .. }
+            | NewBaseStage::Naming { name, .. }
+            | NewBaseStage::Opening { name, .. } => local_file::remove(vec![name], cx),
         }
     }
 }
@@ -292,5 +301,5 @@ fn give_name(
         cx.file.keep_list(generation, base_hash, blocks);
     }
     let name = file_name(generation, base_hash);
-    (cx.disk(Purpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
+    (cx.disk(DiskTaskPurpose::BaseNamed, DiskTask::Rename { from, to: name.clone() }), name)
 }

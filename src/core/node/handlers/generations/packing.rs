@@ -19,9 +19,9 @@ use crate::control::{BuiltBase, Pack, Seal};
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::generations::new_base::{BaseDefect, BaseProgress, NewBase};
+use crate::node::handlers::generations::new_base::{BaseDefect, BaseStepOutcome, NewBaseStage};
 use crate::node::state::{
-    Context, Event, HandlerResult, MastershipInfo, NextGeneration, consensus, jobs, local_file,
+    Context, Event, HandlerResult, MastershipInfo, NextGenerationFile, consensus, jobs, local_file,
     members,
 };
 use crate::pack::{Built, JobError};
@@ -59,7 +59,7 @@ enum BuildState {
     Waiting,
     /// `proposed`: when this node last proposed what it has built.
     Making {
-        base: NewBase,
+        base: NewBaseStage,
         proposed: RetryTimer,
     },
     /// `LocalFile::next` follows the current file.
@@ -70,7 +70,7 @@ enum BuildState {
 }
 
 impl BuildState {
-    fn making(base: NewBase) -> BuildState {
+    fn making(base: NewBaseStage) -> BuildState {
         BuildState::Making { base, proposed: RetryTimer::default() }
     }
 }
@@ -165,36 +165,36 @@ impl Generations {
     /// Applies `step` to the pack's new base, if there is one, and acts on the result.
     pub fn advance_pack(
         &mut self,
-        step: impl FnOnce(NewBase, &mut Context) -> BaseProgress,
+        step: impl FnOnce(NewBaseStage, &mut Context) -> BaseStepOutcome,
         cx: &mut Context,
     ) {
         let (base, proposed) = match std::mem::take(&mut self.pack.building) {
             BuildState::Making { base, proposed } => (base, proposed),
             other => return self.pack.building = other,
         };
-        let was_building = matches!(base, NewBase::Building { .. });
+        let was_building = matches!(base, NewBaseStage::Building { .. });
         self.pack.building = match step(base, cx) {
-            BaseProgress::Pending(base) => {
+            BaseStepOutcome::Pending(base) => {
                 match &base {
-                    NewBase::Built { built, .. } if was_building => {
+                    NewBaseStage::Built { built, .. } if was_building => {
                         slog::info!(cx.log, "pack: built"; "base_hash" => %built.base_hash, "bytes" => built.base_len,
                             "took_ms" => cx.now.since_ms(self.pack.began));
                     }
-                    NewBase::Opening { .. } => self.pack.begin(cx.now),
+                    NewBaseStage::Opening { .. } => self.pack.begin(cx.now),
                     _ => {}
                 }
                 BuildState::Making { base, proposed }
             }
-            BaseProgress::Open { shelf, removed } => {
-                cx.file.begin_next(NextGeneration::new(*shelf, removed, cx.now));
+            BaseStepOutcome::Open { shelf, removed } => {
+                cx.file.begin_next(NextGenerationFile::new(*shelf, removed, cx.now));
                 self.pack.begin(cx.now);
                 BuildState::Following { proposed: RetryTimer::default() }
             }
-            BaseProgress::Damaged(error) if cx.control.restoring().is_some() => {
+            BaseStepOutcome::Damaged(error) if cx.control.restoring().is_some() => {
                 self.pack.lacks_source = Some(error.to_string());
                 BuildState::Waiting
             }
-            BaseProgress::Failed { why, .. }
+            BaseStepOutcome::Failed { why, .. }
                 if cx.control.restoring().is_some()
                     && was_building
                     && why.failed_output().is_none() =>
@@ -207,8 +207,8 @@ impl Generations {
                 self.pack.lacks_source = Some(why.explained());
                 BuildState::Waiting
             }
-            BaseProgress::Damaged(_) => BuildState::Waiting,
-            BaseProgress::Failed { why, .. } => {
+            BaseStepOutcome::Damaged(_) => BuildState::Waiting,
+            BaseStepOutcome::Failed { why, .. } => {
                 slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why.explained());
                 BuildState::Failed(why.explained())
             }
@@ -251,7 +251,7 @@ impl Generations {
             return;
         }
         slog::info!(cx.log, "pack: building"; "generation" => pack.generation.0);
-        let base = NewBase::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
+        let base = NewBaseStage::begin(pack.generation, seal.pack_seq, seal.cut_seq, cx);
         self.pack.begin(cx.now);
         self.pack.building = BuildState::making(base);
         cx.heartbeat_soon();
@@ -289,8 +289,8 @@ impl Generations {
     /// has already continued with it. Otherwise keeps it, since it may still become the agreed one.
     fn give_up_other_base(&mut self, pack: &Pack, cx: &mut Context) {
         let goes_on = match &self.pack.building {
-            BuildState::Making { base: NewBase::Building { .. }, .. } => true,
-            BuildState::Making { base: NewBase::Built { .. }, .. } => {
+            BuildState::Making { base: NewBaseStage::Building { .. }, .. } => true,
+            BuildState::Making { base: NewBaseStage::Built { .. }, .. } => {
                 !pack.is_outvoted(cx.setup.id)
             }
             BuildState::Making { .. } | BuildState::Following { .. } => false,
@@ -393,7 +393,7 @@ impl Generations {
                     && !self.old_files.make_space(needed, true, cx)
             }
             // The other nodes may have agreed on this base by now.
-            BuildState::Making { base: NewBase::Built { .. }, .. } => true,
+            BuildState::Making { base: NewBaseStage::Built { .. }, .. } => true,
             BuildState::Following { proposed, .. } => is_due(*proposed, cx),
             _ => false,
         };
@@ -402,7 +402,7 @@ impl Generations {
         }
         match std::mem::take(&mut self.pack.building) {
             BuildState::Waiting => self.start_build(pack, seal, cx),
-            BuildState::Making { base: NewBase::Built { file, built }, proposed } => {
+            BuildState::Making { base: NewBaseStage::Built { file, built }, proposed } => {
                 self.on_built(pack, file, built, proposed, cx);
             }
             BuildState::Following { proposed } => {
@@ -446,7 +446,7 @@ impl Generations {
         self.pack.mine = Some(mine);
         if pack.builds.get(&cx.setup.id) == Some(&mine) {
             if pack.agreed() == Some(mine) {
-                let base = NewBase::agreed(file, built, pack.generation, cx);
+                let base = NewBaseStage::agreed(file, built, pack.generation, cx);
                 self.pack.building = BuildState::making(base);
                 return;
             }
@@ -455,7 +455,7 @@ impl Generations {
                     "agreed" => %pack.base_hash.unwrap_or_default());
                 cx.heartbeat_soon();
             }
-            self.pack.building = BuildState::making(NewBase::Built { file, built });
+            self.pack.building = BuildState::making(NewBaseStage::Built { file, built });
             return;
         }
         if proposed.take(PROPOSE_AGAIN_MS, cx.now) {
@@ -469,7 +469,8 @@ impl Generations {
             };
             consensus::propose(CommandKind::PackBase(base), cx);
         }
-        self.pack.building = BuildState::Making { base: NewBase::Built { file, built }, proposed };
+        self.pack.building =
+            BuildState::Making { base: NewBaseStage::Built { file, built }, proposed };
     }
 }
 

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use crate::control::GenerationRecord;
 use crate::delays::REBASE_AGAIN_MS;
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::generations::new_base::{BaseProgress, NewBase};
-use crate::node::handlers::generations::tail_fetch::Goal;
+use crate::node::handlers::generations::new_base::{BaseStepOutcome, NewBaseStage};
+use crate::node::handlers::generations::tail_fetch::TailFetchGoal;
 use crate::node::handlers::generations::{Generations, file_of_base};
 use crate::node::state::{
-    Context, Event, GenerationJob, NextGeneration, Purpose, RebasedFile, jobs, local_file, members,
-    rechain_onto,
+    Context, DiskTaskPurpose, Event, GenerationJob, NextGenerationFile, RebasedFile, jobs,
+    local_file, members, rechain_onto,
 };
 use crate::pack::{Job, JobError, JobOutcome};
 use crate::shelf::Shelf;
@@ -28,10 +28,10 @@ use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
 /// What this node is doing to reach the current generation.
 #[derive(Serialize, Deserialize)]
-pub enum Rebase {
+pub enum RebaseStage {
     /// Building the base from this node's own file, or verifying one that was fetched.
     Making {
-        base: NewBase,
+        base: NewBaseStage,
         record: GenerationRecord,
     },
     /// Fetching the missing transactions of this node's generation.
@@ -76,16 +76,18 @@ impl Generations {
     pub fn rebase_text(&self, cx: &Context) -> Option<String> {
         let progress = self.rebase_stats.progress_text(cx.now);
         Some(match self.rebase.as_ref()? {
-            Rebase::Making { base: NewBase::Building { .. }, record } => {
+            RebaseStage::Making { base: NewBaseStage::Building { .. }, record } => {
                 format!("rebasing onto generation {}: building{progress}", record.number)
             }
-            Rebase::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
-            Rebase::Fetching => format!("rebasing: fetching the base{progress}"),
-            Rebase::Making { .. } => {
+            RebaseStage::FetchingTail => format!("rebasing: fetching the missing tail{progress}"),
+            RebaseStage::Fetching => format!("rebasing: fetching the base{progress}"),
+            RebaseStage::Making { .. } => {
                 format!("rebasing: verifying{progress}")
             }
-            Rebase::Failed { why, .. } => format!("can't rebase: {why}"),
-            Rebase::Damaged { .. } => "rebasing: its own file is being repaired first".to_string(),
+            RebaseStage::Failed { why, .. } => format!("can't rebase: {why}"),
+            RebaseStage::Damaged { .. } => {
+                "rebasing: its own file is being repaired first".to_string()
+            }
         })
     }
 
@@ -107,15 +109,15 @@ impl Generations {
         match local_file::bad_from(cx) {
             Some(_) => {
                 self.rebase_stats.give_up();
-                self.rebase = Some(Rebase::Damaged { since: cx.now });
+                self.rebase = Some(RebaseStage::Damaged { since: cx.now });
             }
             None => self.cannot_rebase(why, cx),
         }
     }
 
     /// No peer has the missing transactions. The next attempt fetches the base instead.
-    pub fn on_tail_fetch_failed(&mut self, goal: Goal, cx: &mut Context) {
-        if let Goal::OldTail { .. } = goal {
+    pub fn on_tail_fetch_failed(&mut self, goal: TailFetchGoal, cx: &mut Context) {
+        if let TailFetchGoal::OldTail { .. } = goal {
             self.tail_failed_for = Some(cx.file.generation().next());
         }
     }
@@ -123,7 +125,7 @@ impl Generations {
     // ---- rebasing onto a base ----
 
     pub fn is_rebase_job(&self, job: u64) -> bool {
-        matches!(&self.rebase, Some(Rebase::Making { base, .. }) if base.job() == Some(job))
+        matches!(&self.rebase, Some(RebaseStage::Making { base, .. }) if base.job() == Some(job))
     }
 
     pub fn on_rebase_progress(&mut self, job: u64, permille: u32, cx: &mut Context) {
@@ -136,7 +138,7 @@ impl Generations {
     pub fn cannot_rebase(&mut self, why: String, cx: &mut Context) {
         self.rebase_stats.give_up();
         slog::error!(cx.log, "rebase failed; trying again"; "error" => &why);
-        self.rebase = Some(Rebase::Failed { why, at: cx.now });
+        self.rebase = Some(RebaseStage::Failed { why, at: cx.now });
     }
 
     /// Records that this node has reached `generation`. `built`: the base was built locally, not fetched.
@@ -199,11 +201,11 @@ impl Generations {
         self.poll_tail_fetch(cx);
         self.poll_fetch(cx);
         match &self.rebase {
-            Some(Rebase::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
-            Some(Rebase::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
+            Some(RebaseStage::FetchingTail) if self.tail_fetch.is_none() => self.rebase = None,
+            Some(RebaseStage::Failed { at, .. }) if cx.now.since_ms(*at) >= REBASE_AGAIN_MS => {
                 self.rebase = None
             }
-            Some(Rebase::Damaged { since }) => {
+            Some(RebaseStage::Damaged { since }) => {
                 let since = *since;
                 return self.poll_damaged(since, cx);
             }
@@ -256,7 +258,7 @@ impl Generations {
             };
             self.rebase_stats.begin(RebaseMethod::Local, record.number, cx.now);
             self.rebase_stats.at("build", 0, cx.file.tip().offset, cx.now);
-            self.rebase = Some(Rebase::Making { base, record });
+            self.rebase = Some(RebaseStage::Making { base, record });
         } else if self.tail_failed_for == Some(record.number) {
             self.tail_failed_for = None;
             let current = cx.control.generation().expect("checked by the caller").clone();
@@ -265,47 +267,53 @@ impl Generations {
             slog::info!(cx.log, "rebasing: fetching what our generation lacks up to the cut";
                 "from_seq" => cx.file.tip().seq.0, "cut" => record.cut_seq.0);
             let (generation, base_hash) = (cx.file.generation(), cx.file.base_hash());
-            let goal = Goal::OldTail { until: record.cut_seq, chain: record.cut_chain };
+            let goal = TailFetchGoal::OldTail { until: record.cut_seq, chain: record.cut_chain };
             self.start_tail_fetch(goal, generation, base_hash, likely_source(cx), cx);
             self.rebase_stats.begin(RebaseMethod::Tail, record.number, cx.now);
-            self.rebase = Some(Rebase::FetchingTail);
+            self.rebase = Some(RebaseStage::FetchingTail);
         }
         cx.heartbeat_soon();
     }
 
     /// Starts to build the base of an elected generation. None if a restore has made the generation, and this node
     /// cannot read the earlier state.
-    fn build_elected(&mut self, record: &GenerationRecord, cx: &mut Context) -> Option<NewBase> {
+    fn build_elected(
+        &mut self,
+        record: &GenerationRecord,
+        cx: &mut Context,
+    ) -> Option<NewBaseStage> {
         let Some(source) =
             cx.control.restore_of(record.number).and_then(|restore| restore.source.clone())
         else {
-            return Some(NewBase::begin(record.number, record.pack_seq, record.cut_seq, cx));
+            return Some(NewBaseStage::begin(record.number, record.pack_seq, record.cut_seq, cx));
         };
         let is_first_try = self.restore_tried.replace(record.number) != Some(record.number);
-        is_first_try.then(|| NewBase::restore(&source, record.number, record.cut_seq, cx))?
+        is_first_try.then(|| NewBaseStage::restore(&source, record.number, record.cut_seq, cx))?
     }
 
     /// Applies `step` to the rebase's new base, if there is one, and acts on the result.
     pub fn advance_rebase(
         &mut self,
-        step: impl FnOnce(NewBase, &GenerationRecord, &mut Context) -> BaseProgress,
+        step: impl FnOnce(NewBaseStage, &GenerationRecord, &mut Context) -> BaseStepOutcome,
         cx: &mut Context,
     ) {
-        let making = self.rebase.take_if(|rebase| matches!(rebase, Rebase::Making { .. }));
-        let Some(Rebase::Making { base, record }) = making else { return };
+        let making = self.rebase.take_if(|rebase| matches!(rebase, RebaseStage::Making { .. }));
+        let Some(RebaseStage::Making { base, record }) = making else { return };
         match step(base, &record, cx) {
-            BaseProgress::Pending(NewBase::Built { file, built }) => {
+            BaseStepOutcome::Pending(NewBaseStage::Built { file, built }) => {
                 if built.base_hash != record.base_hash {
                     slog::crit!(cx.log, "rebase: our build differs from the agreed base, because of a faulty disk or a \
                         bug; the agreed base is fetched"; "ours" => %built.base_hash, "agreed" => %record.base_hash);
                     local_file::remove(vec![file], cx);
                     return self.fetch_base(record, cx);
                 }
-                let base = NewBase::agreed(file, built, record.number, cx);
-                self.rebase = Some(Rebase::Making { base, record });
+                let base = NewBaseStage::agreed(file, built, record.number, cx);
+                self.rebase = Some(RebaseStage::Making { base, record });
             }
-            BaseProgress::Pending(base) => self.rebase = Some(Rebase::Making { base, record }),
-            BaseProgress::Open { shelf, .. }
+            BaseStepOutcome::Pending(base) => {
+                self.rebase = Some(RebaseStage::Making { base, record })
+            }
+            BaseStepOutcome::Open { shelf, .. }
                 if cx
                     .control
                     .generation()
@@ -313,9 +321,11 @@ impl Generations {
             {
                 self.on_fetched_early(*shelf, cx)
             }
-            BaseProgress::Open { shelf, removed } => self.rebase_onto(*shelf, record, removed, cx),
-            BaseProgress::Damaged(error) => self.cannot_read(error.to_string(), cx),
-            BaseProgress::Failed { why, lister } => {
+            BaseStepOutcome::Open { shelf, removed } => {
+                self.rebase_onto(*shelf, record, removed, cx)
+            }
+            BaseStepOutcome::Damaged(error) => self.cannot_read(error.to_string(), cx),
+            BaseStepOutcome::Failed { why, lister } => {
                 if let Some(lister) = lister {
                     self.on_base_wrong(&record, lister, cx);
                 }
@@ -354,7 +364,7 @@ impl Generations {
             if !at_once && elected && cx.file.next().is_none() {
                 // This takes several steps, as if the generation was built during the pack and was not ready at the
                 // switch.
-                cx.file.begin_next(NextGeneration::new(base, removed, cx.now));
+                cx.file.begin_next(NextGenerationFile::new(base, removed, cx.now));
                 // The sessions must learn what is committed before the new file shows it.
                 return cx.emit(Event::Committed);
             }
@@ -367,7 +377,7 @@ impl Generations {
             let tail = tail.filter(|_| !mutants::broken(Mutant::TailLeftOut));
             if let Some((tip, offset, blob)) = tail {
                 let work = DiskTask::Append { file: base.file(), offset, bytes: blob };
-                cx.disk(Purpose::AppendNext { generation: base.generation(), tip }, work);
+                cx.disk(DiskTaskPurpose::AppendNext { generation: base.generation(), tip }, work);
             }
         } else {
             // This node's data was never part of the cluster's history: its file is blank, or has another history

@@ -36,7 +36,7 @@ const SLOW_MS: u64 = 600;
 
 /// The purpose of a fetch.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Goal {
+pub enum TailFetchGoal {
     /// An elected master lacks the last transactions of the greatest reported position.
     Floor(Tip),
     /// A node with an older generation lacks transactions up to the cut, which has this chain. If its file has another
@@ -69,7 +69,7 @@ enum TailFetchStage {
 #[derive(Serialize, Deserialize)]
 pub struct TailFetch {
     id: u64,
-    goal: Goal,
+    goal: TailFetchGoal,
     generation: Generation,
     base_hash: Chain,
     source: NodeId,
@@ -128,7 +128,7 @@ impl Generations {
     /// Begins a tail fetch, replacing any that is in progress. `source` is asked first.
     pub fn start_tail_fetch(
         &mut self,
-        goal: Goal,
+        goal: TailFetchGoal,
         generation: Generation,
         base_hash: Chain,
         source: NodeId,
@@ -159,7 +159,7 @@ impl Generations {
             slog::info!(cx.log, "fetching what the election's greatest position has";
                 "from" => holder.0, "to" => %floor.tip);
             self.start_tail_fetch(
-                Goal::Floor(floor.tip),
+                TailFetchGoal::Floor(floor.tip),
                 floor.generation,
                 floor.base_hash,
                 holder,
@@ -172,7 +172,7 @@ impl Generations {
     /// Ends an elected master's fetch when its election ends. The next election has its own floor, and transactions
     /// that were only on a lost disk cannot be fetched from any node.
     pub fn drop_floor_fetch(&mut self) {
-        let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, Goal::Floor(_)));
+        let ended = self.tail_fetch.take_if(|fetch| matches!(fetch.goal, TailFetchGoal::Floor(_)));
         if let Some(TailFetch { id, source, next: Some(next), .. }) = ended {
             self.late_fetch = Some(LateProbe { id, source, next });
         }
@@ -211,8 +211,8 @@ impl Generations {
     fn tail_fetch_is_done(&self, cx: &Context) -> bool {
         let Some(fetch) = &self.tail_fetch else { return false };
         match fetch.goal {
-            Goal::Floor(tip) => cx.file.durable().order() >= tip.order(),
-            Goal::OldTail { until, chain } => {
+            TailFetchGoal::Floor(tip) => cx.file.durable().order() >= tip.order(),
+            TailFetchGoal::OldTail { until, chain } => {
                 let at_cut = cx.file.shelf().tip_at(until).ok().flatten();
                 cx.file.durable().seq >= until && at_cut.is_some_and(|tip| tip.chain == chain)
             }
@@ -265,7 +265,7 @@ impl Generations {
             cx.control.data_members().map(|member| member.id).filter(|id| *id != me).collect();
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
-        if let Goal::Floor(_) = fetch.goal {
+        if let TailFetchGoal::Floor(_) = fetch.goal {
             // Only the source is known to have the floor. If it is dead, the election ends by its own timeout.
             fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
             return;
@@ -332,7 +332,7 @@ impl Generations {
         fetch.answered(after_ms, u64::from(cx.setup.fetch_bytes));
         let (bytes, total, goal) = (reply.data.len() as u64, fetch.file_len, fetch.goal);
         cx.file.count_fetched(bytes);
-        if let Goal::OldTail { .. } = goal {
+        if let TailFetchGoal::OldTail { .. } = goal {
             self.rebase_stats.took(bytes);
             self.rebase_stats.at("fetch", wanted, total, cx.now);
         }
@@ -344,8 +344,8 @@ impl Generations {
             return Ok(());
         }
         let until = match goal {
-            Goal::Floor(tip) => tip.seq,
-            Goal::OldTail { until, .. } => until,
+            TailFetchGoal::Floor(tip) => tip.seq,
+            TailFetchGoal::OldTail { until, .. } => until,
         };
         self.take_fetched(Bytes::from(here), until, cx)
     }

@@ -12,9 +12,9 @@ use crate::types::{NodeId, Seq};
 
 /// By member: the oldest transaction that the member is missing, and its time in microseconds since 1970.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct OldestMissing(BTreeMap<NodeId, (Seq, u64)>);
+pub(super) struct OldestMissingByMember(BTreeMap<NodeId, (Seq, u64)>);
 
-impl OldestMissing {
+impl OldestMissingByMember {
     pub(super) fn update(&mut self, cx: &Context) {
         let others = cx.control.data_members().filter(|member| member.id != cx.setup.id);
         let lacking = others.filter_map(|member| {

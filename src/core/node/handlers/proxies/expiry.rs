@@ -21,14 +21,14 @@ const CHECKS: u64 = 20;
 
 /// Detects dead proxies: counts the consecutive checks in which no node has reported each enrolled proxy.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Expiry {
+pub struct DeadProxyDetector {
     missed: BTreeMap<BootId, u64>,
     checked: RetryTimer,
     /// The proxy that blocks the root, and since when no node has heard from it.
     blocker: Option<(BootId, Now)>,
 }
 
-impl Expiry {
+impl DeadProxyDetector {
     pub fn is_due(&mut self, cx: &Context) -> bool {
         self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
     }

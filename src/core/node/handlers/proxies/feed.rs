@@ -13,7 +13,7 @@ use packmaster_proto::proxy::link_message::Kind;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::pieces::{LongRecord, NextPart, Pieces};
+use super::pieces::{LongRecord, LongRecordSender, NextRecordPart};
 use super::proof::chain_at;
 use crate::durus::{OIDS_AT_ONCE, ReadError};
 use crate::mutants::{self, Mutant};
@@ -57,7 +57,7 @@ impl Flip {
 
 /// The sending end of one proxy's feed: the proxy's position, and its unanswered loads.
 #[derive(Serialize, Deserialize)]
-pub struct Feed {
+pub struct ProxyFeedSender {
     link: LinkId,
     incarnation: u64,
     /// The proxy's position when everything that was sent has arrived.
@@ -71,15 +71,15 @@ pub struct Feed {
     loads: VecDeque<pb::Load>,
     /// Loads that wait for the disk, with the number of the read.
     reading: Vec<(ConnId, pb::Load)>,
-    pieces: Pieces,
+    pieces: LongRecordSender,
     /// Bytes of records that were sent to the proxy, and bytes whose arrival the proxy has confirmed.
     sent_bytes: u64,
     arrived_bytes: u64,
 }
 
-impl Feed {
-    pub fn new(link: LinkId, incarnation: u64, follow: &pb::Follow) -> Feed {
-        Feed {
+impl ProxyFeedSender {
+    pub fn new(link: LinkId, incarnation: u64, follow: &pb::Follow) -> ProxyFeedSender {
+        ProxyFeedSender {
             link,
             incarnation,
             seq: Seq(follow.seq),
@@ -89,7 +89,7 @@ impl Feed {
             lacks_chain: follow.chain.is_empty(),
             loads: VecDeque::new(),
             reading: Vec::new(),
-            pieces: Pieces::new(follow),
+            pieces: LongRecordSender::new(follow),
             sent_bytes: 0,
             arrived_bytes: 0,
         }
@@ -167,11 +167,11 @@ impl Feed {
         let shelf = cx.file.shelf();
         match self.pieces.next(self.sent_bytes - self.arrived_bytes) {
             None => return false,
-            Some(NextPart::Piece(piece)) => {
+            Some(NextRecordPart::Piece(piece)) => {
                 self.sent_bytes += piece.data.len() as u64;
                 self.send(Kind::Piece(piece), cx);
             }
-            Some(NextPart::End(LongRecord { load, generation, at, rest, offset }))
+            Some(NextRecordPart::End(LongRecord { load, generation, at, rest, offset }))
                 if generation == shelf.generation() && shelf.knows_state(at) =>
             {
                 self.sent_bytes += rest.len() as u64;
@@ -191,7 +191,7 @@ impl Feed {
                 );
             }
             // It is not known any more whether the record is current.
-            Some(NextPart::End(long)) => self.loads.push_front(long.load),
+            Some(NextRecordPart::End(long)) => self.loads.push_front(long.load),
         }
         true
     }

@@ -9,8 +9,8 @@ use packmaster_proto::proxy::{Follow, Load, Ping};
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::feed::{self, Feed, Flip};
-use super::proof::{Claim, Proof};
+use super::feed::{self, Flip, ProxyFeedSender};
+use super::proof::{ClaimedPosition, PositionVerdict};
 use crate::durus::{Answer, Limits, RequestKind};
 use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
@@ -18,7 +18,7 @@ use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
 
 /// A proxy that follows this node.
 #[derive(Serialize, Deserialize)]
-pub struct Follower {
+pub struct FollowingProxy {
     link: LinkId,
     proxy: BootId,
     incarnation: u64,
@@ -29,9 +29,9 @@ pub struct Follower {
     outcomes: (u64, u64),
     /// The name in the proxy's certificate, and when the certificate expires.
     certificate: (String, u64),
-    feed: Feed,
-    claim: Option<Claim>,
-    proof: Proof,
+    feed: ProxyFeedSender,
+    claim: Option<ClaimedPosition>,
+    proof: PositionVerdict,
     /// The master's answer, while the proof is pending.
     registered: Option<pb::RegisterReply>,
     is_admitted: bool,
@@ -40,10 +40,10 @@ pub struct Follower {
     knows_restores: bool,
 }
 
-impl Follower {
-    pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> Follower {
-        let claim = Claim::of(follow);
-        Follower {
+impl FollowingProxy {
+    pub fn new(link: LinkId, incarnation: u64, name: String, follow: &Follow) -> FollowingProxy {
+        let claim = ClaimedPosition::of(follow);
+        FollowingProxy {
             link,
             proxy: BootId(follow.proxy),
             incarnation,
@@ -52,9 +52,9 @@ impl Follower {
             clients: 0,
             outcomes: (0, 0),
             certificate: Default::default(),
-            feed: Feed::new(link, incarnation, follow),
+            feed: ProxyFeedSender::new(link, incarnation, follow),
             claim,
-            proof: claim.map_or(Proof::Proved, |_| Proof::Pending),
+            proof: claim.map_or(PositionVerdict::Proved, |_| PositionVerdict::Pending),
             registered: None,
             is_admitted: claim.is_none(),
             proved_from: Seq(follow.proved_from),
@@ -85,7 +85,7 @@ impl Follower {
 
     /// Whether the proxy's present position is known to be in this history.
     pub fn is_proved(&self) -> bool {
-        self.proof == Proof::Proved
+        self.proof == PositionVerdict::Proved
     }
 
     pub fn report(&self) -> ProxyReport {
@@ -110,8 +110,8 @@ impl Follower {
         self.outcomes = (ping.recent_commits, ping.recent_conflicts);
         self.feed.on_ping(ping);
         let has_left_it = self.claim.is_some_and(|claim| ping.oldest_seq > claim.seq.0);
-        if self.proof == Proof::Unproved && has_left_it {
-            self.proof = Proof::Proved;
+        if self.proof == PositionVerdict::Unproved && has_left_it {
+            self.proof = PositionVerdict::Proved;
         }
     }
 
@@ -135,7 +135,7 @@ impl Follower {
         if cx.control.enrolled(self.proxy) != Some(self.enrolled) {
             return false;
         }
-        if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
+        if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
             self.verify_position(claim, is_known, cx);
         }
         // Loads need no master, as long as the position does not change.
@@ -143,18 +143,18 @@ impl Follower {
         may_read && self.feed.serve(flip, reads, cx)
     }
 
-    fn verify_position(&mut self, claim: Claim, is_known: bool, cx: &mut Context) {
+    fn verify_position(&mut self, claim: ClaimedPosition, is_known: bool, cx: &mut Context) {
         self.proof = claim.verify(is_known, cx);
         match self.proof {
-            Proof::Pending => return,
-            Proof::Proved => {}
-            Proof::Unproved => {
+            PositionVerdict::Pending => return,
+            PositionVerdict::Proved => {}
+            PositionVerdict::Unproved => {
                 slog::info!(cx.log, "a proxy cannot prove its position, and must empty its cache";
                     "proxy" => &self.name, "seq" => claim.seq.0);
                 self.proved_from = claim.seq.next().min(feed::newest(cx));
                 self.feed.begin_with_gap(self.proved_from);
             }
-            Proof::Lost => {
+            PositionVerdict::Lost => {
                 slog::warn!(cx.log, "a proxy has seen a transaction that this cluster does not have: the proxy's \
                     clients are disconnected. Were the disks put back to an earlier state?";
                         "proxy" => &self.name, "seq" => claim.seq.0);
@@ -173,8 +173,8 @@ impl Follower {
         if register.boot != self.proxy.0 {
             return bad("it registers in the name of another");
         }
-        said.leaves |= self.proof == Proof::Lost;
-        if let Some(claim) = self.claim.filter(|_| self.proof == Proof::Pending) {
+        said.leaves |= self.proof == PositionVerdict::Lost;
+        if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
             (said.seq, said.generation) = (claim.seq.0, claim.generation.0);
         }
         if let Some((_, master)) =
@@ -189,12 +189,12 @@ impl Follower {
     pub fn on_register_reply(&mut self, reply: pb::RegisterReply, cx: &mut Context) {
         match self.proof {
             _ if reply.enrolled == 0 => self.send(Kind::RegisterReply(reply), cx),
-            Proof::Pending => self.registered = Some(reply),
-            Proof::Proved | Proof::Unproved => {
+            PositionVerdict::Pending => self.registered = Some(reply),
+            PositionVerdict::Proved | PositionVerdict::Unproved => {
                 self.is_admitted = true;
                 self.send(Kind::RegisterReply(reply), cx);
             }
-            Proof::Lost => {}
+            PositionVerdict::Lost => {}
         }
     }
 

@@ -19,9 +19,9 @@ use packmaster_proto::replication as pb;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use self::expiry::Expiry;
+use self::expiry::DeadProxyDetector;
 use self::feed::Flip;
-use self::follower::Follower;
+use self::follower::FollowingProxy;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
@@ -41,15 +41,15 @@ const PONG_WHILE_READING_US: u64 = 20_000;
 
 /// The handler for the proxies that are connected to this node.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Proxies {
-    links: BTreeMap<LinkId, Link>,
+pub struct ConnectedProxies {
+    links: BTreeMap<LinkId, ProxyConnection>,
     flip: Option<Flip>,
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     polled: (NodeState, Seq, u64),
     due_us: u64,
     /// Number of disk reads so far.
     reads: u64,
-    expiry: Expiry,
+    expiry: DeadProxyDetector,
     /// The proxies that this process has seen with a position in its history (`proof`).
     known: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
@@ -60,11 +60,11 @@ pub struct Proxies {
 
 /// The connection of one proxy, which need not follow this node.
 #[derive(Serialize, Deserialize)]
-struct Link {
+struct ProxyConnection {
     peer: String,
     heard: Now,
     pong_due_us: u64,
-    follower: Option<Follower>,
+    follower: Option<FollowingProxy>,
     knows_members: bool,
     /// The proxy follows this node and would leave it after a short silence, so it gets pongs during long messages too.
     sends_busy: bool,
@@ -72,10 +72,10 @@ struct Link {
     stray: Option<String>,
 }
 
-impl Proxies {
+impl ConnectedProxies {
     pub fn on_opened(&mut self, link: LinkId, peer: String, cx: &Context) {
         let (follower, stray) = (None, None);
-        let opened = Link {
+        let opened = ProxyConnection {
             peer,
             heard: cx.now,
             pong_due_us: 0,
@@ -126,7 +126,7 @@ impl Proxies {
                 if incarnation > 0 && BootId(follow.proxy).for_proxy().0 == follow.proxy =>
             {
                 let name = link.name(&follow.name);
-                link.follower = Some(Follower::new(id, incarnation, name, &follow));
+                link.follower = Some(FollowingProxy::new(id, incarnation, name, &follow));
             }
             (Kind::Load(load), Some(follower)) => follower.on_load(load)?,
             (Kind::Register(register), Some(follower)) => {
@@ -162,13 +162,13 @@ impl Proxies {
     }
 
     /// The newest incarnation of this proxy. This node may not have noticed yet that an earlier link is gone.
-    fn follower(&mut self, proxy: BootId) -> Option<&mut Follower> {
+    fn follower(&mut self, proxy: BootId) -> Option<&mut FollowingProxy> {
         let all = self.links.values_mut().filter_map(|link| link.follower.as_mut());
         all.filter(|follower| follower.proxy() == proxy)
             .max_by_key(|follower| follower.incarnation())
     }
 
-    fn followers(&self) -> impl Iterator<Item = &Follower> {
+    fn followers(&self) -> impl Iterator<Item = &FollowingProxy> {
         self.links.values().filter_map(|link| link.follower.as_ref())
     }
 
@@ -181,7 +181,7 @@ impl Proxies {
     /// Adds the proxies' recent commits and conflicts to those of this node's own clients.
     pub fn add_outcomes(&self, own: (u64, u64)) -> (u64, u64) {
         let add = |sum: u64, said: u64| sum + said.min(u32::MAX.into());
-        let said = self.followers().map(Follower::outcomes);
+        let said = self.followers().map(FollowingProxy::outcomes);
         said.fold(own, |sum, said| (add(sum.0, said.0), add(sum.1, said.1)))
     }
 
@@ -207,7 +207,7 @@ impl Proxies {
 
     /// The oldest state that a proxy may still read.
     pub fn reads_before(&self) -> Option<Seq> {
-        self.followers().filter_map(Follower::oldest).min()
+        self.followers().filter_map(FollowingProxy::oldest).min()
     }
 
     /// Forgets silent proxies. `blocker`: the proxy that holds the oid of a missing root while another client waits for
@@ -258,7 +258,7 @@ impl Proxies {
 
     pub fn report(&self, cx: &Context) -> Vec<ProxyReport> {
         let heard = self.links.values().filter(|link| link.is_heard(cx));
-        heard.flat_map(|link| &link.follower).map(Follower::report).collect()
+        heard.flat_map(|link| &link.follower).map(FollowingProxy::report).collect()
     }
 
     /// The names of proxies that belong to another cluster, but reach only this cluster.
@@ -304,7 +304,7 @@ fn state(serving: bool, counts: bool, cx: &Context) -> NodeState {
     }
 }
 
-impl Link {
+impl ProxyConnection {
     fn pong(
         &mut self,
         id: LinkId,

@@ -29,7 +29,7 @@ pub struct LongRecord {
 }
 
 /// The next part of a long record to send.
-pub enum NextPart {
+pub enum NextRecordPart {
     Piece(pb::Piece),
     /// The rest fits into the answer.
     End(LongRecord),
@@ -37,18 +37,18 @@ pub enum NextPart {
 
 /// Sends long records to one proxy in pieces.
 #[derive(Serialize, Deserialize)]
-pub struct Pieces {
+pub struct LongRecordSender {
     /// The size of a piece. None if the proxy takes only whole records.
     piece_bytes: Option<usize>,
     held: VecDeque<LongRecord>,
     put_off: VecDeque<pb::Load>,
 }
 
-impl Pieces {
-    pub fn new(follow: &pb::Follow) -> Pieces {
+impl LongRecordSender {
+    pub fn new(follow: &pb::Follow) -> LongRecordSender {
         let piece_bytes = (follow.piece_bytes > 0)
             .then(|| (follow.piece_bytes as usize).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
-        Pieces { piece_bytes, held: VecDeque::new(), put_off: VecDeque::new() }
+        LongRecordSender { piece_bytes, held: VecDeque::new(), put_off: VecDeque::new() }
     }
 
     pub fn loads(&self) -> usize {
@@ -74,15 +74,15 @@ impl Pieces {
     }
 
     /// The next part to send, if any. `on_their_way`: bytes of records whose arrival the proxy has not confirmed.
-    pub fn next(&mut self, on_their_way: u64) -> Option<NextPart> {
+    pub fn next(&mut self, on_their_way: u64) -> Option<NextRecordPart> {
         let bytes = self.piece_bytes.filter(|bytes| on_their_way < WINDOW * *bytes as u64)?;
         let long = self.held.front_mut()?;
         if long.rest.len() <= bytes {
-            return self.held.pop_front().map(NextPart::End);
+            return self.held.pop_front().map(NextRecordPart::End);
         }
         let piece =
             pb::Piece { id: long.load.id, offset: long.offset, data: long.rest.split_to(bytes) };
         long.offset += bytes as u64;
-        Some(NextPart::Piece(piece))
+        Some(NextRecordPart::Piece(piece))
     }
 }

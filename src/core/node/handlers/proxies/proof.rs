@@ -18,7 +18,7 @@ use crate::types::{Chain, CommitId, Generation, Seq};
 
 /// A proxy's position when it began to follow this node.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Claim {
+pub struct ClaimedPosition {
     pub(super) seq: Seq,
     pub(super) generation: Generation,
     chain: Option<Chain>,
@@ -27,7 +27,7 @@ pub struct Claim {
 
 /// Whether a proxy's position belongs to this node's history.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Proof {
+pub enum PositionVerdict {
     /// This node has not reached the position yet. If the master has not either, the position is lost.
     Pending,
     Proved,
@@ -37,10 +37,10 @@ pub enum Proof {
     Lost,
 }
 
-impl Claim {
+impl ClaimedPosition {
     /// None if the proxy has no position.
-    pub fn of(follow: &Follow) -> Option<Claim> {
-        (follow.generation > 0).then(|| Claim {
+    pub fn of(follow: &Follow) -> Option<ClaimedPosition> {
+        (follow.generation > 0).then(|| ClaimedPosition {
             seq: Seq(follow.seq),
             generation: Generation(follow.generation),
             chain: Chain::from_slice(&follow.chain),
@@ -49,22 +49,22 @@ impl Claim {
     }
 
     /// Checks the position against this node's history. `is_known`: this process has seen the proxy in that history.
-    pub fn verify(&self, is_known: bool, cx: &Context) -> Proof {
+    pub fn verify(&self, is_known: bool, cx: &Context) -> PositionVerdict {
         let (shelf, newest) = (cx.file.shelf(), newest(cx));
         // A generation begins with an election, whose transaction follows all positions in earlier generations.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {
-            return Proof::Pending;
+            return PositionVerdict::Pending;
         }
         if mutants::broken(Mutant::PositionNotProved) {
-            return Proof::Proved;
+            return PositionVerdict::Proved;
         }
         match self.chain.zip(chain_at(self.generation, self.seq, cx)) {
-            Some((theirs, ours)) if theirs == ours => Proof::Proved,
-            Some(_) => Proof::Lost,
-            None if self.names_another_commit(shelf) => Proof::Lost,
-            None if is_known => Proof::Proved,
-            None => Proof::Unproved,
+            Some((theirs, ours)) if theirs == ours => PositionVerdict::Proved,
+            Some(_) => PositionVerdict::Lost,
+            None if self.names_another_commit(shelf) => PositionVerdict::Lost,
+            None if is_known => PositionVerdict::Proved,
+            None => PositionVerdict::Unproved,
         }
     }
 

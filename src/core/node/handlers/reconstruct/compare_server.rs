@@ -21,12 +21,12 @@ use crate::types::{Generation, NodeId};
 /// The comparisons in progress, at most one for each node.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct CompareServer {
-    jobs: BTreeMap<NodeId, Comparison>,
+    jobs: BTreeMap<NodeId, ComparisonJob>,
 }
 
 /// The job that compares this node's file for one request.
 #[derive(Serialize, Deserialize)]
-struct Comparison {
+struct ComparisonJob {
     job: u64,
     /// The id of the request.
     id: u64,
@@ -52,7 +52,7 @@ impl Reconstruction {
         };
         let layers = self.layers(Generation(generation), cx);
         let job = start(ReconstructJob::Compare { layers, range: offset..end, sums }, cx);
-        if let Some(earlier) = self.lending.jobs.insert(from, Comparison { job, id }) {
+        if let Some(earlier) = self.lending.jobs.insert(from, ComparisonJob { job, id }) {
             jobs::cancel_job(earlier.job, cx);
         }
         Ok(())

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{BlockRepair, after_repair};
 use crate::delays::{EXAMINE_AGAIN_MS, EXAMINE_AGAIN_MS_MAX, REPAIR_AGAIN_MS, RetryTimer};
 use crate::node::state::{
-    Context, DamagedContent, Examination, JobDone, JobPurpose, jobs, local_file,
+    Context, DamageAssessment, DamageRelevance, JobDone, JobPurpose, jobs, local_file,
 };
 use crate::pack::{Job, JobError, JobOutcome, Mark};
 use crate::types::Seq;
@@ -50,8 +50,8 @@ impl BlockRepair {
             }
             let blocks = cx.damage.of(cx.file.generation());
             let Some(damage_map) = cx.file.shelf().damage_map(blocks, settled) else { return };
-            let (damage_map, finding) = (Arc::new(damage_map), DamagedContent::Pending);
-            cx.damage.replace_examination(Some(Examination { damage_map, finding }));
+            let (damage_map, finding) = (Arc::new(damage_map), DamageRelevance::Pending);
+            cx.damage.replace_examination(Some(DamageAssessment { damage_map, finding }));
             examining.begin(settled, cx);
             cx.heartbeat_soon();
         } else if examining.is_due_again(settled, cx) {
@@ -70,14 +70,14 @@ impl BlockRepair {
                     cx.free(marked);
                 }
                 examining.failures = 0;
-                local_file::note_finding(DamagedContent::Garbage, cx);
+                local_file::note_finding(DamageRelevance::Garbage, cx);
             }
             Err(error) => {
                 examining.failures += 1;
                 examining.lost_at = matches!(error, JobError::Lost { .. }).then_some(seq);
                 // Further damage may still be repaired.
                 if !done.damaged {
-                    local_file::note_finding(DamagedContent::Needed(error.to_string()), cx);
+                    local_file::note_finding(DamageRelevance::Needed(error.to_string()), cx);
                 }
             }
         }

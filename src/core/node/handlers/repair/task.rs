@@ -14,7 +14,9 @@ use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerLiveness;
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::repair::{BlockRepair, after_repair};
-use crate::node::state::{Context, HandlerResult, JobPurpose, Purpose, bad, jobs, local_file};
+use crate::node::state::{
+    Context, DiskTaskPurpose, HandlerResult, JobPurpose, bad, jobs, local_file,
+};
 use crate::pack::blocks::PartialHashList;
 use crate::pack::{BlockVerdict, BlockVerifier, Job, JobError, JobOutcome, Proof};
 use crate::policy::disk_space::FREE_BYTES_MIN;
@@ -68,7 +70,7 @@ pub(super) struct RepairTask {
 enum RepairStage {
     /// The list of the base's blocks is needed first.
     Listing {
-        asked: Option<BlockRequest>,
+        asked: Option<PendingBlockRequest>,
         parts: Option<PartialHashList>,
         not: BTreeSet<NodeId>,
     },
@@ -77,7 +79,7 @@ enum RepairStage {
     },
     Asking {
         from: Option<NodeId>,
-        asked: Option<BlockRequest>,
+        asked: Option<PendingBlockRequest>,
     },
     Theirs {
         job: u64,
@@ -91,7 +93,7 @@ enum RepairStage {
 
 /// A request for a range of bytes that this node has sent to a peer.
 #[derive(Serialize, Deserialize)]
-struct BlockRequest {
+struct PendingBlockRequest {
     of: NodeId,
     at: Now,
     offset: u64,
@@ -181,7 +183,7 @@ impl BlockRepair {
             return self.verify_fetched_blocks(peer, patches, cx);
         };
         let busy = asked.as_ref().map_or(0, |asked| asked.busy);
-        *asked = Some(BlockRequest { of: peer, at: now, offset, len, busy, rests: false });
+        *asked = Some(PendingBlockRequest { of: peer, at: now, offset, len, busy, rests: false });
         let request = pb::RepairRequest {
             id: case.id,
             generation: case.generation.0,
@@ -230,7 +232,7 @@ impl BlockRepair {
             blocks,
             now,
         ));
-        let task = cx.disk(Purpose::Repair, work);
+        let task = cx.disk(DiskTaskPurpose::Repair, work);
         self.set_case_stage(RepairStage::Writing { task, from });
     }
 

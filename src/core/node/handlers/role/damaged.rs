@@ -2,7 +2,7 @@
 
 use crate::delays::{DAMAGED_MASTER_PATIENCE_MS, DAMAGED_TAIL_PATIENCE_MS};
 use crate::node::handlers::role::Role;
-use crate::node::state::{Context, Purpose, local_file};
+use crate::node::state::{Context, DiskTaskPurpose, local_file};
 use crate::storage::CHECK_BLOCK;
 use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
@@ -50,7 +50,7 @@ impl Role {
         slog::crit!(cx.log, "the end of the file is damaged and differs from the master's: it is kept aside and \
             fetched again. Until then this node neither votes nor acknowledges"; "from" => %point);
         cx.voter.begin_recovery(loss);
-        cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
         local_file::cut_back(point, "a damaged end of the file", cx);
     }
 }

@@ -15,7 +15,7 @@ use crate::types::{NodeId, Now};
 
 /// The master's state of a handover.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Handover {
+pub struct HandoverCommitHold {
     /// The slave for which commits are held, and since when.
     hold: Option<(NodeId, Now)>,
     said: bool,
@@ -39,7 +39,7 @@ impl Role {
     /// Stops holding commits, because the pack for which they were held has ended.
     pub fn end_hold(&mut self) {
         if let Some(master) = self.master() {
-            master.handover = Handover::default();
+            master.handover = HandoverCommitHold::default();
         }
     }
 

@@ -16,9 +16,9 @@ use crate::delays::RetryTimer;
 use crate::durus::{Answer, BaseOids, CommitData, FirstRoot, Holder, OidPool, Reservations};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::handover::Handover;
+use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
-use crate::node::handlers::role::register::Registration;
+use crate::node::handlers::role::register::OidHolderRegistration;
 use crate::node::handlers::role::serve::{OidRequest, RequestOrigin};
 use crate::node::state::{Context, Event, HandlerResult, MastershipInfo, bad, local_file};
 use crate::replication::confirm::ReadConfirmRounds;
@@ -58,13 +58,13 @@ pub struct Master {
     pub(super) moved: TransferCounter,
     pub(super) quorum: QuorumAckTracker,
     pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
-    pub(super) missed: missed::CatchUpReads,
+    pub(super) missed: missed::CatchUpPrefetcher,
     /// Reads that wait until a majority has confirmed this mastership.
     pub(super) confirm: ReadConfirmRounds<RequestOrigin>,
     pub(super) confirm_sent: RetryTimer,
     /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
-    pub(super) registered: BTreeMap<Holder, Registration>,
+    pub(super) registered: BTreeMap<Holder, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<RequestOrigin, Answer>,
@@ -77,7 +77,7 @@ pub struct Master {
     /// When a pack was last proposed for a client. Reset when the replicated state changes.
     pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
-    pub(super) handover: Handover,
+    pub(super) handover: HandoverCommitHold,
     pub(super) reservations: Reservations<RequestOrigin>,
     /// Decides which client creates the root of a new, empty database.
     pub(super) first_root: FirstRoot<RequestOrigin>,
@@ -109,7 +109,7 @@ impl Master {
             moved: TransferCounter::default(),
             quorum: QuorumAckTracker::new(voters.iter().copied(), Seq(u64::MAX)),
             followers: BTreeMap::new(),
-            missed: missed::CatchUpReads::default(),
+            missed: missed::CatchUpPrefetcher::default(),
             confirm: ReadConfirmRounds::new(me, voters.iter().copied()),
             voters,
             confirm_sent: RetryTimer::since(now),
@@ -122,7 +122,7 @@ impl Master {
             oid_blocks: Vec::new(),
             pack_asked: RetryTimer::default(),
             opened_at: None,
-            handover: Handover::default(),
+            handover: HandoverCommitHold::default(),
             reservations: Reservations::default(),
             first_root: FirstRoot::default(),
             held: Vec::new(),

@@ -6,7 +6,8 @@ use packmaster_proto::control::{Barrier, FenceReport, FenceRequest};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    Change, Context, Event, HandlerResult, LostPromise, Purpose, local_file, voter,
+    Context, DiskTaskPurpose, Event, HandlerResult, PromiseRecoveryStage, StandingChange,
+    local_file, voter,
 };
 use crate::replication::wire::{self};
 use crate::storage::loss::LossBound;
@@ -97,7 +98,7 @@ impl Role {
         // If the next generation's file follows the current one, both must have the last transactions when this node
         // reports.
         local_file::follow_at_once(cx);
-        cx.disk(Purpose::Promise { epoch }, DiskTask::Promise { epoch });
+        cx.disk(DiskTaskPurpose::Promise { epoch }, DiskTask::Promise { epoch });
         cx.heartbeat_soon();
     }
 
@@ -132,19 +133,19 @@ impl Role {
     /// A barrier was applied (`voter::barrier`).
     pub fn on_barrier(&mut self, barrier: &Barrier, cx: &mut Context) {
         let ours = (barrier.node, barrier.boot) == (cx.setup.id.0, cx.setup.boot.0);
-        if !ours || !matches!(cx.voter.lost_promise(), Some(LostPromise::Unknown { .. })) {
+        if !ours || !matches!(cx.voter.lost_promise(), Some(PromiseRecoveryStage::Unknown { .. })) {
             return;
         }
         let epoch = cx.control.epoch();
         if epoch == Epoch(0) {
             // There was no election yet, so nothing was ever promised or acknowledged.
-            cx.voter.change(Change::PromiseReplaced);
-            cx.disk(Purpose::Housekeeping, DiskTask::Promise { epoch });
+            cx.voter.change(StandingChange::PromiseReplaced);
+            cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Promise { epoch });
             cx.emit(Event::TakesPart);
             return;
         }
         let me = cx.setup.id;
-        cx.voter.change(Change::BarrierApplied);
+        cx.voter.change(StandingChange::BarrierApplied);
         let elected =
             cx.control.mastership().is_some_and(|mastership| mastership.voters.contains(&me));
         let counts = elected || cx.control.voters().contains(&me);
@@ -159,7 +160,7 @@ impl Role {
             LossBound { epoch, generation: Generation(u64::MAX), end: u64::MAX, bound: None };
         let loss = cx.voter.recovering().map_or(unknown, |loss| LossBound { epoch, ..loss });
         cx.voter.begin_recovery(loss);
-        cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
         self.promise(epoch, cx);
     }
 }

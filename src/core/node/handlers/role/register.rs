@@ -28,7 +28,7 @@ use crate::types::{BootId, Generation, NodeId, Oid};
 
 /// What the master remembers of a node or proxy that has registered the oids of its sessions.
 #[derive(Serialize, Deserialize)]
-pub struct Registration {
+pub struct OidHolderRegistration {
     pub(super) boot: BootId,
     /// The node that has sent the registration, or passed it on for a proxy.
     node: NodeId,
@@ -39,7 +39,7 @@ pub struct Registration {
     revived: BTreeMap<u64, Vec<Oid>>,
 }
 
-impl Registration {
+impl OidHolderRegistration {
     /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
     /// its session learned of the restore.
     pub(super) fn is_mistaken(&self, commit: &CommitData) -> bool {
@@ -242,7 +242,7 @@ impl Role {
         let still_cached =
             register.still_cached.and_then(|cached| requests::still_cached(&cached).ok());
         let registered =
-            Registration { boot, node: from, incarnation, told, still_cached, revived };
+            OidHolderRegistration { boot, node: from, incarnation, told, still_cached, revived };
         // Reservations of an earlier process or incarnation have ended.
         master.reservations.retain(|reservation| {
             reservation.asker.holder() != holder || registered.has_sent(&reservation.asker)
@@ -291,7 +291,7 @@ impl Role {
             nodes.chain(proxies.map(|(id, _)| Holder::Proxy(id))).collect();
         let Role::Master(master) = self else { return };
         let never_waits = mutants::broken(Mutant::HolesBeforeTold);
-        let was_told = |known: &Registration| {
+        let was_told = |known: &OidHolderRegistration| {
             known.told >= generation || known.cached(generation).is_some() || never_waits
         };
         let known = everybody.iter().all(|id| master.registered.contains_key(id));

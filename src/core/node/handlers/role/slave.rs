@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::state::{
-    BadMessage, Context, Event, HandlerResult, Piece, Purpose, bad, consensus, local_file, voter,
+    BadMessage, Context, DiskTaskPurpose, Event, HandlerResult, Piece, bad, consensus, local_file,
+    voter,
 };
 use crate::plausible::{SEQ_AHEAD_MAX, within};
 use crate::replication::wire;
@@ -291,7 +292,7 @@ impl Role {
         cx.send(master, Kind::AppendReply(reply));
         if recovered {
             let names = vec![RECOVERING.to_string()];
-            cx.disk(Purpose::Recovered, DiskTask::Remove { names });
+            cx.disk(DiskTaskPurpose::Recovered, DiskTask::Remove { names });
         }
     }
 

@@ -18,7 +18,8 @@ use crate::failover::health::PeerLiveness;
 use crate::milestones::{self, Decided, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
-    Action, Change, Context, HandlerResult, REMEDY, bad, consensus, local_file, peers, voter,
+    Action, Context, HandlerResult, REMEDY, StandingChange, bad, consensus, local_file, peers,
+    voter,
 };
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
 use crate::raft::{Driver, DriverError, HEARTBEAT, RaftOutput, asks_for_vote};
@@ -144,7 +145,7 @@ fn on_raft_claim(
          log ends at {}. The disk was reset or replaced. {REMEDY}",
         number.theirs, number.ours
     );
-    cx.voter.change(Change::Forgot(why));
+    cx.voter.change(StandingChange::Forgot(why));
     slog::warn!(cx.log, "this node has forgotten what it acknowledged; it is quarantined";
         "why" => cx.voter.why_quarantined());
     voter::mark_amnesiac(cx);

@@ -3,7 +3,7 @@
 use super::LocalFile;
 use crate::mutants;
 use crate::mutants::Mutant;
-use crate::node::state::{Change, Context, Event, Purpose, local_file};
+use crate::node::state::{Context, DiskTaskPurpose, Event, StandingChange, local_file};
 use crate::replication::points;
 use crate::storage::task::DiskTask;
 use crate::types::{Seq, Tip};
@@ -34,7 +34,7 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
             "asked to cut back to seq {} for {whose}, but seq {} is known to be committed",
             point.seq, cx.file.committed
         );
-        cx.voter.change(Change::Contradicted(why));
+        cx.voter.change(StandingChange::Contradicted(why));
         slog::crit!(cx.log, "committed data would be cut off: this node is quarantined, and an administrator must \
             investigate";
             "why" => cx.voter.why_quarantined());
@@ -81,5 +81,5 @@ pub fn cut_back(point: Tip, whose: &str, cx: &mut Context) {
     cx.file.cutting = true;
     let file = cx.file.shelf.file();
     let work = DiskTask::CutBack { file, offset: point.offset, keep_as, header };
-    cx.disk(Purpose::CutBack, work);
+    cx.disk(DiskTaskPurpose::CutBack, work);
 }

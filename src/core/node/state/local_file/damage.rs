@@ -12,7 +12,7 @@ use crate::delays::{
     REPAIR_SOON_MS,
 };
 use crate::durus::ReadError;
-use crate::node::state::{Context, Event, Examination, local_file};
+use crate::node::state::{Context, DamageAssessment, Event, local_file};
 use crate::shelf::{DamageInfo, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
@@ -65,7 +65,7 @@ pub struct Damage {
     /// Blocks that were recently found intact or were repaired: when, and how often.
     returned: BTreeMap<(Generation, u64), (Now, u32)>,
     /// The examination of the current file's damage. It may be outdated: see `garbage::examination`.
-    pub(super) examination: Option<Examination>,
+    pub(super) examination: Option<DamageAssessment>,
     found: u64,
     repaired: u64,
     vouched: u64,
@@ -143,7 +143,10 @@ impl Damage {
     }
 
     /// Sets the examination, and returns the previous one.
-    pub fn replace_examination(&mut self, new: Option<Examination>) -> Option<Examination> {
+    pub fn replace_examination(
+        &mut self,
+        new: Option<DamageAssessment>,
+    ) -> Option<DamageAssessment> {
         std::mem::replace(&mut self.examination, new)
     }
 

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalFile;
 use crate::delays::{FOLLOW_BATCH_US, FOLLOW_EVERY_US};
-use crate::node::state::local_file::LongTransaction;
-use crate::node::state::{Context, Purpose, rechain_onto};
+use crate::node::state::local_file::LongTransactionRechain;
+use crate::node::state::{Context, DiskTaskPurpose, rechain_onto};
 use crate::shelf::Shelf;
 use crate::storage::task::DiskTask;
 use crate::types::{Chain, Generation, Now, Seq, Tip};
@@ -24,7 +24,7 @@ const READY_STEPS: u64 = 4;
 
 /// The next generation's file, following the current one.
 #[derive(Serialize, Deserialize)]
-pub struct NextGeneration {
+pub struct NextGenerationFile {
     pub shelf: Shelf,
     pub durable: Tip,
     /// Objects that the pack has removed; None if the base was fetched, since a fetched base does not record them.
@@ -34,28 +34,28 @@ pub struct NextGeneration {
     /// When the last step of re-chaining was made.
     pub followed: Now,
     /// A long transaction that is being re-chained in several steps.
-    pub long: Option<LongTransaction>,
+    pub long: Option<LongTransactionRechain>,
     /// The last step made no progress, because the current file cannot be read.
     pub stuck: bool,
 }
 
-impl NextGeneration {
-    pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> NextGeneration {
+impl NextGenerationFile {
+    pub fn new(shelf: Shelf, removed: Option<RoaringTreemap>, now: Now) -> NextGenerationFile {
         let durable = shelf.tip();
         let (said_ready, followed, long, stuck) = (false, now, None, false);
-        NextGeneration { shelf, durable, removed, said_ready, followed, long, stuck }
+        NextGenerationFile { shelf, durable, removed, said_ready, followed, long, stuck }
     }
 
     /// Progress: the last transaction, and how many bytes of the next one are done.
     fn at(&self) -> (Seq, usize) {
-        (self.shelf.tip().seq, self.long.as_ref().map_or(0, LongTransaction::done))
+        (self.shelf.tip().seq, self.long.as_ref().map_or(0, LongTransactionRechain::done))
     }
 }
 
 impl LocalFile {
     /// Whether the next file, which this node has reported as ready, will soon be complete again.
     pub fn next_is_coming(&self) -> bool {
-        let is_coming = |next: &NextGeneration| next.said_ready && !next.stuck;
+        let is_coming = |next: &NextGenerationFile| next.said_ready && !next.stuck;
         self.next.as_ref().is_some_and(is_coming) && self.next_complete().is_none()
     }
 
@@ -68,14 +68,14 @@ impl LocalFile {
 
     /// The last transaction of the next file, and how many bytes of the one after it are done.
     pub fn next_at(&self) -> Option<(Seq, usize)> {
-        self.next.as_ref().map(NextGeneration::at)
+        self.next.as_ref().map(NextGenerationFile::at)
     }
 
-    pub fn begin_next(&mut self, next: NextGeneration) {
+    pub fn begin_next(&mut self, next: NextGenerationFile) {
         self.next = Some(next);
     }
 
-    pub fn take_next(&mut self) -> Option<NextGeneration> {
+    pub fn take_next(&mut self) -> Option<NextGenerationFile> {
         self.next.take()
     }
 
@@ -145,7 +145,7 @@ pub fn follow_next(bytes_max: u64, cx: &mut Context) {
     next.shelf.index_to(cx.file.committed.min(tip.seq));
     let (file, generation) = (next.shelf.file(), next.shelf.generation());
     let work = DiskTask::Append { file, offset, bytes };
-    cx.disk(Purpose::AppendNext { generation, tip }, work);
+    cx.disk(DiskTaskPurpose::AppendNext { generation, tip }, work);
 }
 
 /// Whether the next file's generation was elected.

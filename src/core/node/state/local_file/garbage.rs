@@ -12,14 +12,14 @@ use crate::types::Seq;
 
 /// The map by which jobs skip the damaged blocks, and what these blocks were found to hold.
 #[derive(Serialize, Deserialize)]
-pub struct Examination {
+pub struct DamageAssessment {
     pub damage_map: Arc<DamageMap>,
-    pub finding: DamagedContent,
+    pub finding: DamageRelevance,
 }
 
 /// What the damaged blocks hold.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-pub enum DamagedContent {
+pub enum DamageRelevance {
     /// The examination has no result yet.
     Pending,
     /// A pack needs none of their bytes.
@@ -29,7 +29,7 @@ pub enum DamagedContent {
 }
 
 /// The examination, if it covers exactly the damage that is known now.
-pub fn examination(cx: &Context) -> Option<&Examination> {
+pub fn examination(cx: &Context) -> Option<&DamageAssessment> {
     let (shelf, examination) = (&cx.file.shelf, cx.damage.examination.as_ref()?);
     examination.damage_map.fits(shelf, cx.damage.blocks(shelf.generation())).then_some(examination)
 }
@@ -43,11 +43,11 @@ pub fn damage_map_at(seq: Seq, cx: &Context) -> Option<Arc<DamageMap>> {
 /// Whether a pack has to wait, because damage is still being repaired or examined.
 pub fn is_damage_open(cx: &Context) -> bool {
     local_file::bad_from(cx).is_some()
-        && examination(cx).is_none_or(|found| found.finding == DamagedContent::Pending)
+        && examination(cx).is_none_or(|found| found.finding == DamageRelevance::Pending)
 }
 
 pub fn holds_only_garbage(cx: &Context) -> bool {
-    examination(cx).is_some_and(|found| found.finding == DamagedContent::Garbage)
+    examination(cx).is_some_and(|found| found.finding == DamageRelevance::Garbage)
 }
 
 /// The first damaged block that an election must take into account. Damage that a pack removes does not count: a
@@ -57,22 +57,22 @@ pub fn bad_for_election(cx: &Context) -> Option<u64> {
     local_file::bad_from(cx).filter(|_| !holds_only_garbage(cx) && !is_packed)
 }
 
-pub fn note_finding(finding: DamagedContent, cx: &mut Context) {
+pub fn note_finding(finding: DamageRelevance, cx: &mut Context) {
     let Some(examination) = &mut cx.damage.examination else { return };
     if examination.finding == finding {
         return;
     }
     match &finding {
-        DamagedContent::Needed(why) => {
+        DamageRelevance::Needed(why) => {
             slog::error!(cx.log, "no node can repair the damage, and a pack cannot remove it"; "why" => why);
         }
-        DamagedContent::Garbage => {
+        DamageRelevance::Garbage => {
             slog::warn!(
                 cx.log,
                 "no node can repair the damage, but it holds only garbage: a pack removes it"
             );
         }
-        DamagedContent::Pending => {}
+        DamageRelevance::Pending => {}
     }
     examination.finding = finding;
     cx.heartbeat_soon();
@@ -82,10 +82,12 @@ pub fn note_finding(finding: DamagedContent, cx: &mut Context) {
 pub(super) fn damage_content(cx: &Context) -> (DamageContent, String) {
     match examination(cx).map(|found| &found.finding) {
         None => (DamageContent::Repairing, String::new()),
-        Some(DamagedContent::Pending) => {
+        Some(DamageRelevance::Pending) => {
             (DamageContent::Examining, "; the node examines whether it is garbage".into())
         }
-        Some(DamagedContent::Garbage) => (DamageContent::Garbage, "; it holds only garbage".into()),
-        Some(DamagedContent::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
+        Some(DamageRelevance::Garbage) => {
+            (DamageContent::Garbage, "; it holds only garbage".into())
+        }
+        Some(DamageRelevance::Needed(why)) => (DamageContent::Needed, format!("; {why}")),
     }
 }

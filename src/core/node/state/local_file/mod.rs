@@ -47,7 +47,7 @@ pub struct LocalFile {
     /// The disk is cutting back the file. Nothing is appended in the meantime.
     cutting: bool,
     /// The next generation's file, which follows the current one during a pack.
-    next: Option<NextGeneration>,
+    next: Option<NextGenerationFile>,
     /// Dead objects of the pack in progress, once this master has marked them: no commit may refer to them any more.
     dropped: Option<RoaringTreemap>,
     /// Unused oids that the restore in progress gives back to their objects, once this master has found them.
@@ -102,7 +102,7 @@ impl LocalFile {
         }
     }
 
-    getters!(as_ref next: NextGeneration, dropped: RoaringTreemap, nameless: String);
+    getters!(as_ref next: NextGenerationFile, dropped: RoaringTreemap, nameless: String);
     getters!(copy durable: Tip, committed: Seq, applied_epoch: Epoch, verified: (Seq, u64));
     getters!(copy cutting: bool, fetched_bytes: u64, repair_bytes: u64, free_bytes: Option<u64>);
     getters!(ref shelf: Shelf, old: BTreeMap<Generation, Shelf>);
@@ -259,7 +259,7 @@ pub fn take_file(mut shelf: Shelf, durable: Tip, cx: &mut Context) {
     old.keep_reads(false);
     cx.file.shelf.keep_reads(true);
     cx.file.durable = durable;
-    cx.disk(Purpose::Flip, DiskTask::Flip { target });
+    cx.disk(DiskTaskPurpose::Flip, DiskTask::Flip { target });
     // The disk does this after the flip and before any append. The sync marker of the old file does not apply to the
     // new one.
     note_synced_at_once(cx);
@@ -306,7 +306,7 @@ impl LocalFile {
         self.cutting = true;
     }
 
-    pub fn next_mut(&mut self) -> Option<&mut NextGeneration> {
+    pub fn next_mut(&mut self) -> Option<&mut NextGenerationFile> {
         self.next.as_mut()
     }
 }

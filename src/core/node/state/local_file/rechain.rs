@@ -12,7 +12,7 @@ const READ_BYTES: u64 = 1 << 20;
 
 /// A long transaction. It is read and hashed in pieces, so that no step takes too long.
 #[derive(Serialize, Deserialize)]
-pub struct LongTransaction {
+pub struct LongTransactionRechain {
     /// The end of the transaction before it in the current file, and its own length in bytes.
     from: Tip,
     len: usize,
@@ -24,9 +24,9 @@ pub struct LongTransaction {
     new: ChainSoFar,
 }
 
-impl LongTransaction {
-    fn new(from: Tip, len: u64, onto: &Chain) -> LongTransaction {
-        LongTransaction {
+impl LongTransactionRechain {
+    fn new(from: Tip, len: u64, onto: &Chain) -> LongTransactionRechain {
+        LongTransactionRechain {
             from,
             len: len as usize,
             bytes: Vec::with_capacity(len as usize),
@@ -67,7 +67,7 @@ impl LongTransaction {
 pub fn rechain_onto(
     shelf: &Shelf,
     next: &mut Shelf,
-    long: &mut Option<LongTransaction>,
+    long: &mut Option<LongTransactionRechain>,
     bytes_max: u64,
     long_min: u64,
 ) -> Option<(Tip, u64, Bytes)> {
@@ -123,13 +123,14 @@ fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip,
 fn rechain_long(
     shelf: &Shelf,
     next: &mut Shelf,
-    long: &mut Option<LongTransaction>,
+    long: &mut Option<LongTransactionRechain>,
     (from, len): (Tip, u64),
     bytes_max: u64,
 ) -> Option<(Tip, u64, Bytes)> {
     // After a cut, the file may have another transaction at this place.
     long.take_if(|tx| tx.from != from || tx.len as u64 != len);
-    let pending = long.get_or_insert_with(|| LongTransaction::new(from, len, &next.tip().chain));
+    let pending =
+        long.get_or_insert_with(|| LongTransactionRechain::new(from, len, &next.tip().chain));
     // If this fails, `long` keeps what was read. A caller that sees no progress knows that the file cannot be read.
     pending.hash_next_piece(shelf, bytes_max)?;
     let (parsed, bytes) = long.take_if(|tx| tx.done() == tx.len)?.finish()?;
@@ -197,7 +198,7 @@ mod tests {
         rechain_onto(&shelf, &mut next, &mut long, u64::MAX, 5000);
         let place = shelf.end_of(Seq(1)).unwrap() + 30_000;
         disk.open(FIRST).unwrap().write_at(place, b"x").unwrap();
-        let go_on = |next: &mut Shelf, long: &mut Option<LongTransaction>| {
+        let go_on = |next: &mut Shelf, long: &mut Option<LongTransactionRechain>| {
             (0..25).for_each(|_| _ = rechain_onto(&shelf, next, long, u64::MAX, 5000));
             next.tip().seq
         };

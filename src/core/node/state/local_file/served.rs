@@ -29,7 +29,7 @@ impl ServedFile {
 
 /// How much of the current file tools can see.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
+pub enum VisibleExtent {
     /// What this node knows to be committed.
     Committed,
     /// All transactions on this node's disk. An election may cut off the last ones.
@@ -97,19 +97,21 @@ impl LocalFile {
 }
 
 /// Whether tools may copy this node's files.
-pub fn may_give(extent: Extent, cx: &Context) -> Result<(), Refusal> {
+pub fn may_give(extent: VisibleExtent, cx: &Context) -> Result<(), Refusal> {
     let shelf = &cx.file.shelf;
     let recovers = cx.voter.recovering().is_some();
     // A new disk, and one that has lost its file, begin with a blank file that is not the database.
     let is_placeholder = || (recovers || shelf.tip().seq == Seq(0)) && shelf.is_blank();
     let why = match extent {
         _ if members::is_witness(cx) => "is a witness, and has no data".to_owned(),
-        Extent::Held if is_placeholder() => "has no data yet".to_owned(),
-        Extent::Committed if cx.voter.quarantined().is_some() => {
+        VisibleExtent::Held if is_placeholder() => "has no data yet".to_owned(),
+        VisibleExtent::Committed if cx.voter.quarantined().is_some() => {
             format!("is quarantined ({})", cx.voter.why_quarantined())
         }
-        Extent::Committed if recovers => "has lost data, and is fetching it again".to_owned(),
-        Extent::Held | Extent::Committed => return Ok(()),
+        VisibleExtent::Committed if recovers => {
+            "has lost data, and is fetching it again".to_owned()
+        }
+        VisibleExtent::Held | VisibleExtent::Committed => return Ok(()),
     };
     Err(format!("{} {why}: ask another node", cx.setup.me.name).into())
 }

@@ -21,7 +21,7 @@ const SAMPLE_AGE_MS_MAX: u64 = 60_000;
 
 /// Why a task was started.
 #[derive(Serialize, Deserialize)]
-pub enum Purpose {
+pub enum DiskTaskPurpose {
     /// Transactions were appended to the current file, up to `tip`.
     Append {
         generation: Generation,
@@ -75,8 +75,8 @@ pub struct LastSyncMarker {
 
 /// A disk task that has not ended.
 #[derive(Serialize, Deserialize)]
-struct Task {
-    purpose: Purpose,
+struct PendingDiskTask {
+    purpose: DiskTaskPurpose,
     since: Now,
     bytes: u64,
 }
@@ -86,7 +86,7 @@ struct Task {
 pub struct Tasks {
     begun: u64,
     /// Unfinished tasks. The disk does them in this order.
-    under_way: BTreeMap<u64, Task>,
+    under_way: BTreeMap<u64, PendingDiskTask>,
     /// Bytes that all unfinished tasks write.
     bytes: u64,
     /// When the last task ended. The next task has waited for the disk until then.
@@ -99,7 +99,7 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    pub fn has(&self, is_it: impl Fn(&Purpose) -> bool) -> bool {
+    pub fn has(&self, is_it: impl Fn(&DiskTaskPurpose) -> bool) -> bool {
         self.under_way.values().any(|task| is_it(&task.purpose))
     }
 
@@ -117,7 +117,7 @@ impl Tasks {
     }
 
     /// Registers a task that is given to the disk, and returns its number.
-    pub fn begin(&mut self, purpose: Purpose, work: &DiskTask, now: Now) -> u64 {
+    pub fn begin(&mut self, purpose: DiskTaskPurpose, work: &DiskTask, now: Now) -> u64 {
         self.begun += 1;
         let bytes = match work {
             DiskTask::Append { bytes, .. } => bytes.len() as u64,
@@ -125,12 +125,12 @@ impl Tasks {
             _ => 0,
         };
         self.bytes += bytes;
-        self.under_way.insert(self.begun, Task { purpose, since: now, bytes });
+        self.under_way.insert(self.begun, PendingDiskTask { purpose, since: now, bytes });
         self.begun
     }
 
     /// Ends a task, and returns why it was started; None if there is no such task.
-    pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<Purpose> {
+    pub fn end(&mut self, task: u64, now: Now, bytes_per_s_min: u64) -> Option<DiskTaskPurpose> {
         let task = self.under_way.remove(&task)?;
         self.ended = now;
         if task.bytes > 0 && task.since.mono_us >= self.sampled.mono_us {
@@ -198,7 +198,7 @@ impl LocalFile {
 pub fn write_appended(offset: u64, bytes: Bytes, cx: &mut Context) {
     let tip = cx.file.shelf.tip();
     assert_eq!(offset + bytes.len() as u64, tip.offset, "all that was appended is written");
-    let purpose = Purpose::Append { generation: cx.file.shelf.generation(), tip };
+    let purpose = DiskTaskPurpose::Append { generation: cx.file.shelf.generation(), tip };
     let file = cx.file.shelf.file();
     cx.disk(purpose, DiskTask::Append { file, offset, bytes });
 }
@@ -218,7 +218,7 @@ pub fn note_synced(cx: &mut Context) {
     }
     cx.file.synced_noted = Some(LastSyncMarker { generation, offset, at: cx.now });
     let work = DiskTask::NoteSynced { generation, offset };
-    cx.disk(Purpose::Housekeeping, work);
+    cx.disk(DiskTaskPurpose::Housekeeping, work);
 }
 
 pub fn note_synced_at_once(cx: &mut Context) {
@@ -234,7 +234,7 @@ pub fn poll_durable(cx: &mut Context) {
 }
 
 pub fn remove(names: Vec<String>, cx: &mut Context) {
-    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names });
+    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names });
 }
 
 /// How long the disk or the Raft log has been late with a task, if that is long enough to count as stuck.
@@ -245,7 +245,7 @@ pub fn stuck_ms(cx: &Context) -> Option<u64> {
 }
 
 /// Ends a task that the disk has finished or failed, and returns its purpose; None if the task is unknown.
-pub fn end_task(task: u64, cx: &mut Context) -> Option<Purpose> {
+pub fn end_task(task: u64, cx: &mut Context) -> Option<DiskTaskPurpose> {
     cx.tasks.end(task, cx.now, cx.setup.timing.disk_bytes_per_s_min)
 }
 
@@ -268,12 +268,12 @@ mod tests {
         let file = MemDisk::default().create("current").unwrap();
         let mut tasks = Tasks::default();
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 4000].into() };
-        let task = tasks.begin(Purpose::Housekeeping, &append, at(0));
+        let task = tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(0));
         assert_eq!(tasks.late_ms(at(3000), 1000), 0);
         assert_eq!(tasks.late_ms(at(5000), 1000), 1000);
         // The time of the second task begins when the first one has ended.
         let short = DiskTask::Remove { names: Vec::new() };
-        tasks.begin(Purpose::Housekeeping, &short, at(100));
+        tasks.begin(DiskTaskPurpose::Housekeeping, &short, at(100));
         tasks.end(task, at(5000), 1000);
         assert_eq!(tasks.late_ms(at(5000), 1000), 0);
         assert_eq!(tasks.late_ms(at(7000), 1000), 2000);
@@ -286,7 +286,9 @@ mod tests {
         let append = DiskTask::Append { file, offset: 0, bytes: vec![0; 10].into() };
         let mut tasks = Tasks::default();
         let slow = [0, 1000, 2000].map(|ms| {
-            for task in [(); 8].map(|()| tasks.begin(Purpose::Housekeeping, &append, at(ms))) {
+            for task in
+                [(); 8].map(|()| tasks.begin(DiskTaskPurpose::Housekeeping, &append, at(ms)))
+            {
                 tasks.end(task, at(ms + 300), 1 << 20);
             }
             tasks.slow_ms(at(ms + 300))

@@ -20,7 +20,7 @@ const KEEPALIVE_EVERY_MS: u64 = 300;
 
 /// The result of the last check.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct FlowCheck {
+pub(super) struct StallCheckResult {
     at: Now,
     keepalive: RetryTimer,
     /// This node cannot serve, because data does not flow to or from the master. The master itself may be this node.

@@ -15,7 +15,7 @@ use packmaster_proto::control::Barrier;
 use packmaster_proto::control::command::Kind as CommandKind;
 
 use crate::delays::PROPOSE_AGAIN_MS;
-use crate::node::state::{Context, LostPromise, Purpose, consensus, members};
+use crate::node::state::{Context, DiskTaskPurpose, PromiseRecoveryStage, consensus, members};
 use crate::storage::task::{DiskTask, RECOVERING};
 
 /// Proposes a barrier if this node has lost its promise.
@@ -24,9 +24,10 @@ pub fn poll_barrier(cx: &mut Context) {
     if cx.voter.recovering.is_some() && cx.control.mastership().is_some() && members::is_witness(cx)
     {
         cx.voter.recovering = None;
-        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
+        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names: vec![RECOVERING.into()] });
     }
-    let Some(LostPromise::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise else {
+    let Some(PromiseRecoveryStage::Unknown { barrier_proposed }) = &mut cx.voter.lost_promise
+    else {
         return;
     };
     if cx.voter.amnesia_check.is_some() || !barrier_proposed.take(PROPOSE_AGAIN_MS, cx.now) {

@@ -23,7 +23,7 @@ use crate::types::NodeId;
 
 /// A member's newer disk, and the disk that it replaces.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct NewerDisk {
+pub struct DiskReplacement {
     /// The disk that this node's state had for the member.
     replaces: [u8; 16],
     uuid: [u8; 16],
@@ -61,7 +61,7 @@ pub fn check_other_disk(
         None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
     };
     if is_newer && has_same_rescues(beat, cx) {
-        cx.voter.newer_disks.insert(from, NewerDisk { replaces: known, uuid: disk });
+        cx.voter.newer_disks.insert(from, DiskReplacement { replaces: known, uuid: disk });
     } else if newer_disk(from, cx) == Some(disk) {
         cx.voter.newer_disks.remove(&from);
     }

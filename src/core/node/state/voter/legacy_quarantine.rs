@@ -15,7 +15,7 @@
 
 use packmaster_proto::control::Beat;
 
-use crate::node::state::{Change, Context, Purpose, members, peers, voter};
+use crate::node::state::{Context, DiskTaskPurpose, StandingChange, members, peers, voter};
 use crate::replication::wire::{self, Position};
 use crate::storage::loss::LossBound;
 use crate::storage::task::{AMNESIAC, DiskTask};
@@ -46,8 +46,8 @@ pub fn end_quarantine_if_disproved(cx: &mut Context) {
         "the quarantine of this node ends: its disk has replaced another one, and no voter knows of anything that it \
          lacks"
     );
-    cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
-    voter::take_part(Change::Acquitted, cx);
+    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Remove { names: vec![AMNESIAC.into()] });
+    voter::take_part(StandingChange::Acquitted, cx);
     cx.heartbeat_soon();
 }
 
@@ -71,5 +71,5 @@ fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
     let epoch = cx.voter.promised.max(tip.epoch);
     let loss = LossBound { epoch, generation, end: tip.offset, bound: Some(tip) };
     cx.voter.begin_recovery(loss);
-    cx.disk(Purpose::Housekeeping, DiskTask::NoteLoss(loss));
+    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::NoteLoss(loss));
 }

@@ -41,11 +41,11 @@ pub struct Voter {
     /// The Raft leader that waits for this node's position in this epoch. It gets the report when the promise is
     /// durable.
     fence_asked_by: Option<(Epoch, NodeId)>,
-    trust: Trust,
-    raft_log: RaftMemory,
+    trust: OwnDiskTrust,
+    raft_log: RaftLogCondition,
     /// The disk has lost the promise. Until there is a new one, this node takes no part in replicating data. It does
     /// vote in Raft.
-    lost_promise: Option<LostPromise>,
+    lost_promise: Option<PromiseRecoveryStage>,
     /// The rollback check that runs after a start. Until it has ended, this node takes no part, since the others may
     /// know of promises that are missing on this disk.
     amnesia_check: Option<RollbackCheck>,
@@ -62,7 +62,7 @@ pub struct Voter {
     /// On the leader: when each rejoining member was last helped.
     rejoin_helped: BTreeMap<NodeId, RetryTimer>,
     /// Members whose disks were replaced by commands that this node has not applied yet.
-    newer_disks: BTreeMap<NodeId, NewerDisk>,
+    newer_disks: BTreeMap<NodeId, DiskReplacement>,
     /// When this node last gave up leading Raft, since a member did not know its disk.
     led_for_stale: RetryTimer,
 }
@@ -71,13 +71,13 @@ impl Voter {
     /// Creates the voter from the state found on the disk at startup.
     pub fn new(
         promised: Epoch,
-        trust: Trust,
-        raft_log: RaftMemory,
+        trust: OwnDiskTrust,
+        raft_log: RaftLogCondition,
         is_promise_lost: bool,
         amnesia_check: Option<RollbackCheck>,
         recovering: Option<LossBound>,
     ) -> Voter {
-        let lost = LostPromise::Unknown { barrier_proposed: RetryTimer::default() };
+        let lost = PromiseRecoveryStage::Unknown { barrier_proposed: RetryTimer::default() };
         Voter {
             promised,
             promise_durable: promised,
@@ -96,7 +96,7 @@ impl Voter {
         }
     }
 
-    getters!(copy promised: Epoch, promise_durable: Epoch, lost_promise: Option<LostPromise>);
+    getters!(copy promised: Epoch, promise_durable: Epoch, lost_promise: Option<PromiseRecoveryStage>);
     getters!(copy recovering: Option<LossBound>, awaits_epoch: Option<Epoch>);
     getters!(copy unrestored_at: Option<u64>);
 
@@ -132,15 +132,15 @@ impl Voter {
 /// The disk has the promise of `epoch`. Returns the Raft leader that waits for this node's position in that epoch.
 pub fn on_promise_durable(epoch: Epoch, cx: &mut Context) -> Option<NodeId> {
     cx.voter.promise_durable = epoch;
-    if matches!(cx.voter.lost_promise, Some(LostPromise::Written)) {
-        cx.voter.change(Change::PromiseReplaced);
+    if matches!(cx.voter.lost_promise, Some(PromiseRecoveryStage::Written)) {
+        cx.voter.change(StandingChange::PromiseReplaced);
         cx.emit(Event::TakesPart);
     }
     cx.voter.fence_asked_by.take_if(|(asked, _)| *asked == epoch).map(|(_, leader)| leader)
 }
 
 /// Applies a change that removes one of the reasons why this node may not vote or acknowledge.
-fn take_part(change: Change, cx: &mut Context) {
+fn take_part(change: StandingChange, cx: &mut Context) {
     cx.voter.change(change);
     cx.raft.tick_now(cx.now);
     cx.emit(Event::TakesPart);

@@ -19,23 +19,23 @@
 //! member answers vote requests. So even if all nodes are killed in between, either a majority can elect a leader, or
 //! all members still report that they are new.
 
-use crate::node::state::{Change, Context, Purpose, RaftMemory, voter};
+use crate::node::state::{Context, DiskTaskPurpose, RaftLogCondition, StandingChange, voter};
 use crate::storage::promise;
 use crate::storage::task::DiskTask;
 use crate::types::{Epoch, NodeId};
 
 /// Whether this node has never voted nor acknowledged anything in Raft, and no earlier process has either.
 pub fn is_blank_in_raft(cx: &Context) -> bool {
-    cx.raft.driver().is_blank() && cx.voter.raft_log != RaftMemory::Lost
+    cx.raft.driver().is_blank() && cx.voter.raft_log != RaftLogCondition::Lost
 }
 
 /// Takes part in forming a cluster if all members are new.
 pub fn poll_new_disk(cx: &mut Context) {
-    if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, Purpose::Founded)) {
+    if !cx.voter.is_new() || cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Founded)) {
         return;
     }
     let is_early = cx.peers.listened_ms(cx.now) < cx.setup.found_after_ms;
-    if is_early || cx.voter.raft_log == RaftMemory::Newcomer {
+    if is_early || cx.voter.raft_log == RaftLogCondition::Newcomer {
         return;
     }
     let others = cx.control.members().filter(|member| member.id != cx.setup.id);
@@ -45,7 +45,7 @@ pub fn poll_new_disk(cx: &mut Context) {
         beat.is_some_and(|beat| beat.raft_blank && beat.founders == founders)
     };
     if others.map(|member| member.id).all(is_blank) {
-        cx.disk(Purpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
+        cx.disk(DiskTaskPurpose::Founded, DiskTask::Promise { epoch: Epoch(0) });
     }
 }
 
@@ -71,19 +71,22 @@ pub fn other_founders(cx: &Context) -> Option<String> {
 
 /// The promise of epoch 0 is durable. This node takes part, unless a member of an existing cluster has connected since.
 pub fn on_founded(cx: &mut Context) {
-    if cx.voter.raft_log == RaftMemory::Newcomer {
+    if cx.voter.raft_log == RaftLogCondition::Newcomer {
         // If the promise stayed, the next process would assume that the cluster has been formed.
-        cx.disk(Purpose::Housekeeping, DiskTask::Remove { names: vec![promise::NAME.into()] });
+        cx.disk(
+            DiskTaskPurpose::Housekeeping,
+            DiskTask::Remove { names: vec![promise::NAME.into()] },
+        );
         return;
     }
-    voter::take_part(Change::Founded, cx);
+    voter::take_part(StandingChange::Founded, cx);
     cx.heartbeat_soon();
 }
 
 /// Notes that a cluster exists already, so that a node with a new disk does not create a second one.
 pub fn on_cluster_found(name: &str, cx: &mut Context) {
-    if cx.voter.raft_log == RaftMemory::New {
-        cx.voter.change(Change::ClusterFound);
+    if cx.voter.raft_log == RaftLogCondition::New {
+        cx.voter.change(StandingChange::ClusterFound);
         slog::warn!(cx.log, "this node has a new disk, and there is a cluster already: it waits to be \
             admitted"; "found" => name);
     }

@@ -15,7 +15,9 @@ use packmaster_proto::control::{Beat, OddityKind};
 
 use crate::control::is_successor;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Change, Context, Purpose, Trust, consensus, peers, voter};
+use crate::node::state::{
+    Context, DiskTaskPurpose, OwnDiskTrust, StandingChange, consensus, peers, voter,
+};
 use crate::plausible::PeerClaimKind;
 use crate::policy::quorums::reports_needed;
 use crate::replication::quorum::majority;
@@ -27,12 +29,12 @@ pub fn poll_outdated(cx: &mut Context) {
     if !cx.voter.is_amnesiac() {
         return;
     }
-    let is_marked = cx.tasks.has(|purpose| matches!(purpose, Purpose::Outdated));
+    let is_marked = cx.tasks.has(|purpose| matches!(purpose, DiskTaskPurpose::Outdated));
     if is_marked {
         return;
     }
-    if matches!(cx.voter.trust, Trust::Superseded(_)) || others_have_a_leader(cx) {
-        cx.disk(Purpose::Outdated, DiskTask::Create { name: REJOINING.into() });
+    if matches!(cx.voter.trust, OwnDiskTrust::Superseded(_)) || others_have_a_leader(cx) {
+        cx.disk(DiskTaskPurpose::Outdated, DiskTask::Create { name: REJOINING.into() });
     } else {
         voter::end_quarantine_if_disproved(cx);
     }
@@ -40,7 +42,7 @@ pub fn poll_outdated(cx: &mut Context) {
 
 /// Restarts the node, now that the marker file `REJOINING` is on the disk.
 pub fn on_outdated_marked(cx: &mut Context) {
-    let why = if matches!(cx.voter.trust, Trust::Superseded(_)) {
+    let why = if matches!(cx.voter.trust, OwnDiskTrust::Superseded(_)) {
         "its cluster was replaced by a new one"
     } else {
         "its disk lacks what this node has reported to others"
@@ -70,7 +72,9 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
     let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
     // An earlier process may have exited between writing its two marker files.
-    if !stands || matches!(cx.voter.trust, Trust::Quarantined(_) | Trust::Superseded(_)) {
+    if !stands
+        || matches!(cx.voter.trust, OwnDiskTrust::Quarantined(_) | OwnDiskTrust::Superseded(_))
+    {
         return;
     }
     let (name, me) = (cx.control.name_of(from), cx.control.name_of(cx.setup.id));
@@ -79,7 +83,7 @@ pub fn on_successor(from: NodeId, beat: &Beat, cx: &mut Context) {
          data. To admit it to the new cluster, run: packmaster ctl member replace {me}"
     );
     slog::crit!(cx.log, "this node belongs to a cluster that was replaced"; "why" => &why);
-    cx.voter.change(Change::GivenUp(why));
+    cx.voter.change(StandingChange::GivenUp(why));
     voter::mark_amnesiac(cx);
 }
 
@@ -117,7 +121,7 @@ pub fn keep_given_up(name: String, cx: &mut Context) {
     }
     cx.file.close_old(|old| old == name);
     let to = format!("orphans/{name}-replaced-{}", cx.now.wall_us);
-    cx.disk(Purpose::Housekeeping, DiskTask::Rename { from: name, to });
+    cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Rename { from: name, to });
 }
 
 fn others_have_a_leader(cx: &Context) -> bool {

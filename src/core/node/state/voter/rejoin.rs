@@ -19,7 +19,9 @@ use packmaster_proto::control::{Rejoin, Rejoined};
 use super::Voter;
 use crate::delays::{PROPOSE_AGAIN_MS, RetryTimer};
 use crate::node::state::consensus::check_snapshot;
-use crate::node::state::{Change, Context, HandlerResult, Purpose, bad, consensus, peers, voter};
+use crate::node::state::{
+    Context, DiskTaskPurpose, HandlerResult, StandingChange, bad, consensus, peers, voter,
+};
 use crate::storage::task::{DiskTask, REJOINING};
 use crate::types::{BootId, NodeId};
 
@@ -84,7 +86,7 @@ pub fn on_rejoined(from: NodeId, rejoined: Rejoined, cx: &mut Context) -> Handle
 /// The leader's state is durable here, so the marker file `REJOINING` can be removed.
 pub fn on_restored_after_loss(cx: &mut Context) {
     if cx.voter.rejoins() {
-        cx.disk(Purpose::Rejoined, DiskTask::Remove { names: vec![REJOINING.into()] });
+        cx.disk(DiskTaskPurpose::Rejoined, DiskTask::Remove { names: vec![REJOINING.into()] });
     }
 }
 
@@ -99,6 +101,6 @@ pub fn on_rejoining_ended(cx: &mut Context) {
              node takes part again"
         )
     }
-    voter::take_part(Change::Rejoined, cx);
+    voter::take_part(StandingChange::Rejoined, cx);
     cx.heartbeat_soon();
 }

@@ -38,7 +38,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Voter;
 use crate::mutants::{self, Mutant};
-use crate::node::state::{Change, Context, Purpose, REMEDY, Trust, consensus, voter};
+use crate::node::state::{
+    Context, DiskTaskPurpose, OwnDiskTrust, REMEDY, StandingChange, consensus, voter,
+};
 use crate::plausible::{EPOCH_AHEAD_MAX, PeerClaimKind, SEQ_AHEAD_MAX, within};
 use crate::replication::quorum::majority;
 use crate::storage::task::{AMNESIAC, CONFIRMED, DiskTask};
@@ -62,7 +64,7 @@ impl RollbackCheck {
 }
 
 /// The result of comparing this node's disk with a peer's view of this node.
-enum View {
+enum RollbackVerdict {
     Fine,
     /// This node must first apply more of the Raft log.
     Unsettled,
@@ -130,16 +132,16 @@ pub fn views(cx: &Context) -> Vec<PeerView> {
 pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     let me = cx.setup.id.0;
     let view = beat.views.iter().find(|view| view.node == me).cloned();
-    let view = view.map_or(View::Fine, |view| check_peer_view(from, beat, &view, cx));
+    let view = view.map_or(RollbackVerdict::Fine, |view| check_peer_view(from, beat, &view, cx));
     match view {
-        View::Fine => {
+        RollbackVerdict::Fine => {
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::DiskForgotten);
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
         }
-        View::Unsettled => {
+        RollbackVerdict::Unsettled => {
             cx.peers.claims_mut().make(from, PeerClaimKind::Unsettled, cx.now);
         }
-        View::Below(why) => {
+        RollbackVerdict::Below(why) => {
             cx.peers.claims_mut().withdraw(from, PeerClaimKind::Unsettled);
             let stands = cx.peers.claims_mut().make(from, PeerClaimKind::DiskForgotten, cx.now);
             if stands || mutants::broken(Mutant::ViewBelieved) {
@@ -152,27 +154,32 @@ pub fn on_view_of_me(from: NodeId, beat: &Beat, cx: &mut Context) {
     }
 }
 
-fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context) -> View {
+fn check_peer_view(
+    from: NodeId,
+    beat: &Beat,
+    view: &PeerView,
+    cx: &mut Context,
+) -> RollbackVerdict {
     if cx.voter.lost_promise.is_some() {
-        return View::Fine; // this node knows that it has lost its promise
+        return RollbackVerdict::Fine; // this node knows that it has lost its promise
     }
     let (promised, fenced) = (cx.voter.promise_durable.0, cx.control.epoch().0);
     let name = cx.control.name_of(from);
     if !view.disk_uuid.is_empty() && view.disk_uuid[..] != cx.setup.disk_uuid {
         if voter::is_about_former_disk(beat, view, cx) {
             voter::find_leader_for(beat, cx);
-            return View::Fine;
+            return RollbackVerdict::Fine;
         }
         // Without a Raft log, this node cannot recognize an outdated view. The leader either sends the log or makes the
         // same claim.
         if cx.voter.rejoins() && beat.raft_leader != from.0 {
-            return View::Unsettled;
+            return RollbackVerdict::Unsettled;
         }
-        return View::Below(format!("{name} knows another disk under its id"));
+        return RollbackVerdict::Below(format!("{name} knows another disk under its id"));
     }
     if view.promised > promised {
         if view.promised <= fenced || mutants::broken(Mutant::ViewBelieved) {
-            return View::Below(format!(
+            return RollbackVerdict::Below(format!(
                 "{name} has heard that it promised epoch {}; its disk has {promised}",
                 view.promised
             ));
@@ -181,7 +188,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
         if let Err(number) = far {
             consensus::report_implausible(from, &number.to_string(), cx);
         }
-        return View::Unsettled;
+        return RollbackVerdict::Unsettled;
     }
     let tip = cx.voter.amnesia_check.as_ref().map_or(cx.file.tip().seq, |proof| proof.had);
     let below = view.acked_epoch == promised
@@ -192,7 +199,7 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
         && !cx.file.cutting()
         && !mutants::broken(Mutant::LostAcknowledged);
     if !below {
-        return View::Fine;
+        return RollbackVerdict::Fine;
     }
     // A node remembers an acknowledgement only if its own file has the same chain there, or it is a witness.
     if view.acked_seq > beat.written_seq
@@ -203,9 +210,9 @@ fn check_peer_view(from: NodeId, beat: &Beat, view: &PeerView, cx: &mut Context)
         if let Err(number) = within("seq that we had", theirs, ours, SEQ_AHEAD_MAX) {
             consensus::report_implausible(from, &number.to_string(), cx);
         }
-        return View::Fine;
+        return RollbackVerdict::Fine;
     }
-    View::Below(format!(
+    RollbackVerdict::Below(format!(
         "{name} has heard that it had seq {} of epoch {promised}; its disk has {tip}",
         view.acked_seq
     ))
@@ -225,12 +232,12 @@ pub fn check_elected_on_me(cx: &mut Context) {
 
 /// Quarantines this node because its disk is missing something that it promised or acknowledged. `why` says what.
 pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
-    let is_known = !matches!(cx.voter.trust, Trust::Sound | Trust::Suspected(_));
+    let is_known = !matches!(cx.voter.trust, OwnDiskTrust::Sound | OwnDiskTrust::Suspected(_));
     if is_known || mutants::broken(Mutant::AmnesiacTakesPart) {
         return;
     }
     let text = format!("this disk does not hold what this node has promised ({why}). {REMEDY}");
-    cx.voter.change(Change::Forgot(text));
+    cx.voter.change(StandingChange::Forgot(text));
     slog::warn!(cx.log, "this node has forgotten what it promised or acknowledged; it is quarantined"; "why" => why,
         "what_to_do" => REMEDY);
     mark_amnesiac(cx);
@@ -239,7 +246,7 @@ pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
 /// Writes the rollback's marker files for the next process. By then, the nodes that remember it may have restarted.
 pub fn mark_amnesiac(cx: &mut Context) {
     for name in [CONFIRMED, AMNESIAC] {
-        cx.disk(Purpose::Housekeeping, DiskTask::Create { name: name.into() });
+        cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: name.into() });
     }
     cx.heartbeat_soon();
 }
@@ -270,7 +277,7 @@ pub fn poll_rollback_check(cx: &mut Context) {
         return;
     }
     slog::debug!(cx.log, "the amnesia check has ended; this node takes part"; "heard_all" => heard_all);
-    voter::take_part(Change::Checked, cx);
+    voter::take_part(StandingChange::Checked, cx);
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::delays::RetryTimer;
 
 /// Whether this node can trust its own file and promises. Unless it can, it neither votes nor acknowledges.
 #[derive(Serialize, Deserialize)]
-pub enum Trust {
+pub enum OwnDiskTrust {
     Sound,
     /// Quarantined in memory only: no marker file records it.
     Quarantined(Quarantine),
@@ -26,7 +26,7 @@ pub enum Trust {
 
 /// Whether the Raft log remembers what this node has voted for. Unless it does, the node takes no part.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RaftMemory {
+pub enum RaftLogCondition {
     Kept,
     /// The log is lost, and the node waits for the leader's state (`rejoin`).
     Lost,
@@ -38,7 +38,7 @@ pub enum RaftMemory {
 
 /// How far the replacement of a lost promise has come (`barrier`).
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub enum LostPromise {
+pub enum PromiseRecoveryStage {
     /// Raft has not yet shown which epoch the lost promise can have been for.
     Unknown { barrier_proposed: RetryTimer },
     /// A new promise is being written.
@@ -47,7 +47,7 @@ pub enum LostPromise {
 
 /// An event that changes the node's standing. Texts are for administrators. Their part before the first colon or full
 /// stop must name the cause, since it is also shown alone.
-pub enum Change {
+pub enum StandingChange {
     /// The node was asked to cut off committed data. Marker files on the disk stay.
     Contradicted(String),
     /// An accusation that this node has forgotten something was accepted.
@@ -72,36 +72,38 @@ pub enum Change {
 
 impl Voter {
     /// The only place where the standing changes after the start.
-    pub fn change(&mut self, change: Change) {
+    pub fn change(&mut self, change: StandingChange) {
         let because = |cause: QuarantineCause, why| Quarantine { cause: cause.into(), why };
         let forgotten = |why| because(QuarantineCause::Forgotten, why);
         match change {
-            Change::Contradicted(why) => {
+            StandingChange::Contradicted(why) => {
                 let same_marks = match self.trust {
-                    Trust::Sound | Trust::Quarantined(_) => Trust::Quarantined,
-                    Trust::Suspected(_) => Trust::Suspected,
-                    Trust::Amnesiac(_) => Trust::Amnesiac,
-                    Trust::Superseded(_) => Trust::Superseded,
+                    OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_) => OwnDiskTrust::Quarantined,
+                    OwnDiskTrust::Suspected(_) => OwnDiskTrust::Suspected,
+                    OwnDiskTrust::Amnesiac(_) => OwnDiskTrust::Amnesiac,
+                    OwnDiskTrust::Superseded(_) => OwnDiskTrust::Superseded,
                 };
                 self.trust = same_marks(because(QuarantineCause::Contradicted, why));
             }
-            Change::Forgot(why) => self.trust = Trust::Amnesiac(forgotten(why)),
-            Change::GivenUp(why) => self.trust = Trust::Superseded(forgotten(why)),
-            Change::Acquitted => self.trust = Trust::Sound,
-            Change::Checked => self.amnesia_check = None,
-            Change::ClusterFound => self.raft_log = RaftMemory::Newcomer,
-            Change::Founded => {
-                self.raft_log = RaftMemory::Kept;
+            StandingChange::Forgot(why) => self.trust = OwnDiskTrust::Amnesiac(forgotten(why)),
+            StandingChange::GivenUp(why) => self.trust = OwnDiskTrust::Superseded(forgotten(why)),
+            StandingChange::Acquitted => self.trust = OwnDiskTrust::Sound,
+            StandingChange::Checked => self.amnesia_check = None,
+            StandingChange::ClusterFound => self.raft_log = RaftLogCondition::Newcomer,
+            StandingChange::Founded => {
+                self.raft_log = RaftLogCondition::Kept;
                 (self.lost_promise, self.amnesia_check) = (None, None);
             }
-            Change::Rejoined => self.raft_log = RaftMemory::Kept,
-            Change::BarrierApplied => self.lost_promise = Some(LostPromise::Written),
-            Change::PromiseReplaced => self.lost_promise = None,
+            StandingChange::Rejoined => self.raft_log = RaftLogCondition::Kept,
+            StandingChange::BarrierApplied => {
+                self.lost_promise = Some(PromiseRecoveryStage::Written)
+            }
+            StandingChange::PromiseReplaced => self.lost_promise = None,
         }
     }
 
     pub fn quarantined(&self) -> Option<&Quarantine> {
-        use Trust::{Amnesiac, Quarantined, Sound, Superseded, Suspected};
+        use OwnDiskTrust::{Amnesiac, Quarantined, Sound, Superseded, Suspected};
         match &self.trust {
             Sound => None,
             Quarantined(why) | Suspected(why) | Amnesiac(why) | Superseded(why) => Some(why),
@@ -115,19 +117,19 @@ impl Voter {
 
     /// Whether the disk should have the marker file `AMNESIAC`.
     pub fn is_amnesiac(&self) -> bool {
-        !matches!(self.trust, Trust::Sound | Trust::Quarantined(_))
+        !matches!(self.trust, OwnDiskTrust::Sound | OwnDiskTrust::Quarantined(_))
     }
 
     /// Whether the disk should also have the marker file `CONFIRMED`.
     pub fn is_rollback_confirmed(&self) -> bool {
-        matches!(self.trust, Trust::Amnesiac(_) | Trust::Superseded(_))
+        matches!(self.trust, OwnDiskTrust::Amnesiac(_) | OwnDiskTrust::Superseded(_))
     }
 
     pub fn rejoins(&self) -> bool {
-        self.raft_log != RaftMemory::Kept
+        self.raft_log != RaftLogCondition::Kept
     }
 
     pub fn is_new(&self) -> bool {
-        matches!(self.raft_log, RaftMemory::New | RaftMemory::Newcomer)
+        matches!(self.raft_log, RaftLogCondition::New | RaftLogCondition::Newcomer)
     }
 }

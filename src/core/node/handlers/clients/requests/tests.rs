@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::durus::{Answer, RequestKind};
 use crate::node::Core;
-use crate::node::state::{Change, local_file};
+use crate::node::state::{StandingChange, local_file};
 use crate::node::testing::{
     asked_for, elect_second, first_of_three, make_open_master, open_master, own_generation, says,
 };
@@ -286,7 +286,7 @@ fn with_unsent_commit() -> (Core, Core) {
 #[test]
 fn a_quarantined_node_rejects_new_clients() {
     let mut core = serving();
-    core.cx.voter.change(Change::Contradicted("its disk was rolled back".into()));
+    core.cx.voter.change(StandingChange::Contradicted("its disk was rolled back".into()));
     assert_eq!(closed(&opens(&mut core, ConnId(2))), [ConnId(2)]);
     assert_eq!(sent(&client_says(&mut core, ConnId(2), b"P")), b"", "it is gone");
     assert_eq!(sent(&client_says(&mut core, CLIENT, b"P")), b"O");

@@ -288,7 +288,7 @@ fn without_an_agreed_root_the_base_hash_exposes_a_wrong_list() {
     node.is_listed(3, &list(&other));
     node.is_given_all(&other);
     assert_eq!(node.core.cx.file.generation(), Generation(1), "that was not the base");
-    assert!(matches!(node.core.generations.rebase, Some(Rebase::Failed { .. })));
+    assert!(matches!(node.core.generations.rebase, Some(RebaseStage::Failed { .. })));
     assert!(node.partial().is_some());
     node.after(1100);
     // The other peer's list is used, and only the wrong block is fetched again.
@@ -339,7 +339,7 @@ fn an_unfinished_base_is_completed_even_after_a_pack() {
     assert_eq!((generation(&node), node.partials().len()), (2, 1));
     node.is_told_who_has_it(&[]);
     assert!(
-        matches!(node.core.generations.rebase, Some(Rebase::Failed { .. })),
+        matches!(node.core.generations.rebase, Some(RebaseStage::Failed { .. })),
         "it is gone everywhere"
     );
     node.after(1100);

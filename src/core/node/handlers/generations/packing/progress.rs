@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{BuildState, MarkState};
 use crate::control::PackObstacle;
 use crate::node::handlers::generations::Generations;
-use crate::node::handlers::generations::new_base::NewBase;
+use crate::node::handlers::generations::new_base::NewBaseStage;
 use crate::node::state::{Context, local_file};
 use crate::replication::wire;
 
@@ -34,10 +34,12 @@ impl Generations {
                 "ready".into()
             }
             (_, BuildState::Following { .. }) => "rechain".into(),
-            (_, BuildState::Making { base: NewBase::Built { .. }, .. }) if is_held_back(cx) => {
+            (_, BuildState::Making { base: NewBaseStage::Built { .. }, .. })
+                if is_held_back(cx) =>
+            {
                 "differs: another node has built another base, and a third must settle it".into()
             }
-            (_, BuildState::Making { base: NewBase::Building { .. }, .. }) => "build".into(),
+            (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => "build".into(),
             (_, BuildState::Making { .. }) => "verify".into(),
             (MarkState::Running { .. }, _) => "mark".into(),
             _ if self.base_fetch.is_some() && self.pack.fetching.is_some() => "fetch".into(),
@@ -55,7 +57,7 @@ impl Generations {
         let ran_us = cx.now.mono_us.saturating_sub(self.pack.began.mono_us).max(1);
         let bytes_per_s = u128::from(done) * 1_000_000 / u128::from(ran_us);
         let base_hash = match &self.pack.building {
-            BuildState::Making { base: NewBase::Built { built, .. }, .. } => {
+            BuildState::Making { base: NewBaseStage::Built { built, .. }, .. } => {
                 wire::put_chain(built.base_hash)
             }
             _ => cx
@@ -105,7 +107,7 @@ impl Generations {
     fn job_bytes(&self, cx: &Context) -> Option<u64> {
         let file = cx.file.tip().offset;
         match (&self.pack.marking, &self.pack.building) {
-            (_, BuildState::Making { base: NewBase::Building { .. }, .. }) => {
+            (_, BuildState::Making { base: NewBaseStage::Building { .. }, .. }) => {
                 let seal = cx.control.pack()?.seal.as_ref().filter(|seal| seal.file_bytes != 0)?;
                 Some(seal.file_bytes + 4 * seal.kept_bytes)
             }
@@ -148,7 +150,7 @@ mod tests {
     use super::*;
     use crate::delays::RetryTimer;
     use crate::node::Core;
-    use crate::node::state::NextGeneration;
+    use crate::node::state::NextGenerationFile;
     use crate::node::testing::first_of_three;
     use crate::shelf::Shelf;
     use crate::shelf::testing::commit;
@@ -169,9 +171,9 @@ mod tests {
         let mut core = first_of_three(disk, NOW);
         let next = Shelf::create(&MemDisk::new(), FIRST).unwrap();
         let (durable, removed) = (next.tip(), Default::default());
-        core.cx.file.begin_next(NextGeneration {
+        core.cx.file.begin_next(NextGenerationFile {
             durable,
-            ..NextGeneration::new(next, Some(removed), NOW)
+            ..NextGenerationFile::new(next, Some(removed), NOW)
         });
         core.generations.pack.of = Some((PackId(7), Generation(2)));
         core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };

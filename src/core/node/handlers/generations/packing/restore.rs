@@ -13,9 +13,9 @@ use crate::control::{GenerationRecord, Pack, Seal};
 use crate::delays::RetryTimer;
 use crate::node::handlers::generations::Generations;
 use crate::node::handlers::generations::base_fetch::partial_name;
-use crate::node::handlers::generations::new_base::{NewBase, source_file};
-use crate::node::handlers::generations::rebase::Rebase;
-use crate::node::state::{Context, GenerationJob, NextGeneration, consensus, jobs, local_file};
+use crate::node::handlers::generations::new_base::{NewBaseStage, source_file};
+use crate::node::handlers::generations::rebase::RebaseStage;
+use crate::node::state::{Context, GenerationJob, NextGenerationFile, consensus, jobs, local_file};
 use crate::pack::{Job, Mark};
 use crate::replication::wire;
 use crate::shelf::Shelf;
@@ -90,7 +90,7 @@ impl Generations {
         cx: &mut Context,
     ) {
         if self.pack.lacks_source.is_none() {
-            match NewBase::restore(source, pack.generation, seal.cut_seq, cx) {
+            match NewBaseStage::restore(source, pack.generation, seal.cut_seq, cx) {
                 Some(base) => {
                     slog::info!(cx.log, "restore: building"; "generation" => pack.generation.0);
                     self.pack.begin(cx.now);
@@ -131,7 +131,7 @@ impl Generations {
         };
         self.note_rebased(pack.generation, false, cx);
         self.pack.mine = pack.agreed();
-        cx.file.begin_next(NextGeneration::new(shelf, None, cx.now));
+        cx.file.begin_next(NextGenerationFile::new(shelf, None, cx.now));
         self.pack.begin(cx.now);
         self.pack.building = BuildState::Following { proposed: RetryTimer::default() };
     }
@@ -162,7 +162,7 @@ impl Generations {
             return;
         }
         self.base_fetch = None;
-        if let Some(Rebase::Making { base, .. }) = self.rebase.take() {
+        if let Some(RebaseStage::Making { base, .. }) = self.rebase.take() {
             base.cancel(cx);
         }
         self.rebase_stats.give_up();

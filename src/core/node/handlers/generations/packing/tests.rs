@@ -43,9 +43,10 @@ fn re_chaining() -> Core {
     disk.rename("built", &name).unwrap();
     let shelf = Shelf::open(&*disk, &name).unwrap().shelf;
     let (durable, removed) = (shelf.tip(), RoaringTreemap::new());
-    core.cx
-        .file
-        .begin_next(NextGeneration { durable, ..NextGeneration::new(shelf, Some(removed), at(0)) });
+    core.cx.file.begin_next(NextGenerationFile {
+        durable,
+        ..NextGenerationFile::new(shelf, Some(removed), at(0))
+    });
     core.generations.pack.of = Some((PackId(7), Generation(2)));
     core.generations.pack.building = BuildState::Following { proposed: RetryTimer::default() };
     core

@@ -98,7 +98,7 @@ fn a_failed_read_during_a_rebase_leaves_no_transactions_behind() {
     };
     rebase(&mut core, true);
     assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(1), tip));
-    assert!(matches!(core.generations.rebase, Some(Rebase::Failed { .. })), "it tries again");
+    assert!(matches!(core.generations.rebase, Some(RebaseStage::Failed { .. })), "it tries again");
     rebase(&mut core, false);
     assert_eq!((core.cx.file.generation(), core.cx.file.tip().seq), (Generation(2), tip));
 }
@@ -212,13 +212,13 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     };
     let name = file_name(record.number, record.base_hash);
     let work = DiskTask::Rename { from: building_name(1), to: name.clone() };
-    let of_the_pack = core.cx.disk(Purpose::BaseNamed, work);
+    let of_the_pack = core.cx.disk(DiskTaskPurpose::BaseNamed, work);
     local_file::remove(vec![name], &mut core.cx);
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
     let built = Built { generation, base_hash, base_len: 1, blocks: None, tip, removed };
-    let base = NewBase::agreed(building_name(2), built, record.number, &mut core.cx);
-    core.generations.rebase = Some(Rebase::Making { base, record });
+    let base = NewBaseStage::agreed(building_name(2), built, record.number, &mut core.cx);
+    core.generations.rebase = Some(RebaseStage::Making { base, record });
     let is_rename = |action: &Action| match action {
         Action::Disk { task, work: DiskTask::Rename { .. } } => Some(*task),
         _ => None,

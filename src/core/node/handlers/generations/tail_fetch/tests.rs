@@ -108,7 +108,7 @@ fn a_long_transaction_is_fetched_in_pieces() {
     let end = own.offset + theirs.len() as u64;
     let floor = Tip { epoch: Epoch(1), seq: short_seq, offset: end, chain: short.chain };
     core.generations.start_tail_fetch(
-        Goal::Floor(floor),
+        TailFetchGoal::Floor(floor),
         core.cx.file.generation(),
         core.cx.file.base_hash(),
         NodeId(2),
@@ -171,7 +171,7 @@ fn a_node_that_lacks_the_floor_is_asked_again_once_after_a_pause() {
     let floor = Tip { epoch: Epoch(1), seq: Seq(9), ..core.cx.file.tip() };
     let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
     core.generations.start_tail_fetch(
-        Goal::Floor(floor),
+        TailFetchGoal::Floor(floor),
         generation,
         base_hash,
         NodeId(2),
@@ -213,7 +213,7 @@ fn asked(core: &mut Core, ms: u64, mut out: Vec<Action>) -> Vec<u64> {
 fn a_peer_that_is_opening_the_file_is_asked_again() {
     let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
     let (generation, base_hash) = (core.cx.file.generation(), core.cx.file.base_hash());
-    let goal = Goal::OldTail { until: Seq(9), chain: Chain([9; 20]) };
+    let goal = TailFetchGoal::OldTail { until: Seq(9), chain: Chain([9; 20]) };
     core.generations.start_tail_fetch(goal, generation, base_hash, NodeId(2), &mut core.cx);
     assert_eq!(asked(&mut core, 0, Vec::new()), [2]);
     let id = core.generations.tail_fetch.as_ref().unwrap().id;

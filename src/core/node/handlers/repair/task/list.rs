@@ -5,7 +5,7 @@ use std::sync::Arc;
 use packmaster_proto::control::peer_message::Kind;
 use packmaster_proto::replication as pb;
 
-use super::{BUSY_MAX, BlockRequest, RepairStage};
+use super::{BUSY_MAX, PendingBlockRequest, RepairStage};
 use crate::delays::{LENDER_BUSY_MS, LENDER_PATIENCE_MS};
 use crate::failover::health::PeerLiveness;
 use crate::node::handlers::repair::BlockRepair;
@@ -57,7 +57,8 @@ impl BlockRepair {
             case.without_list = true;
             return self.verify_own_blocks(cx);
         };
-        *asked = Some(BlockRequest { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
+        *asked =
+            Some(PendingBlockRequest { of: peer, at: now, offset: 0, len: 0, busy, rests: false });
         let request = pb::BlockListRequest {
             id: case.id,
             generation: case.generation.0,

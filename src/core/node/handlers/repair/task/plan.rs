@@ -12,7 +12,7 @@ use crate::types::{BlockRoot, Chain, Generation};
 
 /// What prevents a repair for now.
 #[derive(Debug, thiserror::Error)]
-pub enum RepairDelay {
+pub enum RepairDelayReason {
     #[error("its file is closed")]
     Closed,
     #[error("the data after it is still being written")]
@@ -29,9 +29,9 @@ pub fn new_case(
     generation: Generation,
     mut starts: BTreeSet<u64>,
     cx: &mut Context,
-) -> Result<RepairTask, RepairDelay> {
+) -> Result<RepairTask, RepairDelayReason> {
     let id = cx.jobs.next_job();
-    let shelf = cx.file.shelf_of(generation).ok_or(RepairDelay::Closed)?;
+    let shelf = cx.file.shelf_of(generation).ok_or(RepairDelayReason::Closed)?;
     let list = agreed_list(shelf, cx);
     let bad = cx.damage.of(generation);
     let end = shelf.tip().offset;
@@ -66,7 +66,7 @@ pub fn new_case(
     let is_current = generation == cx.file.generation();
     let on_disk = if is_current { cx.file.durable().offset } else { end };
     if anchor.is_some_and(|tip| tip.offset > on_disk) || (is_current && cx.file.cutting()) {
-        return Err(RepairDelay::BeingWritten);
+        return Err(RepairDelayReason::BeingWritten);
     }
     let blocks = starts.into_iter().map(|at| (at, CHECK_BLOCK.min(end - at)));
     let job = 0;

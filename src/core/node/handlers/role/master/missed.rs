@@ -17,16 +17,16 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// The last read for each slave.
 #[derive(Default, Serialize, Deserialize)]
-pub struct CatchUpReads(BTreeMap<NodeId, Read>);
+pub struct CatchUpPrefetcher(BTreeMap<NodeId, SlavePrefetch>);
 
 /// The last prefetch for one slave. `from` is its offset in the file.
 #[derive(Serialize, Deserialize)]
-struct Read {
+struct SlavePrefetch {
     from: u64,
     is_done: bool,
 }
 
-impl CatchUpReads {
+impl CatchUpPrefetcher {
     /// Whether the core may read these bytes for the slave now. Otherwise they are being fetched.
     pub(super) fn is_ready(&mut self, id: NodeId, range: Range<u64>, cx: &mut Context) -> bool {
         // A file that is too short for a saved index is quick to read.
@@ -34,7 +34,7 @@ impl CatchUpReads {
             return true;
         }
         match self.0.get(&id) {
-            Some(Read { is_done: false, .. }) => return false,
+            Some(SlavePrefetch { is_done: false, .. }) => return false,
             // Read the bytes even if they have left the cache again: the slave must make progress.
             Some(read) if read.from == range.start => return true,
             _ if cx.file.shelf().is_cached(range.clone()) => return true,
@@ -43,7 +43,7 @@ impl CatchUpReads {
         let from = range.start;
         let read = cx.file.shelf().prefetch_range(from..from + READ_BYTES);
         cx.out.push(Action::Prefetch { conn: ConnId(FIRST_READ + id.0), read });
-        self.0.insert(id, Read { from, is_done: false });
+        self.0.insert(id, SlavePrefetch { from, is_done: false });
         false
     }
 

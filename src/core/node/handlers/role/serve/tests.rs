@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 use super::known_ahead;
 use crate::delays::RetryTimer;
 use crate::durus::Holder;
-use crate::node::state::{Purpose, consensus};
+use crate::node::state::{DiskTaskPurpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
 use crate::shelf::testing::commit;
@@ -49,7 +49,7 @@ fn a_node_that_stops_for_lack_of_disk_space_tells_the_others_first() {
     let stops = |error| {
         let (mut core, mut out) = (open_master(7, at(1)), Vec::new());
         let work = DiskTask::Remove { names: Vec::new() };
-        let task = core.cx.disk(Purpose::Housekeeping, work);
+        let task = core.cx.disk(DiskTaskPurpose::Housekeeping, work);
         core.cx.out.clear();
         core.step(at(1), Input::DiskDone { task, result: Err(error) }, &mut out);
         out

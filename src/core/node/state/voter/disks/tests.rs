@@ -9,7 +9,7 @@ use prost::Message;
 
 use crate::control::State;
 use crate::node::Core;
-use crate::node::state::{RaftMemory, voter};
+use crate::node::state::{RaftLogCondition, voter};
 use crate::node::testing::{carry_out, decide, first_of_three, says};
 use crate::replication::wire;
 use crate::storage::Disk;
@@ -82,7 +82,7 @@ fn a_claim_lapses_only_by_a_later_replacement_of_its_disk() {
 fn a_node_without_its_raft_log_believes_only_the_leader_about_its_disk() {
     for (raft_leader, believed) in [(0, false), (2, true)] {
         let mut core = first_of_three(Arc::new(MemDisk::default()), at(0));
-        core.cx.voter.raft_log = RaftMemory::Lost;
+        core.cx.voter.raft_log = RaftLogCondition::Lost;
         assert_eq!(is_believed(core, Beat { raft_leader, ..knows(9, 1) }), believed);
     }
 }
