@@ -30,9 +30,9 @@ const OUTCOMES_PERIOD_US: u64 = 5_000_000;
 /// Finds the most frequent objects in bounded memory (Misra and Gries). A count is too low by at most the sum of all
 /// counts divided by `OBJECTS_MAX`.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Tally(BTreeMap<Oid, u64>);
+pub struct FrequentOids(BTreeMap<Oid, u64>);
 
-impl Tally {
+impl FrequentOids {
     fn add(&mut self, oids: impl IntoIterator<Item = Oid>) {
         self.add_counts(oids.into_iter().map(|oid| (oid, 1)));
     }
@@ -76,14 +76,14 @@ pub struct ClientCounts {
 
 /// The statistics of one counting run.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Activity {
+pub struct ActivityCounters {
     pub clients: BTreeMap<ConnId, ClientCounts>,
-    pub conflicts: Tally,
-    pub loads: Tally,
-    pub writes: Tally,
+    pub conflicts: FrequentOids,
+    pub loads: FrequentOids,
+    pub writes: FrequentOids,
 }
 
-impl Activity {
+impl ActivityCounters {
     /// The counts of a client. Clients beyond the limit are counted together as connection 0.
     fn client(&mut self, conn: ConnId) -> &mut ClientCounts {
         let fits = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(&conn);
@@ -139,7 +139,7 @@ impl Activity {
 
 /// The sum of the latencies of the commits in one time window.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct Window {
+struct LatencyWindow {
     first: Now,
     last: Now,
     sum_us: u64,
@@ -148,20 +148,22 @@ struct Window {
 
 /// The recent latency of commits.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Latency {
-    present: Window,
-    before: Window,
+pub(super) struct RecentCommitLatency {
+    present: LatencyWindow,
+    before: LatencyWindow,
 }
 
-impl Latency {
+impl RecentCommitLatency {
     pub(super) fn add(&mut self, arrived: Now, now: Now) {
         self.add_many(1, now.mono_us.saturating_sub(arrived.mono_us), now);
     }
 
     fn add_many(&mut self, commits: u32, sum_us: u64, now: Now) {
         if self.present.commits == 0 || now.since_ms(self.present.first) >= LATENCY_WINDOW_MS {
-            self.before =
-                std::mem::replace(&mut self.present, Window { first: now, ..Window::default() });
+            self.before = std::mem::replace(
+                &mut self.present,
+                LatencyWindow { first: now, ..LatencyWindow::default() },
+            );
         }
         self.present.last = now;
         self.present.sum_us = self.present.sum_us.saturating_add(sum_us);
@@ -180,7 +182,7 @@ impl Latency {
 
 /// How the transactions of one period have ended.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub(super) struct Period {
+pub(super) struct PeriodOutcomeCounts {
     number: u64,
     pub commits: u64,
     pub conflicts: u64,
@@ -188,14 +190,14 @@ pub(super) struct Period {
 
 /// The outcomes of the present period and the one before it. They are counted even if no administrator asks.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Outcomes([Period; 2]);
+pub(super) struct RecentOutcomeCounts([PeriodOutcomeCounts; 2]);
 
-impl Outcomes {
-    pub(super) fn at(&mut self, now: Now) -> &mut Period {
+impl RecentOutcomeCounts {
+    pub(super) fn at(&mut self, now: Now) -> &mut PeriodOutcomeCounts {
         let number = now.mono_us / OUTCOMES_PERIOD_US;
         let period = &mut self.0[(number % 2) as usize];
         if period.number != number {
-            *period = Period { number, ..Period::default() };
+            *period = PeriodOutcomeCounts { number, ..PeriodOutcomeCounts::default() };
         }
         period
     }
@@ -217,7 +219,8 @@ impl Sessions {
     /// On a proxy: what was counted since the last call. Ends the count if it is not wanted any more.
     pub fn report_count(&mut self, is_wanted: bool) -> Option<Counted> {
         self.activity.take_if(|_| !is_wanted);
-        let Activity { clients, conflicts, loads, writes } = self.activity.as_deref_mut()?;
+        let ActivityCounters { clients, conflicts, loads, writes } =
+            self.activity.as_deref_mut()?;
         let short = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
         let tallies = [writes, conflicts, loads].map(take);
         let hot = BTreeSet::from_iter(
@@ -257,7 +260,7 @@ impl Sessions {
     }
 
     /// Stops counting and returns the result, which also lists idle clients.
-    pub fn end_count(&mut self) -> Activity {
+    pub fn end_count(&mut self) -> ActivityCounters {
         let mut activity = *self.activity.take().unwrap_or_default();
         self.sessions.keys().for_each(|conn| _ = activity.client(*conn));
         activity
@@ -276,7 +279,7 @@ mod tests {
 
     #[test]
     fn a_scan_neither_fills_the_memory_nor_hides_a_hot_object() {
-        let mut tally = Tally::default();
+        let mut tally = FrequentOids::default();
         (100..50_100).for_each(|oid| tally.add([Oid(if oid % 100 == 0 { 7 } else { oid })]));
         assert!(tally.0.len() <= OBJECTS_MAX);
         assert_eq!(tally.most(1), [Oid(7)]);
@@ -308,7 +311,7 @@ mod tests {
     #[test]
     fn the_latency_is_the_mean_of_the_newest_second() {
         let at = |ms: u64| Now { mono_us: 1000 * ms, wall_us: 0 };
-        let mut latency = Latency::default();
+        let mut latency = RecentCommitLatency::default();
         assert!(latency.mean_us(at(0)).is_none());
         for (arrived, answered) in [(0, 2), (900, 904), (1100, 1150)] {
             latency.add(at(arrived), at(answered));

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::close::CloseReason;
 use super::node::{SessionAction, View};
 use super::requests::Answer;
-use super::session::{Commit, ReadCommand, WaitState};
-use super::sessions::{Sessions, Waiter};
+use super::session::{CommandAwaitingState, CommitInFlight, WaitState};
+use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire;
 use crate::milestones::{self, Command, Milestone};
 use crate::mutants::{self, Mutant};
@@ -61,12 +61,12 @@ impl Sessions {
         let answered = std::mem::replace(&mut self.rounds, later);
         for waiter in answered.values().flatten() {
             match waiter {
-                Waiter::Start(conn) => {
+                CommittedSeqWaiter::Start(conn) => {
                     if let Some(session) = self.sessions.get_mut(conn) {
                         session.invalid.start_at(seq);
                     }
                 }
-                Waiter::Command(conn) => self.read_at(*conn, seq),
+                CommittedSeqWaiter::Command(conn) => self.read_at(*conn, seq),
             }
         }
         self.ask_round(out);
@@ -79,7 +79,7 @@ impl Sessions {
         session.waiting = match session.waiting.take() {
             Some(WaitState::Sync(reading)) => {
                 let after = match reading {
-                    ReadCommand::Sync => std::mem::take(&mut session.retry_after),
+                    CommandAwaitingState::Sync => std::mem::take(&mut session.retry_after),
                     _ => Seq(0),
                 };
                 session.held_at = (after > seq).then_some(seq);
@@ -185,7 +185,7 @@ impl Sessions {
     fn settle(
         &mut self,
         conn: ConnId,
-        commit: Commit,
+        commit: CommitInFlight,
         status: u8,
         now: Now,
         out: &mut Vec<SessionAction>,
@@ -204,7 +204,7 @@ impl Sessions {
     }
 
     /// The session that waits for this commit's outcome; None if this node knows that the commit is stored.
-    fn committer(&mut self, id: u64) -> Option<(ConnId, &mut Commit)> {
+    fn committer(&mut self, id: u64) -> Option<(ConnId, &mut CommitInFlight)> {
         let conn = *self.requests.get(&id)?;
         match &mut self.sessions.get_mut(&conn)?.waiting {
             Some(WaitState::Commit(commit)) if commit.id == id && commit.seq.is_none() => {
@@ -214,7 +214,7 @@ impl Sessions {
         }
     }
 
-    fn take_commit(&mut self, id: u64) -> Option<(ConnId, Commit)> {
+    fn take_commit(&mut self, id: u64) -> Option<(ConnId, CommitInFlight)> {
         let (conn, _) = self.committer(id)?;
         match self.sessions.get_mut(&conn)?.waiting.take() {
             Some(WaitState::Commit(commit)) => Some((conn, commit)),

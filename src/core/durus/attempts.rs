@@ -44,19 +44,19 @@ const LARGE_GROWTH_MAX: u64 = 64;
 
 /// The recent transaction attempts of one session. They show whether its client starves and needs a reservation.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Attempts {
+pub(super) struct StarvationTracker {
     /// The client has begun a commit at some time.
     writes: bool,
     is_large: bool,
     /// How long the next reservation lasts, if that is longer than `RESERVATION_MS`.
     hold_ms: u64,
-    present: Attempt,
-    streak: Streak,
+    present: TransactionAttempt,
+    streak: FailureStreak,
 }
 
 /// One attempt of a client to run and commit a transaction.
 #[derive(Default, Serialize, Deserialize)]
-struct Attempt {
+struct TransactionAttempt {
     began: Now,
     is_reserved: bool,
     /// The answer to `C` has named objects that the client may have read.
@@ -71,7 +71,7 @@ struct Attempt {
 
 /// The failures since the last stored commit.
 #[derive(Default, Serialize, Deserialize)]
-struct Streak {
+struct FailureStreak {
     failures: u32,
     first: Now,
     last: Now,
@@ -85,13 +85,13 @@ struct Streak {
     is_doubled: bool,
 }
 
-impl Attempts {
+impl StarvationTracker {
     /// Whether the next attempt must be reserved.
     pub fn is_starving(&self) -> bool {
         if mutants::broken(Mutant::StarvingNotReserved) {
             return false;
         }
-        let Streak { failures, first, last, .. } = self.streak;
+        let FailureStreak { failures, first, last, .. } = self.streak;
         failures >= FAILURES_MAX
             || failures > 0 && (self.is_large || last.since_ms(first) >= STARVING_MS)
     }
@@ -122,10 +122,10 @@ impl Attempts {
 
     /// The client has sent `S`.
     pub fn on_sync(&mut self, now: Now) {
-        self.present = Attempt { began: now, ..Attempt::default() };
+        self.present = TransactionAttempt { began: now, ..TransactionAttempt::default() };
         self.streak.syncs += 1;
         if self.streak.syncs > SYNCS_MAX {
-            self.streak = Streak::default();
+            self.streak = FailureStreak::default();
         }
     }
 
@@ -180,7 +180,7 @@ impl Attempts {
         if self.present.is_outdated {
             self.on_failed(limits, now);
         } else {
-            self.streak = Streak::default();
+            self.streak = FailureStreak::default();
         }
         self.present.is_reserved = false;
     }
@@ -195,8 +195,9 @@ impl Attempts {
         if self.present.has_failed {
             return;
         }
-        let next = Attempt { began: now, has_failed: true, ..Attempt::default() };
-        let Attempt { began, is_reserved, is_overtaken, is_oldest, .. } =
+        let next =
+            TransactionAttempt { began: now, has_failed: true, ..TransactionAttempt::default() };
+        let TransactionAttempt { began, is_reserved, is_overtaken, is_oldest, .. } =
             std::mem::replace(&mut self.present, next);
         if self.streak.failures == 0 {
             self.streak.first = now;
@@ -214,7 +215,7 @@ impl Attempts {
         let waits_for_itself =
             self.streak.is_doubled && !self.is_large && took_ms >= self.hold_ms();
         if waits_for_itself || took_ms > self.hold_ms_max(limits) {
-            (self.hold_ms, self.streak) = (0, Streak::default());
+            (self.hold_ms, self.streak) = (0, FailureStreak::default());
             return;
         }
         // The reservation was long enough, so it did not cover the right objects.
@@ -231,8 +232,8 @@ impl Attempts {
         } else {
             self.hold_ms / 2
         };
-        self.present = Attempt { began: now, ..Attempt::default() };
-        self.streak = Streak::default();
+        self.present = TransactionAttempt { began: now, ..TransactionAttempt::default() };
+        self.streak = FailureStreak::default();
     }
 
     fn enough_ms(&self, took_ms: u64, limits: &Limits) -> u64 {

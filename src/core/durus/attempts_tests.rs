@@ -18,7 +18,7 @@ fn served(node: &mut Node, command: &[u8]) -> Option<Reserved> {
     node.send(A, command);
     node.sync_all();
     let reserved = node.asked().into_iter().find_map(|action| match action {
-        SessionAction::Ask { id, ask: RequestKind::Reserve { touched, hold_ms, .. } } => {
+        SessionAction::Ask { id, ask: RequestToMaster::Reserve { touched, hold_ms, .. } } => {
             Some((id, Reserved { hold_ms, oids: touched }))
         }
         _ => None,
@@ -90,7 +90,7 @@ fn a_client_that_no_reservation_can_help_gets_no_long_one() {
 fn a_reserved_sync_waits_for_its_turn_and_for_the_changes_before_it() {
     let mut node = starving();
     node.send(A, b"S");
-    let SessionAction::Ask { id, ask: RequestKind::Reserve { touched, .. } } = node.asked_one()
+    let SessionAction::Ask { id, ask: RequestToMaster::Reserve { touched, .. } } = node.asked_one()
     else {
         panic!()
     };

@@ -7,9 +7,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::close::CloseReason;
 use super::node::{SessionAction, View};
-use super::requests::{CommitData, RequestKind};
-use super::session::{CommandToRepeat, Commit, ReadCommand, WaitState, WorkDone};
-use super::sessions::{Sessions, Waiter};
+use super::requests::{ForwardedCommit, RequestToMaster};
+use super::session::{
+    CommandAwaitingState, CommandToRepeat, CommitInFlight, WaitState, WorkBudgetUsed,
+};
+use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire::{self, Command};
 use crate::delays::PROMPT_MS;
 use crate::milestones::{self, Conflict, Milestone};
@@ -90,7 +92,7 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.closed) else {
             return;
         };
-        session.spent = WorkDone::default();
+        session.spent = WorkBudgetUsed::default();
         if session.draining.is_none() && session.must_drain(&self.limits) {
             session.draining = Some(session.unsent);
             out.push(SessionAction::Drain { conn });
@@ -190,13 +192,17 @@ impl Sessions {
             }
             Command::NewOids(0) => {}
             Command::NewOids(count) => self.ask_oids(conn, count.into(), now, out)?,
-            Command::Load(oid) => self.read(conn, ReadCommand::Load(oid), now, view, out)?,
-            Command::Bulk(oids) => self.read(conn, ReadCommand::Bulk(oids), now, view, out)?,
+            Command::Load(oid) => {
+                self.read(conn, CommandAwaitingState::Load(oid), now, view, out)?
+            }
+            Command::Bulk(oids) => {
+                self.read(conn, CommandAwaitingState::Bulk(oids), now, view, out)?
+            }
             Command::Sync => self.on_sync(conn, now, view, out)?,
             Command::Commit => self.on_commit(conn, now, view, out)?,
             Command::Pack => {
                 let id = self.new_id();
-                out.push(SessionAction::Ask { id, ask: RequestKind::Pack });
+                out.push(SessionAction::Ask { id, ask: RequestToMaster::Pack });
                 let session = self.sessions.get_mut(&conn).expect("an open session");
                 session.send(conn, Bytes::from_static(&[wire::OKAY]), out);
             }
@@ -214,7 +220,7 @@ impl Sessions {
     pub(super) fn read(
         &mut self,
         conn: ConnId,
-        reading: ReadCommand,
+        reading: CommandAwaitingState,
         now: Now,
         view: &dyn View,
         out: &mut Vec<SessionAction>,
@@ -230,12 +236,12 @@ impl Sessions {
     pub(super) fn sync(
         &mut self,
         conn: ConnId,
-        then: ReadCommand,
+        then: CommandAwaitingState,
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
         self.wait(conn, WaitState::Sync(then), now);
-        self.ask_position(Waiter::Command(conn), out);
+        self.ask_position(CommittedSeqWaiter::Command(conn), out);
     }
 
     pub(super) fn wait(&mut self, conn: ConnId, waiting: WaitState, now: Now) {
@@ -249,7 +255,7 @@ impl Sessions {
     pub(super) fn answer_reading(
         &mut self,
         conn: ConnId,
-        reading: ReadCommand,
+        reading: CommandAwaitingState,
         now: Now,
         view: &dyn View,
         out: &mut Vec<SessionAction>,
@@ -262,18 +268,24 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         session.restart_clock(now);
         match reading {
-            ReadCommand::Load(Oid::ROOT) if session.touched.is_empty() && !view.has_root() => {
+            CommandAwaitingState::Load(Oid::ROOT)
+                if session.touched.is_empty() && !view.has_root() =>
+            {
                 self.ask_first_root(conn, now, out);
             }
-            ReadCommand::Load(oid) => self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?,
-            ReadCommand::FirstRoot => {
+            CommandAwaitingState::Load(oid) => {
+                self.load(conn, Cow::Borrowed(&[oid]), now, view, out)?
+            }
+            CommandAwaitingState::FirstRoot => {
                 // The client has read nothing yet, so it need not be told of any change up to now.
                 session.invalid.start_at(told);
                 self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out)?;
             }
-            ReadCommand::Bulk(oids) => self.load(conn, Cow::Owned(oids), now, view, out)?,
-            ReadCommand::Sync => self.tell(conn, None, out),
-            ReadCommand::Commit => {
+            CommandAwaitingState::Bulk(oids) => {
+                self.load(conn, Cow::Owned(oids), now, view, out)?
+            }
+            CommandAwaitingState::Sync => self.tell(conn, None, out),
+            CommandAwaitingState::Commit => {
                 session.commit_base = Some(shown);
                 session.commit_told = now;
                 self.find_hints(conn);
@@ -405,7 +417,10 @@ impl Sessions {
         let id = self.new_id();
         self.requests.insert(id, conn);
         self.wait(conn, WaitState::NewOids { id, count }, now);
-        out.push(SessionAction::Ask { id, ask: RequestKind::NewOids { session: conn.0, count } });
+        out.push(SessionAction::Ask {
+            id,
+            ask: RequestToMaster::NewOids { session: conn.0, count },
+        });
         Ok(())
     }
 
@@ -469,7 +484,7 @@ impl Sessions {
         self.requests.insert(id, conn);
         self.wait(
             conn,
-            WaitState::Commit(Commit {
+            WaitState::Commit(CommitInFlight {
                 id,
                 base,
                 ahead,
@@ -497,7 +512,7 @@ impl Sessions {
             unreachable!("session {conn} waits for a commit")
         };
         let touched = session.touched_along(touched_bytes_max.max(commit.bytes as usize));
-        let ask = CommitData {
+        let ask = ForwardedCommit {
             commit_id: self.commit_id(commit.id),
             session: conn.0,
             base: commit.base,
@@ -506,6 +521,6 @@ impl Sessions {
             touched,
             claimed: Vec::new(),
         };
-        out.push(SessionAction::Ask { id: commit.id, ask: RequestKind::Commit(Arc::new(ask)) });
+        out.push(SessionAction::Ask { id: commit.id, ask: RequestToMaster::Commit(Arc::new(ask)) });
     }
 }

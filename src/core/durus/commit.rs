@@ -24,7 +24,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::close::Malformed;
-use super::oids::{ExistsFn, OidPool, OidUse, SessionKey};
+use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
 use super::stateless::is_stateless;
 use crate::milestones::{self, Conflict};
 use crate::mutants::{self, Mutant};
@@ -75,7 +75,7 @@ pub struct CommitContext<'a> {
 
 /// What to do with a commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CommitCheck {
+pub enum CommitVerdict {
     /// Append it now, then call [`CommitChecker::appended`] and [`OidPool::used`].
     Accept,
     /// The commit is stored as this transaction, and may be acknowledged to its client.
@@ -93,7 +93,7 @@ pub enum CommitCheck {
 
 /// Why nothing was decided about a commit.
 #[derive(Debug, thiserror::Error)]
-pub enum CheckError {
+pub enum CommitCheckError {
     #[error(transparent)]
     Read(#[from] ShelfError),
     #[error("record of oid {oid}: {why}")]
@@ -274,9 +274,9 @@ impl CommitChecker {
         &mut self,
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
-    ) -> Result<CommitCheck, CheckError> {
+    ) -> Result<CommitVerdict, CommitCheckError> {
         let verdict = self.decide(request, context)?;
-        if let CommitCheck::Conflict { .. } = verdict
+        if let CommitVerdict::Conflict { .. } = verdict
             && !mutants::broken(Mutant::ConflictForgotten)
         {
             self.remember_conflict(request.commit_id);
@@ -299,14 +299,14 @@ impl CommitChecker {
         &self,
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
-    ) -> Result<CommitCheck, CheckError> {
+    ) -> Result<CommitVerdict, CommitCheckError> {
         let known = self.find(request.commit_id);
         if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
             let told = seq <= context.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
             return Ok(if told {
-                CommitCheck::AlreadyCommitted(seq)
+                CommitVerdict::AlreadyCommitted(seq)
             } else {
-                CommitCheck::InFlight(seq)
+                CommitVerdict::InFlight(seq)
             });
         }
         let (base, last) = (request.base, self.last);
@@ -317,21 +317,23 @@ impl CommitChecker {
             let after = self.ids_after;
             let why =
                 format!("outcome unknown: based on {base}, commits are remembered after {after}");
-            return Ok(CommitCheck::Refused(why));
+            return Ok(CommitVerdict::Refused(why));
         }
         if base > last {
-            return Ok(CommitCheck::Refused(format!("based on {base}, the chain ends at {last}")));
+            return Ok(CommitVerdict::Refused(format!(
+                "based on {base}, the chain ends at {last}"
+            )));
         }
         let oids = match well_formed(request.records) {
             Ok(oids) => oids,
-            Err(why) => return Ok(CommitCheck::Refused(why.to_string())),
+            Err(why) => return Ok(CommitVerdict::Refused(why.to_string())),
         };
         if base < context.restored && !mutants::broken(Mutant::CommitOverRestore) {
             milestones::conflict(request.commit_id, Conflict::Read);
             return Ok(conflict("an earlier state was restored since its base", context.restored));
         }
         if context.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
-            return Ok(CommitCheck::Refused(
+            return Ok(CommitVerdict::Refused(
                 "it uses an oid that a restore gives back to its former object".into(),
             ));
         }
@@ -339,29 +341,33 @@ impl CommitChecker {
         if !gone.is_empty() {
             milestones::conflict(request.commit_id, Conflict::Packed);
             let why = format!("uses {} objects that a pack removed", gone.len());
-            return Ok(CommitCheck::Conflict { why, dead: gone, changed_by: Seq(0) });
+            return Ok(CommitVerdict::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
         if let Some(verdict) = replay_log::read(|| self.changed(request, &oids)) {
             return Ok(verdict);
         }
         for (oid, _) in request.records {
             match context.pool.check(request.session, *oid, context.exists) {
-                OidUse::Existing | OidUse::Own | OidUse::Free => {}
-                OidUse::Foreign => {
-                    return Ok(CommitCheck::Refused(format!(
+                OidOwnership::Existing | OidOwnership::Own | OidOwnership::Free => {}
+                OidOwnership::Foreign => {
+                    return Ok(CommitVerdict::Refused(format!(
                         "oid {oid} is held by another session"
                     )));
                 }
-                OidUse::Surprise => {
-                    return Ok(CommitCheck::Refused(format!("oid {oid} was never given out")));
+                OidOwnership::Surprise => {
+                    return Ok(CommitVerdict::Refused(format!("oid {oid} was never given out")));
                 }
             }
         }
-        Ok(CommitCheck::Accept)
+        Ok(CommitVerdict::Accept)
     }
 
     /// Checks for a conflict with changes since the base, or with changes that are not remembered any more.
-    fn changed(&self, request: &CommitRequest<'_>, writes: &RoaringTreemap) -> Option<CommitCheck> {
+    fn changed(
+        &self,
+        request: &CommitRequest<'_>,
+        writes: &RoaringTreemap,
+    ) -> Option<CommitVerdict> {
         let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
         if base < self.changes_after {
             milestones::conflict(request.commit_id, Conflict::TooOld);
@@ -398,12 +404,12 @@ impl CommitChecker {
                 return Some(conflict(&why, *seq));
             }
         }
-        (others && request.touched.is_none()).then_some(CommitCheck::SendTouched)
+        (others && request.touched.is_none()).then_some(CommitVerdict::SendTouched)
     }
 }
 
-fn conflict(why: &str, changed_by: Seq) -> CommitCheck {
-    CommitCheck::Conflict { why: why.to_string(), dead: Vec::new(), changed_by }
+fn conflict(why: &str, changed_by: Seq) -> CommitVerdict {
+    CommitVerdict::Conflict { why: why.to_string(), dead: Vec::new(), changed_by }
 }
 
 /// The oids of the records, if all records are valid. The session's node has checked them already, but the master
@@ -430,19 +436,20 @@ fn gone(
     request: &CommitRequest<'_>,
     writes: &RoaringTreemap,
     context: &CommitContext<'_>,
-) -> Result<Vec<Oid>, CheckError> {
+) -> Result<Vec<Oid>, CommitCheckError> {
     let dead = context.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
     let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
     let (pool, session, exists) = (context.pool, request.session, context.exists);
     let removed_refused = !mutants::broken(Mutant::RemovedNotRefused);
     let mut gone = RoaringTreemap::new();
     for (oid, record) in request.records {
-        let surprise = || pool.check(session, *oid, exists) == OidUse::Surprise;
+        let surprise = || pool.check(session, *oid, exists) == OidOwnership::Surprise;
         if is_dead(*oid) || removed_refused && pool.was_issued(*oid) && surprise() {
             gone.insert(oid.0);
         }
         let mut nowhere = RoaringTreemap::new();
-        let refs = shelf::refs(record).map_err(|why| CheckError::Record { oid: *oid, why })?;
+        let refs =
+            shelf::refs(record).map_err(|why| CommitCheckError::Record { oid: *oid, why })?;
         for to in refs {
             if is_dead(to) && !mutants::broken(Mutant::DeadReferredTo) {
                 gone.insert(to.0);
@@ -456,8 +463,8 @@ fn gone(
         if !nowhere.is_empty() {
             // A file from stock Durus may have had this reference before. Then the client did not create it.
             if let Some(before) = (context.stored)(*oid)? {
-                let before =
-                    shelf::refs(&before).map_err(|why| CheckError::Stored { oid: *oid, why })?;
+                let before = shelf::refs(&before)
+                    .map_err(|why| CommitCheckError::Stored { oid: *oid, why })?;
                 before.for_each(|to| _ = nowhere.remove(to.0));
             }
             gone |= nowhere;

@@ -21,7 +21,7 @@ use crate::types::{ConnId, Now};
 
 /// The sessions that wait for their turn to begin a commit, and the session whose turn it is.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct CommitQueue {
+pub(super) struct CommitTurnQueue {
     is_enabled: bool,
     /// When a commit was last refused because of another one.
     last_refusal: Option<Now>,
@@ -31,7 +31,7 @@ pub(super) struct CommitQueue {
     waiting: VecDeque<ConnId>,
 }
 
-impl CommitQueue {
+impl CommitTurnQueue {
     pub fn on_refusal(&mut self, now: Now) {
         self.last_refusal = self.is_enabled.then_some(now);
     }

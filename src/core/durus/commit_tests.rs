@@ -7,11 +7,12 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::*;
-use crate::durus::oids::BaseOids;
+use crate::durus::oids::FileOidBounds;
 use crate::shelf::{self, ShelfError};
 use crate::types::{BootId, CommitId, ConnId, Epoch, Generation, NodeId, Now, Oid, Seq};
 
-const S1: SessionKey = SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session: 1 };
+const S1: SessionKey =
+    SessionKey { holder: crate::durus::SessionHost::Node(NodeId(1)), session: 1 };
 const BOOT: BootId = BootId(3);
 
 fn id(count: u64) -> CommitId {
@@ -66,7 +67,11 @@ fn ask(base: u64, oids: &[u64]) -> Asked {
     Asked { commit_id: id(1000 + base), base, ahead: None, records, touched: None }
 }
 
-fn judge_on(checker: &mut CommitChecker, ask: &Asked, context: &CommitContext<'_>) -> CommitCheck {
+fn judge_on(
+    checker: &mut CommitChecker,
+    ask: &Asked,
+    context: &CommitContext<'_>,
+) -> CommitVerdict {
     let request = CommitRequest {
         commit_id: ask.commit_id,
         session: S1,
@@ -78,7 +83,7 @@ fn judge_on(checker: &mut CommitChecker, ask: &Asked, context: &CommitContext<'_
     checker.check(&request, context).unwrap()
 }
 
-fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
+fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitVerdict {
     let mut pool = OidPool::default();
     pool.register(S1.holder, BOOT, &[(1, vec![Oid(20)]), (2, vec![Oid(21)])], &exists);
     let acknowledged = Seq(102);
@@ -94,13 +99,13 @@ fn judge(checker: &mut CommitChecker, ask: &Asked) -> CommitCheck {
     judge_on(checker, ask, &context)
 }
 
-fn is_conflict(verdict: &CommitCheck) -> bool {
-    matches!(verdict, CommitCheck::Conflict { .. })
+fn is_conflict(verdict: &CommitVerdict) -> bool {
+    matches!(verdict, CommitVerdict::Conflict { .. })
 }
 
 #[test]
 fn a_commit_with_the_newest_base_needs_no_read_set() {
-    assert_eq!(judge(&mut checker(), &ask(103, &[1, 2, 3, 20, 0])), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker(), &ask(103, &[1, 2, 3, 20, 0])), CommitVerdict::Accept);
 }
 
 #[test]
@@ -112,9 +117,9 @@ fn a_write_conflicts_with_later_changes_committed_or_not() {
 #[test]
 fn a_read_conflicts_only_with_later_changes_of_the_same_object() {
     let mut read = ask(102, &[5]);
-    assert_eq!(judge(&mut checker(), &read), CommitCheck::SendTouched);
+    assert_eq!(judge(&mut checker(), &read), CommitVerdict::SendTouched);
     read.touched = Some(set(&[1, 2, 5]));
-    assert_eq!(judge(&mut checker(), &read), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker(), &read), CommitVerdict::Accept);
     read.touched = Some(set(&[3, 5]));
     assert!(is_conflict(&judge(&mut checker(), &read)));
 }
@@ -123,15 +128,15 @@ fn a_read_conflicts_only_with_later_changes_of_the_same_object() {
 fn a_repeated_commit_is_recognised_by_its_id() {
     let mut checker = checker();
     let again = |count| Asked { commit_id: id(count), ..ask(100, &[count]) };
-    assert_eq!(judge(&mut checker, &again(2)), CommitCheck::AlreadyCommitted(Seq(102)));
-    assert_eq!(judge(&mut checker, &again(3)), CommitCheck::InFlight(Seq(103)));
+    assert_eq!(judge(&mut checker, &again(2)), CommitVerdict::AlreadyCommitted(Seq(102)));
+    assert_eq!(judge(&mut checker, &again(3)), CommitVerdict::InFlight(Seq(103)));
     checker.truncated(Seq(102));
     assert_eq!((checker.last(), checker.find(id(3))), (Seq(102), None));
     let mut again = again(3);
     again.base = 102;
-    assert_eq!(judge(&mut checker, &again), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &again), CommitVerdict::Accept);
     checker.noted(Seq(103), CommitId::NONE, &[]);
-    assert_eq!(judge(&mut checker, &again), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &again), CommitVerdict::Accept);
 }
 
 #[test]
@@ -144,18 +149,18 @@ fn a_change_of_a_stateless_object_conflicts_with_every_commit_but_its_creation_d
     let unrelated =
         |base, count| Asked { commit_id: id(count), touched: Some(set(&[5])), ..ask(base, &[5]) };
     store(&mut checker, 104, 50);
-    assert_eq!(judge(&mut checker, &unrelated(103, 900)), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &unrelated(103, 900)), CommitVerdict::Accept);
     // Another node may show the new object already, although this one does not.
     store(&mut checker, 105, 50);
     assert!(is_conflict(&judge(&mut checker, &unrelated(104, 901))));
-    assert_eq!(judge(&mut checker, &unrelated(105, 902)), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &unrelated(105, 902)), CommitVerdict::Accept);
     checker.truncated(Seq(104));
-    assert_eq!(judge(&mut checker, &unrelated(104, 903)), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &unrelated(104, 903)), CommitVerdict::Accept);
     store(&mut checker, 105, 7);
     assert!(is_conflict(&judge(&mut checker, &unrelated(104, 904))));
     assert_eq!(
         judge(&mut checker, &Asked { ahead: Some(105), ..unrelated(104, 905) }),
-        CommitCheck::Accept
+        CommitVerdict::Accept
     );
 }
 
@@ -167,18 +172,18 @@ fn a_conflict_is_final() {
     // The transaction that it conflicted with is gone, but the client may have been told of the conflict.
     checker.truncated(Seq(102));
     assert!(is_conflict(&judge(&mut checker, &asked)));
-    assert_eq!(judge(&mut checker, &Asked { commit_id: id(55), ..asked }), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &Asked { commit_id: id(55), ..asked }), CommitVerdict::Accept);
 }
 
 #[test]
 fn an_unknown_outcome_is_reported_as_such() {
-    let CommitCheck::Refused(why) = judge(&mut checker(), &ask(99, &[5])) else { panic!() };
+    let CommitVerdict::Refused(why) = judge(&mut checker(), &ask(99, &[5])) else { panic!() };
     assert!(why.contains("outcome unknown"), "{why}");
-    let CommitCheck::Refused(why) = judge(&mut checker(), &ask(104, &[5])) else { panic!() };
+    let CommitVerdict::Refused(why) = judge(&mut checker(), &ask(104, &[5])) else { panic!() };
     assert!(why.contains("the chain ends at 103"), "{why}");
     let mut jumped = checker();
     jumped.jumped(Seq(500));
-    assert!(matches!(judge(&mut jumped, &ask(103, &[5])), CommitCheck::Refused(_)));
+    assert!(matches!(judge(&mut jumped, &ask(103, &[5])), CommitVerdict::Refused(_)));
 }
 
 #[test]
@@ -189,16 +194,16 @@ fn the_window_of_changes_is_bounded_and_a_base_before_it_conflicts() {
         checker.noted(Seq(seq), id(seq), &many);
     }
     let quiet = |base| Asked { touched: Some(set(&[5])), ..ask(base, &[5]) };
-    assert_eq!(judge(&mut checker, &quiet(2)), CommitCheck::Accept);
+    assert_eq!(judge(&mut checker, &quiet(2)), CommitVerdict::Accept);
     assert!(is_conflict(&judge(&mut checker, &quiet(1))));
     let own = Asked { commit_id: id(1), ..quiet(0) };
-    assert_eq!(judge(&mut checker, &own), CommitCheck::AlreadyCommitted(Seq(1)));
+    assert_eq!(judge(&mut checker, &own), CommitVerdict::AlreadyCommitted(Seq(1)));
 }
 
 #[test]
 fn oids_of_other_sessions_and_unknown_oids_are_refused() {
     for (oid, why) in [(21, "held by another session"), (22, "never given out")] {
-        let CommitCheck::Refused(said) = judge(&mut checker(), &ask(103, &[5, oid])) else {
+        let CommitVerdict::Refused(said) = judge(&mut checker(), &ask(103, &[5, oid])) else {
             panic!()
         };
         assert!(said.contains(why), "{said}");
@@ -208,18 +213,18 @@ fn oids_of_other_sessions_and_unknown_oids_are_refused() {
 #[test]
 fn the_master_checks_records_itself() {
     let mut twice = ask(103, &[5, 5]);
-    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
     twice.records = vec![(Oid(5), record(6, 0, &[]).1)];
-    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
     twice.records = vec![];
-    assert!(matches!(judge(&mut checker(), &twice), CommitCheck::Refused(_)));
+    assert!(matches!(judge(&mut checker(), &twice), CommitVerdict::Refused(_)));
 }
 
 #[test]
 fn removed_objects_cannot_be_used_again() {
     // The base has 0 to 5, and holes at 6 and 7; 6 to 9 were stored later. 10 to 29 were given out; S1 holds 12, and
     // another session holds 13.
-    let base = BaseOids {
+    let base = FileOidBounds {
         unused: Some(set(&[6, 7])),
         map_end: Oid(8),
         objects_end: Oid(8),
@@ -242,12 +247,12 @@ fn removed_objects_cannot_be_used_again() {
     let during = CommitContext { dead: Some(&dead), ..context };
     let refers = |base, oids: &[u64]| Asked { records: vec![record(5, 0, oids)], ..ask(base, &[]) };
     let gone = |verdict| match verdict {
-        CommitCheck::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
+        CommitVerdict::Conflict { dead, .. } => dead.iter().map(|oid| oid.0).collect::<Vec<_>>(),
         other => panic!("{other:?}"),
     };
     assert_eq!(gone(judge_on(&mut checker(), &refers(103, &[1, 7, 4]), &during)), [4, 7]);
     assert_eq!(gone(judge_on(&mut checker(), &ask(103, &[7]), &during)), [7]);
-    assert_eq!(judge_on(&mut checker(), &refers(103, &[1, 2]), &during), CommitCheck::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(103, &[1, 2]), &during), CommitVerdict::Accept);
     // After the pack. 6 and 7 exist again; the object of another session's oid does not exist yet.
     assert_eq!(
         gone(judge_on(&mut checker(), &refers(102, &[1, 10, 13, 6, 12]), &context)),
@@ -261,14 +266,14 @@ fn removed_objects_cannot_be_used_again() {
     // (stock Durus accepts these).
     let mut both = refers(103, &[12]);
     both.records.push(record(12, 0, &[12, 5]));
-    assert_eq!(judge_on(&mut checker(), &both, &context), CommitCheck::Accept);
+    assert_eq!(judge_on(&mut checker(), &both, &context), CommitVerdict::Accept);
     assert_eq!(
         judge_on(&mut checker(), &refers(103, &[12, 35, 99]), &context),
-        CommitCheck::Accept
+        CommitVerdict::Accept
     );
     assert!(matches!(
         judge_on(&mut checker(), &ask(103, &[35]), &context),
-        CommitCheck::Refused(_)
+        CommitVerdict::Refused(_)
     ));
 }
 
@@ -276,7 +281,7 @@ fn removed_objects_cannot_be_used_again() {
 /// nothing of the packs before.
 #[test]
 fn an_old_reference_to_a_missing_object_is_accepted() {
-    let base = BaseOids {
+    let base = FileOidBounds {
         unused: Some(set(&[10, 11])),
         map_end: Oid(12),
         objects_end: Oid(12),
@@ -295,16 +300,21 @@ fn an_old_reference_to_a_missing_object_is_accepted() {
     };
     let refers =
         |oid: u64, to: &[u64]| Asked { records: vec![record(oid, 1, to)], ..ask(103, &[]) };
-    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &context), CommitCheck::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(5, &[10, 1]), &context), CommitVerdict::Accept);
     assert!(is_conflict(&judge_on(&mut checker(), &refers(5, &[10, 11]), &context)));
     assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &context)));
     // If the offset map could not be read, each object is looked up.
     let pool = OidPool::new(
-        BaseOids { unused: None, map_end: Oid(12), objects_end: Oid(12), packed_below: Oid(12) },
+        FileOidBounds {
+            unused: None,
+            map_end: Oid(12),
+            objects_end: Oid(12),
+            packed_below: Oid(12),
+        },
         Oid(12),
     );
     let context = CommitContext { pool: &pool, ..context };
-    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &context), CommitCheck::Accept);
+    assert_eq!(judge_on(&mut checker(), &refers(6, &[1, 9]), &context), CommitVerdict::Accept);
     assert!(is_conflict(&judge_on(&mut checker(), &refers(6, &[10]), &context)));
 }
 
@@ -437,16 +447,16 @@ impl Bank {
         let asking = &mut self.members[member];
         let shown = Shown(&asking.records, asking.applied, &[]);
         match action {
-            SessionAction::Ask { id, ask: RequestKind::Sync } => {
+            SessionAction::Ask { id, ask: RequestToMaster::Sync } => {
                 asking.sessions.synced(id, self.committed, now, &shown, &mut out);
             }
-            SessionAction::Ask { id, ask: RequestKind::Commit(commit) } => {
-                let CommitData { commit_id, session, base, ahead, records, touched, .. } =
+            SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
+                let ForwardedCommit { commit_id, session, base, ahead, records, touched, .. } =
                     (*commit).clone();
                 let request = CommitRequest {
                     commit_id,
                     session: SessionKey {
-                        holder: crate::durus::Holder::Node(NodeId(member as u64 + 1)),
+                        holder: crate::durus::SessionHost::Node(NodeId(member as u64 + 1)),
                         session,
                     },
                     base,
@@ -465,24 +475,24 @@ impl Bank {
                     stored: &stored,
                 };
                 match self.checker.check(&request, &context).unwrap() {
-                    CommitCheck::Accept => {
+                    CommitVerdict::Accept => {
                         let oids: Vec<Oid> = records.iter().map(|(oid, _)| *oid).collect();
                         self.chain.push((commit_id, records.to_vec()));
                         self.checker.noted(Seq(self.chain.len() as u64), commit_id, &oids);
                         // The answer is lost: the request is sent again.
                     }
-                    CommitCheck::InFlight(seq) | CommitCheck::AlreadyCommitted(seq) => {
+                    CommitVerdict::InFlight(seq) | CommitVerdict::AlreadyCommitted(seq) => {
                         asking.sessions.committed(id, seq, now, &shown, &mut out);
                     }
-                    CommitCheck::Conflict { dead, changed_by, .. } => {
+                    CommitVerdict::Conflict { dead, changed_by, .. } => {
                         asking.sessions.conflict(id, &dead, changed_by, now, &shown, &mut out);
                     }
-                    CommitCheck::SendTouched => asking.sessions.send_touched(id, &mut out),
-                    CommitCheck::Refused(why) => panic!("{why}"),
+                    CommitVerdict::SendTouched => asking.sessions.send_touched(id, &mut out),
+                    CommitVerdict::Refused(why) => panic!("{why}"),
                 }
             }
             // Granted at once: delaying the commits of others does not change which commits are accepted.
-            SessionAction::Ask { id, ask: RequestKind::Reserve { .. } } => {
+            SessionAction::Ask { id, ask: RequestToMaster::Reserve { .. } } => {
                 let seq = Seq(self.chain.len() as u64);
                 asking.sessions.reserved(id, seq, now, &shown, &mut out);
             }
@@ -508,12 +518,14 @@ impl Bank {
                 }
             }
             for request in requests {
-                let copies =
-                    if matches!(request, SessionAction::Ask { ask: RequestKind::Commit(_), .. }) {
-                        2
-                    } else {
-                        1
-                    };
+                let copies = if matches!(
+                    request,
+                    SessionAction::Ask { ask: RequestToMaster::Commit(_), .. }
+                ) {
+                    2
+                } else {
+                    1
+                };
                 for _ in 0..copies {
                     self.serve(member, request.clone());
                 }

@@ -13,9 +13,9 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::node::{SessionAction, View};
-use super::oids::{Holder, SessionKey};
-use super::requests::RequestKind;
-use super::session::{ReadCommand, WaitState};
+use super::oids::{SessionHost, SessionKey};
+use super::requests::RequestToMaster;
+use super::session::{CommandAwaitingState, WaitState};
 use super::sessions::Sessions;
 use crate::delays::FIRST_ROOT_WAIT_MS;
 use crate::types::{BootId, ConnId, Now, Oid, Seq};
@@ -23,20 +23,20 @@ use crate::types::{BootId, ConnId, Now, Oid, Seq};
 /// On the master: which session may create the root, and which ones wait for it. `A` identifies the recipient of an
 /// answer.
 #[derive(Serialize, Deserialize)]
-pub struct FirstRoot<A> {
+pub struct RootCreationArbiter<A> {
     maker: Option<(SessionKey, Now)>,
     /// The session of a proxy that holds the root's oid.
     holder: Option<SessionKey>,
     waiting: VecDeque<(A, SessionKey, Now)>,
 }
 
-impl<A> Default for FirstRoot<A> {
-    fn default() -> FirstRoot<A> {
-        FirstRoot { maker: None, holder: None, waiting: VecDeque::new() }
+impl<A> Default for RootCreationArbiter<A> {
+    fn default() -> RootCreationArbiter<A> {
+        RootCreationArbiter { maker: None, holder: None, waiting: VecDeque::new() }
     }
 }
 
-impl<A: Copy + PartialEq> FirstRoot<A> {
+impl<A: Copy + PartialEq> RootCreationArbiter<A> {
     /// Adds a request. The same request may arrive again.
     pub fn ask(&mut self, asker: A, session: SessionKey, now: Now) {
         if self.waiting.iter().all(|(other, ..)| *other != asker) {
@@ -46,15 +46,15 @@ impl<A: Copy + PartialEq> FirstRoot<A> {
 
     /// Records which session holds the root's oid now.
     pub fn set_holder(&mut self, holder: Option<SessionKey>) {
-        self.holder = holder.filter(|session| matches!(session.holder, Holder::Proxy(_)));
+        self.holder = holder.filter(|session| matches!(session.holder, SessionHost::Proxy(_)));
     }
 
     /// The proxy that holds the root's oid, if the next waiting session is blocked by it.
     pub fn blocker(&self) -> Option<BootId> {
         let (_, next, _) = self.waiting.front()?;
         match self.holder.filter(|holder| holder != next)?.holder {
-            Holder::Proxy(proxy) => Some(proxy),
-            Holder::Node(_) => None,
+            SessionHost::Proxy(proxy) => Some(proxy),
+            SessionHost::Node(_) => None,
         }
     }
 
@@ -100,7 +100,7 @@ impl Sessions {
         self.wait(conn, WaitState::FirstRoot { id }, now);
         // So that the master is told when this session ends.
         self.sessions.get_mut(&conn).expect("an open session").held_oids = true;
-        out.push(SessionAction::Ask { id, ask: RequestKind::FirstRoot { session: conn.0 } });
+        out.push(SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { session: conn.0 } });
     }
 
     /// Handles the answer to a FirstRoot. The root exists at `seq`, and the session reads it once `seq` is visible on
@@ -127,7 +127,7 @@ impl Sessions {
             let done = self.load(conn, Cow::Borrowed(&[Oid::ROOT]), now, view, out);
             return self.continue_session(conn, done, now, view, out);
         }
-        self.wait(conn, WaitState::Visible(seq, ReadCommand::FirstRoot), now);
+        self.wait(conn, WaitState::Visible(seq, CommandAwaitingState::FirstRoot), now);
         self.visible.insert((seq, conn));
         self.wake(now, view, out);
     }
@@ -144,12 +144,12 @@ mod tests {
     }
 
     fn session(session: u64) -> SessionKey {
-        SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session }
+        SessionKey { holder: crate::durus::SessionHost::Node(NodeId(1)), session }
     }
 
     #[test]
     fn one_session_may_create_the_root_and_the_others_wait() {
-        let mut root = FirstRoot::default();
+        let mut root = RootCreationArbiter::default();
         (1..=3).for_each(|of| root.ask(of, session(of), at(of)));
         root.ask(2, session(2), at(5));
         assert_eq!((root.next(at(5)), root.next(at(5))), (Some(1), None));
@@ -172,8 +172,8 @@ mod tests {
 
     #[test]
     fn a_session_waits_while_another_one_of_a_proxy_holds_the_oid() {
-        let holder = SessionKey { holder: Holder::Proxy(BootId(8)), session: 1 };
-        let mut root = FirstRoot::default();
+        let holder = SessionKey { holder: SessionHost::Proxy(BootId(8)), session: 1 };
+        let mut root = RootCreationArbiter::default();
         root.ask(1, holder, at(0));
         assert_eq!(root.next(at(0)), Some(1));
         root.set_holder(Some(holder));
@@ -198,7 +198,7 @@ mod tests {
 
     fn ids(node: &mut Node) -> Vec<u64> {
         let id = |action| match action {
-            SessionAction::Ask { id, ask: RequestKind::FirstRoot { .. } } => id,
+            SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { .. } } => id,
             other => panic!("{other:?}"),
         };
         node.asked().into_iter().map(id).collect()
@@ -228,7 +228,7 @@ mod tests {
         node.sessions.closed(A, &mut node.out);
         assert!(matches!(
             node.asked()[..],
-            [SessionAction::Ask { ask: RequestKind::FreeSession { session: 1 }, .. }]
+            [SessionAction::Ask { ask: RequestToMaster::FreeSession { session: 1 }, .. }]
         ));
         assert!(!node.sessions.outstanding(ids[0]) && node.sessions.outstanding(ids[1]));
     }

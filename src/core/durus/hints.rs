@@ -12,10 +12,10 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::invalidations::{ChangeLog, Invalidations};
+use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::node::SessionAction;
-use super::session::{Commit, ReadCommand, WaitState};
-use super::sessions::{Sessions, Waiter};
+use super::session::{CommandAwaitingState, CommitInFlight, WaitState};
+use super::sessions::{CommittedSeqWaiter, Sessions};
 use crate::delays::{CONTENTION_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now, Oid};
 
@@ -25,7 +25,7 @@ const OBJECTS_MAX: usize = 64;
 
 /// What one session's client was told, and how its commits have gone.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Hints {
+pub(super) struct SessionConflictHints {
     /// The objects that the last answer to `C` has named in advance.
     oids: RoaringTreemap,
     /// The client has begun a commit since its last sync.
@@ -43,14 +43,14 @@ pub(super) struct DelayedSync {
     pub due_us: u64,
 }
 
-impl Hints {
+impl SessionConflictHints {
     pub fn oids(&self) -> &RoaringTreemap {
         &self.oids
     }
 
     /// The session's commit has just become visible. The client has loaded nothing since it dropped the hinted objects,
     /// and the master has found the rest of its cache unchanged. So it may load their present state without a sync.
-    pub fn on_stored(&mut self, conn: ConnId, invalid: &mut Invalidations, log: &ChangeLog) {
+    pub fn on_stored(&mut self, conn: ConnId, invalid: &mut SessionInvalidations, log: &ChangeLog) {
         let oids = std::mem::take(&mut self.oids);
         if !oids.is_empty() {
             invalid.remove(conn, &oids, log);
@@ -70,7 +70,7 @@ impl Hints {
 
 impl Sessions {
     /// The commit with this request id, if it is neither refused nor visible here yet.
-    fn undecided(&self, id: u64) -> Option<&Commit> {
+    fn undecided(&self, id: u64) -> Option<&CommitInFlight> {
         match &self.sessions.get(self.requests.get(&id)?)?.waiting {
             Some(WaitState::Commit(commit)) if commit.id == id => Some(commit),
             _ => None,
@@ -122,9 +122,9 @@ impl Sessions {
         out: &mut Vec<SessionAction>,
     ) {
         let Some((commit, _)) = self.undecided_changes(conn).next() else {
-            return self.sync(conn, ReadCommand::Sync, now, out);
+            return self.sync(conn, CommandAwaitingState::Sync, now, out);
         };
-        self.wait(conn, WaitState::Sync(ReadCommand::Sync), now);
+        self.wait(conn, WaitState::Sync(CommandAwaitingState::Sync), now);
         let due_us = now.mono_us + RESERVATION_WAIT_MS * 1000;
         self.delayed_syncs.push(DelayedSync { conn, commit, due_us });
     }
@@ -134,7 +134,7 @@ impl Sessions {
             if now.mono_us < sync.due_us && self.undecided(sync.commit).is_some() {
                 self.delayed_syncs.push(sync);
             } else {
-                self.ask_position(Waiter::Command(sync.conn), out);
+                self.ask_position(CommittedSeqWaiter::Command(sync.conn), out);
             }
         }
     }

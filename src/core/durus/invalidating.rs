@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 use super::invalidations::IDLE_BYTES_MAX;
 use super::node::{SessionAction, UncommittedTail};
-use super::requests::RequestKind;
+use super::requests::RequestToMaster;
 use super::session::WaitState;
 use super::sessions::Sessions;
 use super::still_cached::CacheSurvey;
@@ -205,7 +205,7 @@ impl Sessions {
             self.announced = told;
             self.log.told(told);
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: RequestKind::PackSeen(told) });
+            out.push(SessionAction::Ask { id, ask: RequestToMaster::PackSeen(told) });
         }
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::saved::{SavedInvalidations, SavedLog};
+use super::saved::{SavedChangeLog, SavedInvalidations};
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Oid, Seq};
 
@@ -42,7 +42,7 @@ pub(super) const IDLE_BYTES_MAX: u64 = 32 << 10;
 
 /// One transaction in the `ChangeLog`, with the objects that it has changed.
 #[derive(Serialize, Deserialize)]
-struct Change {
+struct ChangeLogEntry {
     seq: Seq,
     /// The session of this node that made this commit.
     owner: Option<ConnId>,
@@ -52,28 +52,28 @@ struct Change {
 /// The recent transactions that became visible on this node.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ChangeLog {
-    changes: VecDeque<Change>,
+    changes: VecDeque<ChangeLogEntry>,
     oids: usize,
     /// The newest visible transaction.
     last: Seq,
-    round: Option<Round>,
+    round: Option<InvalidationRound>,
     /// Oids that idle sessions have dropped from their sets. Cleared when no session depends on it any more.
     dropped: RoaringTreemap,
     /// Removed objects that some session has not reported yet; oldest first.
-    removals: VecDeque<Removal>,
+    removals: VecDeque<PackRemovedOids>,
     generation: Generation,
 }
 
 /// The objects that one pack removed.
 #[derive(Serialize, Deserialize)]
-struct Removal {
+struct PackRemovedOids {
     generation: Generation,
     oids: RoaringTreemap,
 }
 
 /// One pass over all sessions, in which each is brought forward.
 #[derive(Serialize, Deserialize)]
-struct Round {
+struct InvalidationRound {
     /// The changes that the sessions read in this round.
     first: Seq,
     upto: Seq,
@@ -99,13 +99,13 @@ impl ChangeLog {
         }
     }
 
-    pub fn save(&self) -> SavedLog {
+    pub fn save(&self) -> SavedChangeLog {
         let removals = self
             .removals
             .iter()
             .map(|removal| (removal.generation, removal.oids.clone()))
             .collect();
-        SavedLog {
+        SavedChangeLog {
             last: self.last,
             generation: self.generation,
             dropped: self.dropped.clone(),
@@ -113,9 +113,13 @@ impl ChangeLog {
         }
     }
 
-    pub fn restore(SavedLog { last, generation, dropped, removals }: SavedLog) -> ChangeLog {
-        let removals =
-            removals.into_iter().map(|(generation, oids)| Removal { generation, oids }).collect();
+    pub fn restore(
+        SavedChangeLog { last, generation, dropped, removals }: SavedChangeLog,
+    ) -> ChangeLog {
+        let removals = removals
+            .into_iter()
+            .map(|(generation, oids)| PackRemovedOids { generation, oids })
+            .collect();
         ChangeLog { dropped, removals, ..ChangeLog::new(last, generation) }
     }
 
@@ -134,7 +138,7 @@ impl ChangeLog {
         self.last = seq;
         if heard && !oids.is_empty() && !mutants::broken(Mutant::InvalidationLost) {
             self.oids += oids.len();
-            self.changes.push_back(Change { seq, owner, oids: oids.into() });
+            self.changes.push_back(ChangeLogEntry { seq, owner, oids: oids.into() });
         }
     }
 
@@ -161,12 +165,12 @@ impl ChangeLog {
             oids.extend(change.oids.iter().map(|oid| oid.0));
         }
         let (first, upto) = (first.seq, self.last);
-        let round = Round { first, upto, oids, after: None, due: 0, dropped: false };
+        let round = InvalidationRound { first, upto, oids, after: None, due: 0, dropped: false };
         self.round = Some(round);
     }
 
     /// Brings one session forward.
-    pub fn bring_forward(&mut self, conn: ConnId, invalid: &mut Invalidations) {
+    pub fn bring_forward(&mut self, conn: ConnId, invalid: &mut SessionInvalidations) {
         let Some(mut round) = self.round.take() else { return };
         let first = round.first;
         if invalid.cursor < first && invalid.own < first && invalid.ahead < first {
@@ -183,7 +187,7 @@ impl ChangeLog {
     /// since the last round), it keeps only what its client has `touched`, once its set is larger than `bytes_max`.
     pub fn bound(
         &mut self,
-        invalid: &mut Invalidations,
+        invalid: &mut SessionInvalidations,
         takes_part: bool,
         touched: &RoaringTreemap,
         bytes_max: u64,
@@ -234,7 +238,7 @@ impl ChangeLog {
         assert!(generation > current, "generation {generation} after {current}");
         self.generation = generation;
         if !oids.is_empty() {
-            self.removals.push_back(Removal { generation, oids: oids.clone() });
+            self.removals.push_back(PackRemovedOids { generation, oids: oids.clone() });
         }
     }
 
@@ -248,7 +252,7 @@ impl ChangeLog {
 
 /// The invalidations of one session.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Invalidations {
+pub(super) struct SessionInvalidations {
     /// The log was read up to this seq.
     cursor: Seq,
     /// The session's own newest commit.
@@ -269,10 +273,10 @@ pub(super) struct Invalidations {
     ahead: Seq,
 }
 
-impl Invalidations {
+impl SessionInvalidations {
     /// The state of a new session, which has read nothing so far.
-    pub fn new(log: &ChangeLog) -> Invalidations {
-        Invalidations {
+    pub fn new(log: &ChangeLog) -> SessionInvalidations {
+        SessionInvalidations {
             cursor: log.last,
             own: Seq(0),
             oids: RoaringTreemap::new(),
@@ -301,9 +305,9 @@ impl Invalidations {
         }
     }
 
-    pub fn restore(saved: SavedInvalidations, log: &ChangeLog) -> Invalidations {
+    pub fn restore(saved: SavedInvalidations, log: &ChangeLog) -> SessionInvalidations {
         let SavedInvalidations { oids, generation, dropped, all } = saved;
-        Invalidations { oids, generation, dropped, all, ..Invalidations::new(log) }
+        SessionInvalidations { oids, generation, dropped, all, ..SessionInvalidations::new(log) }
     }
 
     /// Starts over at `seq`, for a client that has read nothing yet and will not read anything older.
@@ -348,7 +352,7 @@ impl Invalidations {
         if self.all && self.generation < log.generation {
             return oids.clone();
         }
-        let add = |found, removal: &Removal| found | (oids & &removal.oids);
+        let add = |found, removal: &PackRemovedOids| found | (oids & &removal.oids);
         self.removals(log).fold(RoaringTreemap::new(), add)
     }
 
@@ -411,7 +415,10 @@ impl Invalidations {
             || self.removals(log).any(|removal| removal.oids.contains(oid.0))
     }
 
-    fn removals<'a>(&self, log: &'a ChangeLog) -> impl Iterator<Item = &'a Removal> + use<'a> {
+    fn removals<'a>(
+        &self,
+        log: &'a ChangeLog,
+    ) -> impl Iterator<Item = &'a PackRemovedOids> + use<'a> {
         let told = self.generation;
         log.removals.iter().filter(move |removal| removal.generation > told)
     }

@@ -7,7 +7,9 @@ use bytes::{Bytes, BytesMut};
 use super::close::CloseReason;
 use super::limits::Limits;
 use super::node::{ReadError, SessionAction, View};
-use super::session::{Bulk, CommandToRepeat, OIDS_AT_ONCE, ReadCommand, Session, WaitState};
+use super::session::{
+    BulkLoadProgress, CommandAwaitingState, CommandToRepeat, OIDS_AT_ONCE, Session, WaitState,
+};
 use super::sessions::Sessions;
 use super::{read_ahead, wire};
 use crate::milestones::{self, Conflict};
@@ -38,7 +40,7 @@ impl Sessions {
         }
         let mut optional_bytes = read_ahead::limit_of(&oids);
         let log = &self.log;
-        let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadAnswers| {
             let Session { invalid, touched, .. } = session;
             if invalid.contains(conn, oid, touched, log)
                 && !mutants::broken(Mutant::ChangedIsLoaded)
@@ -49,16 +51,16 @@ impl Sessions {
         };
         let loaded = load_share(session, &oids, 0, &mut optional_bytes, &self.limits, &mut find)?;
         let (done, waits_for_disk) = match loaded {
-            ShareOutcome::Answers(answers, done) => {
+            LoadBatchOutcome::Answers(answers, done) => {
                 self.outcomes.at(now).conflicts += u64::from(answers.has_conflict);
                 answers.send(conn, out);
                 (done, false)
             }
-            ShareOutcome::NotCached => (0, true),
-            ShareOutcome::Damaged => {
+            LoadBatchOutcome::NotCached => (0, true),
+            LoadBatchOutcome::Damaged => {
                 self.wait_for_repair(
                     conn,
-                    CommandToRepeat::All(ReadCommand::Bulk(oids.into_owned())),
+                    CommandToRepeat::All(CommandAwaitingState::Bulk(oids.into_owned())),
                     now,
                 );
                 return Ok(());
@@ -70,8 +72,14 @@ impl Sessions {
             let changed = |oid: &Oid| invalid.contains(conn, *oid, touched, &self.log);
             let invalid = rest.filter(changed).map(|oid| oid.0).collect();
             let (as_of, generation) = (view.applied(), self.log.generation());
-            let bulk =
-                Bulk { oids: oids.into_owned(), done, as_of, generation, invalid, optional_bytes };
+            let bulk = BulkLoadProgress {
+                oids: oids.into_owned(),
+                done,
+                as_of,
+                generation,
+                invalid,
+                optional_bytes,
+            };
             if waits_for_disk {
                 self.wait_prefetch(conn, bulk, now, out)
             } else {
@@ -82,7 +90,13 @@ impl Sessions {
     }
 
     /// Suspends a load whose next object is not in memory, and prefetches all objects that the next share may answer.
-    fn wait_prefetch(&mut self, conn: ConnId, bulk: Bulk, now: Now, out: &mut Vec<SessionAction>) {
+    fn wait_prefetch(
+        &mut self,
+        conn: ConnId,
+        bulk: BulkLoadProgress,
+        now: Now,
+        out: &mut Vec<SessionAction>,
+    ) {
         let has_marker = bulk.optional_bytes.is_some();
         let end = bulk.oids.len() - usize::from(has_marker);
         let next = bulk.oids[bulk.done..end].iter().take(OIDS_AT_ONCE);
@@ -97,7 +111,7 @@ impl Sessions {
     pub(super) fn continue_bulk(
         &mut self,
         conn: ConnId,
-        mut bulk: Bulk,
+        mut bulk: BulkLoadProgress,
         now: Now,
         view: &dyn View,
         out: &mut Vec<SessionAction>,
@@ -108,7 +122,7 @@ impl Sessions {
         // no file.
         let same_file = bulk.generation == log.generation();
         let (as_of, invalid) = (bulk.as_of, &bulk.invalid);
-        let mut find = |session: &mut Session, oid: Oid, answers: &mut Answers| {
+        let mut find = |session: &mut Session, oid: Oid, answers: &mut LoadAnswers| {
             if invalid.contains(oid.0) {
                 return Ok(Err(wire::INVALID));
             }
@@ -123,15 +137,17 @@ impl Sessions {
         self.in_bulk.remove(&(as_of, conn));
         let optional_bytes = &mut bulk.optional_bytes;
         match load_share(session, &bulk.oids, bulk.done, optional_bytes, &self.limits, &mut find)? {
-            ShareOutcome::Answers(answers, done) => {
+            LoadBatchOutcome::Answers(answers, done) => {
                 answers.send(conn, out);
                 bulk.done = done;
                 if bulk.done < bulk.oids.len() {
                     self.wait(conn, WaitState::Bulk(bulk), now);
                 }
             }
-            ShareOutcome::NotCached => self.wait_prefetch(conn, bulk, now, out),
-            ShareOutcome::Damaged => self.wait_for_repair(conn, CommandToRepeat::Rest(bulk), now),
+            LoadBatchOutcome::NotCached => self.wait_prefetch(conn, bulk, now, out),
+            LoadBatchOutcome::Damaged => {
+                self.wait_for_repair(conn, CommandToRepeat::Rest(bulk), now)
+            }
         }
         Ok(())
     }
@@ -139,7 +155,7 @@ impl Sessions {
 
 /// Answers to loads, in order.
 #[derive(Default)]
-struct Answers {
+struct LoadAnswers {
     pieces: Vec<Bytes>,
     /// The last piece, still being written.
     last: BytesMut,
@@ -150,7 +166,7 @@ struct Answers {
     record_bytes_max: Option<usize>,
 }
 
-impl Answers {
+impl LoadAnswers {
     /// Adds the visible record of an object.
     fn load(&mut self, session: &mut Session, oid: Oid, view: &dyn View) -> LoadResult {
         let mut kept = None;
@@ -232,9 +248,9 @@ impl Answers {
 }
 
 /// The result of one share of a load.
-enum ShareOutcome {
+enum LoadBatchOutcome {
     /// The answers, and how many objects of the whole load are done.
-    Answers(Answers, usize),
+    Answers(LoadAnswers, usize),
     /// The first object is damaged on the disk.
     Damaged,
     /// The first object is not in memory.
@@ -245,16 +261,16 @@ enum ShareOutcome {
 type LoadResult = Result<Result<usize, u8>, ReadError>;
 
 /// Loads the objects from the index `first` on, up to the limits of a share. Objects that are not sent do not count as
-/// read. `optional_bytes` is as in `Bulk`.
+/// read. `optional_bytes` is as in `BulkLoadProgress`.
 fn load_share(
     session: &mut Session,
     oids: &[Oid],
     first: usize,
     optional_bytes: &mut Option<usize>,
     limits: &Limits,
-    find: &mut impl FnMut(&mut Session, Oid, &mut Answers) -> LoadResult,
-) -> Result<ShareOutcome, CloseReason> {
-    let mut answers = Answers::default();
+    find: &mut impl FnMut(&mut Session, Oid, &mut LoadAnswers) -> LoadResult,
+) -> Result<LoadBatchOutcome, CloseReason> {
+    let mut answers = LoadAnswers::default();
     for (done, oid) in oids.iter().enumerate().skip(first) {
         let is_optional = optional_bytes.is_some() && done > 0;
         if is_optional && done + 1 == oids.len() {
@@ -264,7 +280,7 @@ fn load_share(
         }
         let over = session.spent.is_all() || session.must_drain(limits);
         if done > first && over {
-            return Ok(ShareOutcome::Answers(answers, done));
+            return Ok(LoadBatchOutcome::Answers(answers, done));
         }
         session.spent.oids += 1;
         answers.left = (oids.len() - done).min(OIDS_AT_ONCE);
@@ -274,10 +290,10 @@ fn load_share(
             Err(ReadError::Damaged | ReadError::Failed(_)) if is_optional => Err(wire::SKIPPED),
             // The objects before this one are answered. This one is loaded again in the next share.
             Err(ReadError::Damaged | ReadError::NotCached) if done > first => {
-                return Ok(ShareOutcome::Answers(answers, done));
+                return Ok(LoadBatchOutcome::Answers(answers, done));
             }
-            Err(ReadError::Damaged) => return Ok(ShareOutcome::Damaged),
-            Err(ReadError::NotCached) => return Ok(ShareOutcome::NotCached),
+            Err(ReadError::Damaged) => return Ok(LoadBatchOutcome::Damaged),
+            Err(ReadError::NotCached) => return Ok(LoadBatchOutcome::NotCached),
             Err(ReadError::Failed(why)) => return Err(CloseReason::Read(why)),
         };
         match found {
@@ -304,5 +320,5 @@ fn load_share(
             }
         }
     }
-    Ok(ShareOutcome::Answers(answers, oids.len()))
+    Ok(LoadBatchOutcome::Answers(answers, oids.len()))
 }

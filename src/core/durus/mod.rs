@@ -74,17 +74,20 @@ mod testing;
 
 pub use attempts::LARGE_COMMIT_BYTES;
 pub use close::CloseReason;
-pub(crate) use commit::{CommitCheck, CommitChecker, CommitContext, CommitRequest};
-pub(crate) use first_root::FirstRoot;
+pub(crate) use commit::{CommitChecker, CommitContext, CommitRequest, CommitVerdict};
+pub(crate) use first_root::RootCreationArbiter;
 pub use invalidating::INVALIDATIONS_AT_ONCE;
 pub use limits::{Access, COMMAND_MAX, Limits, TRANSACTION_BYTES_MOST, Unit, WAIT_MAX};
 pub(crate) use node::{ReadError, SessionAction, UncommittedTail, View};
 pub use oids::BLOCK_OIDS_MAX;
-pub(crate) use oids::{Allocation, BLOCK_SESSION, BaseOids, Holder, OidPool, OidUse, SessionKey};
-pub(crate) use requests::{Answer, CommitData, RequestKind};
-pub(crate) use reservations::{Reservation, ReservationStatus, Reservations};
+pub(crate) use oids::{
+    BLOCK_SESSION, FileOidBounds, OidAllocationOutcome, OidOwnership, OidPool, SessionHost,
+    SessionKey,
+};
+pub(crate) use requests::{Answer, ForwardedCommit, RequestToMaster};
+pub(crate) use reservations::{ReservationQueue, ReservationRequest, ReservationStatus};
 pub(crate) use saved::{SavedReferences, SavedSessions};
-pub(crate) use saved_waits::SavedWaits;
+pub(crate) use saved_waits::SavedWaitingCommands;
 pub(crate) use session::OIDS_AT_ONCE;
 pub(crate) use sessions::Sessions;
-pub(crate) use still_cached::StillCached;
+pub(crate) use still_cached::RemovedOidsStillCached;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::close::CloseReason;
-use super::requests::RequestKind;
+use super::requests::RequestToMaster;
 use crate::types::{ConnId, Epoch, Oid, Seq};
 
 /// Why a record cannot be read.
@@ -94,7 +94,7 @@ pub enum SessionAction {
     /// [`Sessions::on_answer`](super::Sessions::on_answer), unless the request needs none.
     Ask {
         id: u64,
-        ask: RequestKind,
+        ask: RequestToMaster,
     },
     /// The session does not need its reservation any more, whether or not it was granted. There is no answer.
     Release {

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::unused_ranges::{Holes, Ranges};
+use super::unused_ranges::{OidHoles, UnusedOidRanges};
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, NodeId, Oid};
 
@@ -37,7 +37,7 @@ const HOLES_KEPT: u64 = 4096;
 
 /// The node or proxy that a session belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Holder {
+pub enum SessionHost {
     Node(NodeId),
     Proxy(BootId),
 }
@@ -50,7 +50,7 @@ pub const BLOCK_OIDS_MAX: u32 = 1024;
 /// A session of any node or proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SessionKey {
-    pub holder: Holder,
+    pub holder: SessionHost,
     /// The number of the session in that process.
     pub session: u64,
 }
@@ -60,7 +60,7 @@ pub type ExistsFn<'a> = &'a dyn Fn(Oid) -> bool;
 
 /// How an oid in a commit relates to the committing session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OidUse {
+pub enum OidOwnership {
     /// An object exists; every session may change it.
     Existing,
     /// Given to this session and not used yet.
@@ -75,7 +75,7 @@ pub enum OidUse {
 
 /// Answer to a session that asks for oids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Allocation {
+pub enum OidAllocationOutcome {
     Granted(Vec<Oid>),
     /// The blocks have too few left. Reserve another one through Raft, then ask again. Nothing was given out.
     NeedBlock,
@@ -87,7 +87,7 @@ pub enum Allocation {
 
 /// The oids that the sessions of one node or proxy hold, for one run of its process.
 #[derive(Default, Serialize, Deserialize)]
-struct Node {
+struct HostOidHoldings {
     boot: BootId,
     held: BTreeMap<u64, SessionOids>,
     /// Sessions that have ended. Late requests in their names get nothing.
@@ -104,7 +104,7 @@ struct SessionOids {
 
 /// What is known about the oids of a file.
 #[derive(Default)]
-pub struct BaseOids {
+pub struct FileOidBounds {
     /// Oids that the base does not use. Later transactions may have used them. `None` if the base could not be read.
     pub unused: Option<RoaringTreemap>,
     /// Greater than every oid in the base.
@@ -117,7 +117,7 @@ pub struct BaseOids {
 
 /// The state when the mastership began. It shows whether a missing object once existed.
 #[derive(Default, Serialize, Deserialize)]
-struct Origin {
+struct OidBoundsAtEpochStart {
     /// The base's holes; `None` if they could not be read.
     unused: Option<RoaringTreemap>,
     map_end: Oid,
@@ -128,25 +128,25 @@ struct Origin {
 /// The oids of one mastership.
 #[derive(Default, Serialize, Deserialize)]
 pub struct OidPool {
-    nodes: BTreeMap<Holder, Node>,
+    nodes: BTreeMap<SessionHost, HostOidHoldings>,
     owners: BTreeMap<Oid, SessionKey>,
     /// Given back by sessions that ended.
     freed: RoaringTreemap,
     /// Used in a transaction of this mastership, visible or not.
     used: RoaringTreemap,
-    holes: Holes,
+    holes: OidHoles,
     /// Oids that earlier masterships reserved and may not have given out. These may have belonged to objects that a
     /// pack has dropped.
-    earlier: Ranges,
+    earlier: UnusedOidRanges,
     /// Like `earlier`, but reserved after the last pack, so no dropped object had them.
-    recent: Ranges,
+    recent: UnusedOidRanges,
     is_everybody_known: bool,
     holes_usable: bool,
     /// Removed objects that clients may still have in their caches, if some client has not synced since the last pack.
     cached: Option<RoaringTreemap>,
     /// The oids in `cached` that were skipped when they would have been given out.
     skipped: RoaringTreemap,
-    origin: Origin,
+    origin: OidBoundsAtEpochStart,
     /// Taken for a request that could not be granted completely. They are given out next.
     ready: VecDeque<Oid>,
     /// The remaining oids of the blocks: the first, and the one after the last.
@@ -155,12 +155,13 @@ pub struct OidPool {
 
 impl OidPool {
     /// A pool without blocks. Oids below `issued_below` were given out before, or belong to a block that will be added.
-    pub fn new(base: BaseOids, issued_below: Oid) -> OidPool {
-        let holes = Holes::new(base.unused.clone().unwrap_or_default());
-        let earlier = Ranges::new(&base, Oid(0), base.packed_below.min(issued_below));
-        let recent = Ranges::new(&base, base.packed_below, issued_below);
+    pub fn new(base: FileOidBounds, issued_below: Oid) -> OidPool {
+        let holes = OidHoles::new(base.unused.clone().unwrap_or_default());
+        let earlier = UnusedOidRanges::new(&base, Oid(0), base.packed_below.min(issued_below));
+        let recent = UnusedOidRanges::new(&base, base.packed_below, issued_below);
         let (map_end, objects_end) = (base.map_end, base.objects_end.max(base.map_end));
-        let origin = Origin { unused: base.unused, map_end, objects_end, issued_below };
+        let origin =
+            OidBoundsAtEpochStart { unused: base.unused, map_end, objects_end, issued_below };
         OidPool { holes, earlier, recent, origin, ..OidPool::default() }
     }
 
@@ -181,7 +182,7 @@ impl OidPool {
     /// Number of unused oids of earlier masterships, some of which sessions may hold. `soon`: include those that may
     /// not be given out yet.
     pub fn earlier_left(&self, soon: bool) -> u64 {
-        let left = |usable: bool, ranges: &Ranges| {
+        let left = |usable: bool, ranges: &UnusedOidRanges| {
             if usable || soon { ranges.len_above(self.origin.objects_end) } else { 0 }
         };
         left(self.is_everybody_known, &self.recent) + left(self.holes_usable, &self.earlier)
@@ -209,7 +210,7 @@ impl OidPool {
     }
 
     /// Whether this process of the node has registered.
-    pub fn is_registered(&self, node: Holder, boot: BootId) -> bool {
+    pub fn is_registered(&self, node: SessionHost, boot: BootId) -> bool {
         self.nodes.get(&node).is_some_and(|known| known.boot == boot)
     }
 
@@ -217,14 +218,14 @@ impl OidPool {
     /// earlier one; that of another process replaces it. Returns the oids that belong to others, by session.
     pub fn register(
         &mut self,
-        node: Holder,
+        node: SessionHost,
         boot: BootId,
         pools: &[(u64, Vec<Oid>)],
         exists: ExistsFn<'_>,
     ) -> Vec<(u64, Vec<Oid>)> {
         if !self.is_registered(node, boot) {
             self.unregister(node);
-            self.nodes.insert(node, Node { boot, ..Node::default() });
+            self.nodes.insert(node, HostOidHoldings { boot, ..HostOidHoldings::default() });
         }
         let mut revoked = Vec::new();
         for (session, oids) in pools {
@@ -239,16 +240,16 @@ impl OidPool {
                     // The root's oid may be given out again while the node that holds it is away. A root exists now, so
                     // this session must never store another object under its oid. Only its node knows whether the
                     // session has stored this root itself.
-                    OidUse::Existing if *oid == Oid::ROOT => others.push(*oid),
+                    OidOwnership::Existing if *oid == Oid::ROOT => others.push(*oid),
                     // The session has committed it, and has not got the answer yet.
-                    OidUse::Existing => {}
-                    OidUse::Own => {}
-                    OidUse::Free | OidUse::Surprise if self.used.contains(oid.0) => {}
-                    OidUse::Free | OidUse::Surprise => self.own(key, *oid),
+                    OidOwnership::Existing => {}
+                    OidOwnership::Own => {}
+                    OidOwnership::Free | OidOwnership::Surprise if self.used.contains(oid.0) => {}
+                    OidOwnership::Free | OidOwnership::Surprise => self.own(key, *oid),
                     // A commit that has claimed it has overtaken this copy of the registration.
-                    OidUse::Foreign
+                    OidOwnership::Foreign
                         if *session == BLOCK_SESSION && self.owners[oid].holder == node => {}
-                    OidUse::Foreign => others.push(*oid),
+                    OidOwnership::Foreign => others.push(*oid),
                 }
             }
             if !others.is_empty() {
@@ -259,7 +260,7 @@ impl OidPool {
     }
 
     /// Forgets a node or proxy whose sessions have all ended, and frees their oids.
-    pub fn unregister(&mut self, holder: Holder) {
+    pub fn unregister(&mut self, holder: SessionHost) {
         for held in self.nodes.remove(&holder).into_iter().flat_map(|node| node.held.into_values())
         {
             self.give_back(held.oids);
@@ -268,7 +269,7 @@ impl OidPool {
 
     /// Transfers to the session those of these oids that are in its proxy's block.
     pub fn claim(&mut self, key: SessionKey, oids: &[Oid]) {
-        if matches!(key.holder, Holder::Node(_))
+        if matches!(key.holder, SessionHost::Node(_))
             || key.session == BLOCK_SESSION
             || self.is_gone(key)
         {
@@ -309,23 +310,23 @@ impl OidPool {
         id: u64,
         count: u32,
         exists: ExistsFn<'_>,
-    ) -> Allocation {
+    ) -> OidAllocationOutcome {
         let Some(node) = self.nodes.get(&key.holder) else {
-            return Allocation::RegisterFirst;
+            return OidAllocationOutcome::RegisterFirst;
         };
         if node.gone.contains(key.session) {
-            return Allocation::Gone;
+            return OidAllocationOutcome::Gone;
         }
         let granted = node.held.get(&key.session).and_then(|held| held.granted.as_ref());
         if let Some((_, oids)) = granted.filter(|(granted, _)| *granted == id) {
-            return Allocation::Granted(oids.clone());
+            return OidAllocationOutcome::Granted(oids.clone());
         }
         let mut oids = Vec::with_capacity(count as usize);
         while oids.len() < count as usize {
             let Some(oid) = self.take(exists) else {
                 oids.iter().for_each(|oid| _ = self.owners.remove(oid));
                 self.ready.extend(oids);
-                return Allocation::NeedBlock;
+                return OidAllocationOutcome::NeedBlock;
             };
             // Recorded at once, so that the next call of `take` returns another one.
             self.owners.insert(oid, key);
@@ -335,7 +336,7 @@ impl OidPool {
         let held = node.held.entry(key.session).or_default();
         held.oids.extend(oids.iter().map(|oid| oid.0));
         held.granted = Some((id, oids.clone()));
-        Allocation::Granted(oids)
+        OidAllocationOutcome::Granted(oids)
     }
 
     /// The next oid that is free.
@@ -418,13 +419,13 @@ impl OidPool {
     }
 
     /// Classifies `oid` for a commit of this session.
-    pub fn check(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidUse {
+    pub fn check(&self, key: SessionKey, oid: Oid, exists: ExistsFn<'_>) -> OidOwnership {
         match self.owners.get(&oid) {
-            Some(owner) if *owner == key => OidUse::Own,
-            Some(_) => OidUse::Foreign,
-            None if exists(oid) => OidUse::Existing,
-            None if oid == Oid::ROOT || self.freed.contains(oid.0) => OidUse::Free,
-            None => OidUse::Surprise,
+            Some(owner) if *owner == key => OidOwnership::Own,
+            Some(_) => OidOwnership::Foreign,
+            None if exists(oid) => OidOwnership::Existing,
+            None if oid == Oid::ROOT || self.freed.contains(oid.0) => OidOwnership::Free,
+            None => OidOwnership::Surprise,
         }
     }
 

@@ -6,19 +6,19 @@ use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::still_cached::StillCached;
+use super::still_cached::RemovedOidsStillCached;
 use crate::types::{CommitId, Epoch, Generation, Oid, Seq};
 
 /// A request to the master. `session` is the connection's number on the asking node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum RequestKind {
+pub enum RequestToMaster {
     /// Asks up to which seq everything is committed. Answer: `Synced`.
     Sync,
     /// A `Sync` that also confirms the master's epoch, so the master need not ask this node for a confirmation.
     ConfirmedSync,
     /// Asks to store a commit. Answer: `Committed`, `Conflict`, `SendTouched` or `Refused`. After `SendTouched`, the
     /// same commit is sent again with `touched`.
-    Commit(Arc<CommitData>),
+    Commit(Arc<ForwardedCommit>),
     /// Asks for the outcome of a large commit without sending its records again. Answer: as for `Commit`, or
     /// `SendRecords`. `copy` says how often the whole commit was sent before.
     CommitAgain { commit_id: CommitId, copy: u32 },
@@ -38,12 +38,12 @@ pub enum RequestKind {
     /// Every session of this node has been told which objects the packs up to this generation removed.
     PackSeen(Generation),
     /// Some sessions have not been told of the last pack, but their clients have only these of the removed objects.
-    StillCached(StillCached),
+    StillCached(RemovedOidsStillCached),
 }
 
 /// A client's commit, as its node sends it to the master.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommitData {
+pub struct ForwardedCommit {
     pub commit_id: CommitId,
     pub session: u64,
     /// The client was told of all changes up to this seq.
@@ -57,14 +57,14 @@ pub struct CommitData {
     pub claimed: Vec<Oid>,
 }
 
-impl CommitData {
+impl ForwardedCommit {
     /// Length of all records.
     pub fn bytes(&self) -> u64 {
         self.records.iter().map(|(_, record)| record.len() as u64).sum()
     }
 }
 
-/// The master's answer to a `RequestKind`.
+/// The master's answer to a `RequestToMaster`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Answer {
     /// Everything that was committed at the time of the request is in the file up to this seq.

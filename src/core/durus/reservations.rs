@@ -29,7 +29,7 @@ const WAITING_MAX: usize = 16_384;
 
 /// A session's request for a reservation. `A` identifies the recipient of the answer.
 #[derive(Serialize, Deserialize)]
-pub struct Reservation<A> {
+pub struct ReservationRequest<A> {
     pub asker: A,
     /// The number of the request. The numbers of one session's requests increase.
     pub request: u64,
@@ -52,22 +52,23 @@ pub enum ReservationStatus {
 
 /// Grants one reservation at a time, in the order of the requests.
 #[derive(Serialize, Deserialize)]
-pub struct Reservations<A> {
-    current: Option<(Reservation<A>, Now)>,
-    waiting: VecDeque<Reservation<A>>,
+pub struct ReservationQueue<A> {
+    current: Option<(ReservationRequest<A>, Now)>,
+    waiting: VecDeque<ReservationRequest<A>>,
 }
 
-impl<A> Default for Reservations<A> {
-    fn default() -> Reservations<A> {
-        Reservations { current: None, waiting: VecDeque::new() }
+impl<A> Default for ReservationQueue<A> {
+    fn default() -> ReservationQueue<A> {
+        ReservationQueue { current: None, waiting: VecDeque::new() }
     }
 }
 
-impl<A: Copy> Reservations<A> {
+impl<A: Copy> ReservationQueue<A> {
     /// Adds a request, replacing an earlier request of the same session. A repeated request keeps its place.
-    pub fn ask(&mut self, new: Reservation<A>, now: Now) -> ReservationStatus {
-        let covers =
-            |known: &Reservation<A>| known.session == new.session && known.request >= new.request;
+    pub fn ask(&mut self, new: ReservationRequest<A>, now: Now) -> ReservationStatus {
+        let covers = |known: &ReservationRequest<A>| {
+            known.session == new.session && known.request >= new.request
+        };
         if self.holder(now).is_some_and(covers) {
             return ReservationStatus::Granted;
         }
@@ -87,7 +88,7 @@ impl<A: Copy> Reservations<A> {
     }
 
     /// Drops the current reservation and the waiting requests for which `keep` returns false.
-    pub fn retain(&mut self, keep: impl Fn(&Reservation<A>) -> bool) {
+    pub fn retain(&mut self, keep: impl Fn(&ReservationRequest<A>) -> bool) {
         self.current.take_if(|(reservation, _)| !keep(reservation));
         self.waiting.retain(keep);
     }
@@ -97,7 +98,7 @@ impl<A: Copy> Reservations<A> {
         self.holder(now).is_some()
     }
 
-    fn holder(&self, now: Now) -> Option<&Reservation<A>> {
+    fn holder(&self, now: Now) -> Option<&ReservationRequest<A>> {
         let (reservation, since) = self.current.as_ref()?;
         (now.since_ms(*since) < reservation.hold_ms).then_some(reservation)
     }
@@ -154,12 +155,12 @@ mod tests {
     use crate::types::NodeId;
 
     fn session(session: u64) -> SessionKey {
-        SessionKey { holder: crate::durus::Holder::Node(NodeId(1)), session }
+        SessionKey { holder: crate::durus::SessionHost::Node(NodeId(1)), session }
     }
 
-    fn turn(of: u64, touched: Option<&[u64]>) -> Reservation<u64> {
+    fn turn(of: u64, touched: Option<&[u64]>) -> ReservationRequest<u64> {
         let touched = touched.map(|oids| oids.iter().copied().collect());
-        Reservation {
+        ReservationRequest {
             asker: of,
             request: 1,
             session: session(of),
@@ -172,14 +173,14 @@ mod tests {
         Now { mono_us: ms * 1000, ..Now::default() }
     }
 
-    fn held(turns: &Reservations<u64>, of: u64, stores: &[u64], ms: u64) -> bool {
+    fn held(turns: &ReservationQueue<u64>, of: u64, stores: &[u64], ms: u64) -> bool {
         let records = Vec::from_iter(stores.iter().map(|oid| (Oid(*oid), record(*oid, b"state"))));
         turns.holds_back(session(of), &records, &|_| true, at(ms))
     }
 
     #[test]
     fn reservations_are_granted_one_by_one_in_the_order_of_requests() {
-        let mut turns = Reservations::default();
+        let mut turns = ReservationQueue::default();
         assert_eq!(turns.begin(at(0)), None);
         (1..=3).for_each(|of| _ = turns.ask(turn(of, None), at(0)));
         assert_eq!((turns.begin(at(1)), turns.begin(at(2))), (Some(1), None));
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!((turns.begin(at(4)), turns.anybody_waits()), (None, false));
         // A second request of the same session replaces the first.
         turns.ask(turn(4, None), at(0));
-        turns.ask(Reservation { asker: 40, request: 2, ..turn(4, None) }, at(4));
+        turns.ask(ReservationRequest { asker: 40, request: 2, ..turn(4, None) }, at(4));
         assert_eq!((turns.begin(at(5)), turns.anybody_waits()), (Some(40), false));
         // The process that sent request 5 is gone: the request is dropped.
         turns.ask(turn(5, None), at(0));
@@ -203,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_change_of_a_stateless_object_waits_but_its_creation_does_not() {
-        let mut turns = Reservations::default();
+        let mut turns = ReservationQueue::default();
         turns.ask(turn(1, Some(&[5])), at(0));
         turns.begin(at(0));
         let records = [(Oid(9), stateless(9))];
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn only_commits_that_store_touched_objects_wait() {
-        let mut turns = Reservations::default();
+        let mut turns = ReservationQueue::default();
         turns.ask(turn(1, Some(&[7, 8])), at(0));
         assert!(!held(&turns, 2, &[7], 0));
         turns.begin(at(0));
@@ -227,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_reservation_ends_after_a_time() {
-        let mut turns = Reservations::default();
+        let mut turns = ReservationQueue::default();
         turns.ask(turn(1, None), at(0));
         turns.ask(turn(2, None), at(0));
         turns.begin(at(5));
@@ -244,8 +245,8 @@ mod tests {
     /// A node repeats a request that waits, and a long reservation makes others wait.
     #[test]
     fn repeated_and_late_requests_cost_no_place_and_no_reservation() {
-        let mut turns = Reservations::default();
-        let long = |of| Reservation { request: 7, hold_ms: 1000, ..turn(of, None) };
+        let mut turns = ReservationQueue::default();
+        let long = |of| ReservationRequest { request: 7, hold_ms: 1000, ..turn(of, None) };
         (1..=3).for_each(|of| assert_eq!(turns.ask(long(of), at(0)), ReservationStatus::New));
         assert_eq!(turns.begin(at(0)), Some(1));
         assert_eq!(turns.ask(long(2), at(300)), ReservationStatus::Waiting);
@@ -257,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_number_of_waiting_sessions_is_bounded() {
-        let mut turns = Reservations::default();
+        let mut turns = ReservationQueue::default();
         (0..2 * WAITING_MAX as u64).for_each(|of| turns.waiting.push_back(turn(of, None)));
         let before = turns.waiting.len();
         turns.ask(turn(u64::MAX, None), at(0));

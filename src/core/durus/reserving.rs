@@ -5,8 +5,8 @@
 use super::close::CloseReason;
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::{SessionAction, View};
-use super::requests::RequestKind;
-use super::session::{ReadCommand, WaitState};
+use super::requests::RequestToMaster;
+use super::session::{CommandAwaitingState, WaitState};
 use super::sessions::Sessions;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Seq};
@@ -32,9 +32,9 @@ impl Sessions {
             self.sync_after_commits(conn, now, out);
         } else if !is_strict && session.fresh && view.allows_local_sync() {
             self.local_syncs += 1;
-            return self.answer_reading(conn, ReadCommand::Sync, now, view, out);
+            return self.answer_reading(conn, CommandAwaitingState::Sync, now, view, out);
         } else {
-            self.sync(conn, ReadCommand::Sync, now, out);
+            self.sync(conn, CommandAwaitingState::Sync, now, out);
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Sessions {
         let session = self.sessions.get_mut(&conn).expect("an open session");
         let needs_one = session.reservations > 0 || session.attempts.is_starving();
         if !needs_one || session.reservation.is_some() {
-            return self.read(conn, ReadCommand::Commit, now, view, out);
+            return self.read(conn, CommandAwaitingState::Commit, now, view, out);
         }
         session.reservations = session.reservations.saturating_sub(1);
         self.reserve(conn, false, now, out);
@@ -96,7 +96,7 @@ impl Sessions {
         }
         out.push(SessionAction::Ask {
             id,
-            ask: RequestKind::Reserve { session: conn.0, touched, hold_ms },
+            ask: RequestToMaster::Reserve { session: conn.0, touched, hold_ms },
         });
     }
 
@@ -126,7 +126,7 @@ impl Sessions {
         if then_syncs {
             // The client will load objects, so the changes must be visible.
             session.retry_after = session.retry_after.max(seq);
-            self.sync(conn, ReadCommand::Sync, now, out);
+            self.sync(conn, CommandAwaitingState::Sync, now, out);
             return self.retime(conn);
         }
         session.waiting = Some(WaitState::InFile(seq));
@@ -169,7 +169,7 @@ impl Sessions {
     ) {
         let session = self.sessions.get_mut(&conn).expect("a waiting session exists");
         session.waiting = None;
-        let done = self.answer_reading(conn, ReadCommand::Commit, now, view, out);
+        let done = self.answer_reading(conn, CommandAwaitingState::Commit, now, view, out);
         self.continue_session(conn, done, now, view, out);
     }
 
@@ -197,9 +197,9 @@ impl Sessions {
         };
         self.release(conn, out);
         if then_syncs {
-            self.sync(conn, ReadCommand::Sync, now, out);
+            self.sync(conn, CommandAwaitingState::Sync, now, out);
         } else {
-            self.wait(conn, WaitState::Visible(Seq(0), ReadCommand::Commit), now);
+            self.wait(conn, WaitState::Visible(Seq(0), CommandAwaitingState::Commit), now);
             self.visible.insert((Seq(0), conn));
         }
         self.retime(conn);

@@ -9,7 +9,7 @@ fn reservation_id(node: &mut Node) -> u64 {
     match node.asked_one() {
         SessionAction::Ask {
             id,
-            ask: RequestKind::Reserve { session: 1, touched: Some(touched), hold_ms: 0 },
+            ask: RequestToMaster::Reserve { session: 1, touched: Some(touched), hold_ms: 0 },
         } => {
             assert!(touched.contains(1), "what A may have read");
             id
@@ -134,7 +134,9 @@ fn only_refused_and_prompt_clients_get_reservations() {
         loop {
             node.send(A, b"C");
             match node.asked()[..] {
-                [SessionAction::Ask { id, ask: RequestKind::Reserve { .. } }] => node.turn(id, 10),
+                [SessionAction::Ask { id, ask: RequestToMaster::Reserve { .. } }] => {
+                    node.turn(id, 10)
+                }
                 ref other => break assert_eq!(other, []),
             }
             turns += 1;

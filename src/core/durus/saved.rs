@@ -6,12 +6,12 @@
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::invalidations::{ChangeLog, Invalidations};
+use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::Access;
 use super::node::{SessionAction, View};
 use super::saved_waits::unexecuted;
 use super::session::Session;
-use super::sessions::{Sessions, Waiter};
+use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::unused::UnusedOids;
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Generation, Now, Seq};
@@ -20,7 +20,7 @@ use crate::types::{ConnId, Generation, Now, Seq};
 #[derive(Serialize, Deserialize)]
 pub struct SavedSessions {
     last_id: u64,
-    log: SavedLog,
+    log: SavedChangeLog,
     sessions: Vec<SavedSession>,
 }
 
@@ -30,14 +30,14 @@ pub struct SavedReferences(Vec<(ConnId, RoaringTreemap)>);
 
 /// The fields of `ChangeLog`, when every session has read it.
 #[derive(Serialize, Deserialize)]
-pub(super) struct SavedLog {
+pub(super) struct SavedChangeLog {
     pub last: Seq,
     pub generation: Generation,
     pub dropped: RoaringTreemap,
     pub removals: Vec<(Generation, RoaringTreemap)>,
 }
 
-/// The fields of `Invalidations`.
+/// The fields of `SessionInvalidations`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedInvalidations {
     pub oids: RoaringTreemap,
@@ -114,7 +114,7 @@ impl Sessions {
         for stored in saved.sessions {
             let mut session = Session::new(Access::default(), Now::default(), &self.log);
             session.buffer.extend_from_slice(&stored.buffer);
-            session.invalid = Invalidations::restore(stored.invalid, &self.log);
+            session.invalid = SessionInvalidations::restore(stored.invalid, &self.log);
             session.pool = UnusedOids::restore(stored.pool);
             (session.commit_base, session.touched, session.fresh) =
                 (stored.commit_base, stored.touched, stored.fresh);
@@ -142,7 +142,7 @@ impl Sessions {
         session.restart_clock(now);
         session.waiting_since = now;
         if !session.fresh {
-            self.ask_position(Waiter::Start(conn), out);
+            self.ask_position(CommittedSeqWaiter::Start(conn), out);
         }
         // Any input during a wait would show that the client does not wait for answers.
         if sent.is_empty() {

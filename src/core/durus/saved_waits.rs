@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 use super::commands::TOUCHED_ALONG_BYTES_MAX;
 use super::node::SessionAction;
 use super::read_ahead;
-use super::requests::RequestKind;
-use super::session::{Bulk, Commit, ReadCommand, WaitState};
+use super::requests::RequestToMaster;
+use super::session::{BulkLoadProgress, CommandAwaitingState, CommitInFlight, WaitState};
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation, Now, Oid, Seq};
 
 /// The commands that wait for the cluster, by connection, in serialized form.
 #[derive(Default, Serialize, Deserialize)]
-pub struct SavedWaits(Vec<(ConnId, SavedWait)>);
+pub struct SavedWaitingCommands(Vec<(ConnId, SavedWaitingCommand)>);
 
 /// What another process needs to continue one waiting command.
 #[derive(Serialize, Deserialize)]
-enum SavedWait {
-    /// The fields of `Bulk`.
+enum SavedWaitingCommand {
+    /// The fields of `BulkLoadProgress`.
     Load {
         oids: Vec<Oid>,
         done: u64,
@@ -49,19 +49,19 @@ enum SavedWait {
 pub(super) fn unexecuted(waiting: Option<&WaitState>) -> Vec<u8> {
     let reading = match waiting {
         Some(WaitState::Sync(reading) | WaitState::Visible(_, reading)) => reading,
-        Some(WaitState::FirstRoot { .. }) => &ReadCommand::FirstRoot,
+        Some(WaitState::FirstRoot { .. }) => &CommandAwaitingState::FirstRoot,
         _ => return Vec::new(),
     };
     let load = |oid: Oid| [&b"L"[..], &oid.0.to_be_bytes()].concat();
     match reading {
-        ReadCommand::Load(oid) => load(*oid),
-        ReadCommand::FirstRoot => load(Oid::ROOT),
-        ReadCommand::Bulk(oids) => {
+        CommandAwaitingState::Load(oid) => load(*oid),
+        CommandAwaitingState::FirstRoot => load(Oid::ROOT),
+        CommandAwaitingState::Bulk(oids) => {
             let head = b"B".iter().copied().chain((oids.len() as u32).to_be_bytes());
             head.chain(oids.iter().flat_map(|oid| oid.0.to_be_bytes())).collect()
         }
-        ReadCommand::Sync => b"S".to_vec(),
-        ReadCommand::Commit => b"C".to_vec(),
+        CommandAwaitingState::Sync => b"S".to_vec(),
+        CommandAwaitingState::Commit => b"C".to_vec(),
     }
 }
 
@@ -82,18 +82,20 @@ impl Sessions {
     }
 
     /// Saves the waiting commands that [`Sessions::save`] leaves out.
-    pub fn save_waits(&self) -> SavedWaits {
+    pub fn save_waits(&self) -> SavedWaitingCommands {
         let waits = self.sessions.iter().filter_map(|(conn, session)| {
             let wait = match session.waiting.as_ref()? {
-                WaitState::Prefetch(bulk) => SavedWait::Load {
+                WaitState::Prefetch(bulk) => SavedWaitingCommand::Load {
                     oids: bulk.oids.clone(),
                     done: bulk.done as u64,
                     as_of: bulk.as_of,
                     generation: bulk.generation,
                     invalid: bulk.invalid.clone(),
                 },
-                WaitState::NewOids { id, count } => SavedWait::NewOids { id: *id, count: *count },
-                WaitState::Commit(commit) => SavedWait::Commit {
+                WaitState::NewOids { id, count } => {
+                    SavedWaitingCommand::NewOids { id: *id, count: *count }
+                }
+                WaitState::Commit(commit) => SavedWaitingCommand::Commit {
                     id: commit.id,
                     base: commit.base,
                     records: commit.records.to_vec(),
@@ -103,30 +105,31 @@ impl Sessions {
             };
             Some((*conn, wait))
         });
-        SavedWaits(waits.collect())
+        SavedWaitingCommands(waits.collect())
     }
 
     /// Loads the saved waits after [`Sessions::restore`]. Their answers must not arrive before [`Sessions::reopened`].
-    pub fn restore_waits(&mut self, saved: SavedWaits, out: &mut Vec<SessionAction>) {
+    pub fn restore_waits(&mut self, saved: SavedWaitingCommands, out: &mut Vec<SessionAction>) {
         let now = Now::default();
         for (conn, wait) in saved.0 {
             match wait {
-                SavedWait::Load { oids, done, as_of, generation, invalid } => {
+                SavedWaitingCommand::Load { oids, done, as_of, generation, invalid } => {
                     let (done, optional_bytes) = (done as usize, read_ahead::limit_of(&oids));
-                    let bulk = Bulk { oids, done, as_of, generation, invalid, optional_bytes };
+                    let bulk =
+                        BulkLoadProgress { oids, done, as_of, generation, invalid, optional_bytes };
                     self.wait(conn, WaitState::Bulk(bulk), now);
                 }
-                SavedWait::NewOids { id, count } => {
+                SavedWaitingCommand::NewOids { id, count } => {
                     self.requests.insert(id, conn);
                     self.wait(conn, WaitState::NewOids { id, count }, now);
                     out.push(SessionAction::Ask {
                         id,
-                        ask: RequestKind::NewOids { session: conn.0, count },
+                        ask: RequestToMaster::NewOids { session: conn.0, count },
                     });
                 }
-                SavedWait::Commit { id, base, records, closed } => {
+                SavedWaitingCommand::Commit { id, base, records, closed } => {
                     let bytes = records.iter().map(|(_, record)| record.len() as u64).sum();
-                    let commit = Commit {
+                    let commit = CommitInFlight {
                         id,
                         base,
                         ahead: None,

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::attempts::Attempts;
+use super::attempts::StarvationTracker;
 use super::close::CloseReason;
-use super::hints::Hints;
-use super::invalidations::{ChangeLog, Invalidations};
+use super::hints::SessionConflictHints;
+use super::invalidations::{ChangeLog, SessionInvalidations};
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
 use super::stateless::is_stateless;
@@ -20,7 +20,7 @@ use crate::{milestones, shelf};
 
 /// What a session does when this node's state is new enough.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ReadCommand {
+pub(super) enum CommandAwaitingState {
     Load(Oid),
     /// Load the root, for a client that has waited until there is one.
     FirstRoot,
@@ -31,7 +31,7 @@ pub(super) enum ReadCommand {
 
 /// A commit that was sent to the master.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Commit {
+pub(super) struct CommitInFlight {
     pub id: u64,
     pub base: Seq,
     pub ahead: Option<(Epoch, Seq)>,
@@ -50,9 +50,9 @@ pub(super) struct Commit {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum WaitState {
     /// The answer to a sync request: the committed position.
-    Sync(ReadCommand),
+    Sync(CommandAwaitingState),
     /// This seq must become visible on this node.
-    Visible(Seq, ReadCommand),
+    Visible(Seq, CommandAwaitingState),
     /// The data of another session's commit; then this session's `C` is handled.
     CommitQueue,
     /// The reservation; then the session syncs, or answers `C`.
@@ -67,11 +67,11 @@ pub(super) enum WaitState {
         id: u64,
     },
     /// The next share of work, to continue a load.
-    Bulk(Bulk),
+    Bulk(BulkLoadProgress),
     /// The next share of work, to send the remaining invalid oids.
     Told(RoaringTreemap),
     /// A read of the disk, to continue a load.
-    Prefetch(Bulk),
+    Prefetch(BulkLoadProgress),
     /// The next share of work, to continue with the input buffer.
     Commands,
     /// The repair of damaged data.
@@ -80,12 +80,12 @@ pub(super) enum WaitState {
         id: u64,
         count: u32,
     },
-    Commit(Commit),
+    Commit(CommitInFlight),
 }
 
 impl WaitState {
     /// The load that will continue.
-    pub fn bulk(&self) -> Option<&Bulk> {
+    pub fn bulk(&self) -> Option<&BulkLoadProgress> {
         match self {
             WaitState::Bulk(bulk)
             | WaitState::Prefetch(bulk)
@@ -99,15 +99,15 @@ impl WaitState {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum CommandToRepeat {
     /// The whole command; nothing of it was answered.
-    All(ReadCommand),
+    All(CommandAwaitingState),
     /// The rest of a load.
-    Rest(Bulk),
+    Rest(BulkLoadProgress),
 }
 
 /// A load that takes more than one share of work or waits for the disk. It is answered as of one state: no commit
 /// changes the result in between.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Bulk {
+pub(super) struct BulkLoadProgress {
     pub oids: Vec<Oid>,
     /// How many of `oids` are answered.
     pub done: usize,
@@ -122,7 +122,7 @@ pub(super) struct Bulk {
 
 /// The work done for a session in its present share.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct WorkDone {
+pub(super) struct WorkBudgetUsed {
     pub commands: usize,
     pub oids: usize,
     pub bytes: usize,
@@ -135,7 +135,7 @@ const BYTES_AT_ONCE: usize = 4 << 20;
 /// A session pauses while more than this many bytes of answers have not reached its client.
 const UNSENT_BYTES_MAX: u64 = 4 << 20;
 
-impl WorkDone {
+impl WorkBudgetUsed {
     /// Whether the share of work is used up.
     pub fn is_all(&self) -> bool {
         self.commands >= COMMANDS_AT_ONCE
@@ -178,14 +178,14 @@ pub(super) struct Session {
     pub reservation: Option<u64>,
     /// The last time, the client sent its data soon after the answer to `C`.
     pub prompt: bool,
-    pub attempts: Attempts,
+    pub attempts: StarvationTracker,
     /// The first sync is done.
     pub fresh: bool,
     /// The next sync asks the master, even if local reads are allowed.
     pub needs_strict_sync: bool,
     /// The commits of other sessions that the answer to `C` has named.
-    pub hints: Hints,
-    pub invalid: Invalidations,
+    pub hints: SessionConflictHints,
+    pub invalid: SessionInvalidations,
     /// The objects that the client loaded, looked for or stored, without those that it was later told to be invalid.
     pub touched: RoaringTreemap,
     /// The objects that the client may use without a load, also after it was told that they are invalid: those to which
@@ -199,7 +199,7 @@ pub(super) struct Session {
     /// The value of `unsent` when the shell was asked to report that the client has received everything.
     pub draining: Option<u64>,
     /// Work in the present share; empty between shares.
-    pub spent: WorkDone,
+    pub spent: WorkBudgetUsed,
     /// The shell was asked not to read from the client for now.
     pub unread: bool,
     /// The session is in `Sessions::sharing`.
@@ -250,18 +250,18 @@ impl Session {
             reservations_next: RESERVATIONS_MIN,
             reservation: None,
             prompt: false,
-            attempts: Attempts::default(),
+            attempts: StarvationTracker::default(),
             fresh: false,
             needs_strict_sync: true,
-            hints: Hints::default(),
-            invalid: Invalidations::new(log),
+            hints: SessionConflictHints::default(),
+            invalid: SessionInvalidations::new(log),
             touched: RoaringTreemap::new(),
             referenced: RoaringTreemap::new(),
             sets_bytes: 0,
             oids_added: 0,
             unsent: 0,
             draining: None,
-            spent: WorkDone::default(),
+            spent: WorkBudgetUsed::default(),
             unread: false,
             queued: false,
             greeted: false,

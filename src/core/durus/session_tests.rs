@@ -379,7 +379,7 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.sessions.removed(Generation(2), &removed, &mut node.out);
     assert!(matches!(
         node.asked_one(),
-        SessionAction::Ask { ask: RequestKind::StillCached(_), .. }
+        SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
     ));
     node.send(A, &[load(3), b"S".to_vec(), load(3)].concat());
     node.sync_all();
@@ -393,7 +393,8 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     // B has not been told of the removal yet, so objects that it never had are answered as invalid, too.
     node.send(B, &[load(3), b"C\0\0\0\0".to_vec(), load(3)].concat());
     assert_eq!(node.sent(B), [b"I".to_vec(), told(&[4]), b"K".to_vec()].concat());
-    let SessionAction::Ask { ask: RequestKind::PackSeen(generation), .. } = node.asked_one() else {
+    let SessionAction::Ask { ask: RequestToMaster::PackSeen(generation), .. } = node.asked_one()
+    else {
         panic!()
     };
     assert_eq!((generation, node.sessions.told_generation()), (Generation(2), Generation(2)));
@@ -401,14 +402,14 @@ fn clients_are_told_of_removed_objects_before_the_master_is_informed() {
     node.sessions.removed(Generation(3), &removed, &mut node.out);
     assert!(matches!(
         node.asked_one(),
-        SessionAction::Ask { ask: RequestKind::StillCached(_), .. }
+        SessionAction::Ask { ask: RequestToMaster::StillCached(_), .. }
     ));
     node.send(A, b"C\0\0\0\0");
     for conn in [B, late] {
         assert_eq!(node.asked(), []);
         node.sessions.closed(conn, &mut node.out);
     }
-    let SessionAction::Ask { ask: RequestKind::PackSeen(Generation(3)), .. } = node.asked_one()
+    let SessionAction::Ask { ask: RequestToMaster::PackSeen(Generation(3)), .. } = node.asked_one()
     else {
         panic!()
     };
@@ -468,7 +469,7 @@ fn unused_oids_are_freed_when_the_session_ends() {
     assert_eq!((node.asked(), node.sessions.len()), (vec![], 1));
     assert_eq!(node.sessions.pools(), [(1, vec![Oid(7), Oid(8), Oid(9)])]);
     node.apply(&mine, commit_id);
-    let freed = RequestKind::FreeSession { session: 1 };
+    let freed = RequestToMaster::FreeSession { session: 1 };
     assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
     assert_eq!(node.sessions.pools(), []);
     node.sessions.closed(B, &mut node.out);
@@ -479,7 +480,7 @@ fn unused_oids_are_freed_when_the_session_ends() {
 fn take_oids(node: &mut Node, next: &mut u64, count: u8) -> Vec<u64> {
     node.send(A, &[b'M', count]);
     match node.asked()[..] {
-        [SessionAction::Ask { id, ask: RequestKind::NewOids { .. } }] => {
+        [SessionAction::Ask { id, ask: RequestToMaster::NewOids { .. } }] => {
             let oids: Vec<_> = (*next..*next + u64::from(count)).map(Oid).collect();
             *next += u64::from(count);
             node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
@@ -548,7 +549,7 @@ fn nothing_remains_of_a_session_that_ends_while_it_waits() {
     node.sessions.closed(A, &mut node.out);
     node.sessions.closed(A, &mut node.out);
     node.sessions.closed(B, &mut node.out);
-    let freed = RequestKind::FreeSession { session: 2 };
+    let freed = RequestToMaster::FreeSession { session: 2 };
     assert!(matches!(node.asked_one(), SessionAction::Ask { ask, .. } if ask == freed));
     node.synced(sync, 10);
     node.sessions.oids(id, &[Oid(50)], node.now, &node.store, &mut node.out);

@@ -14,7 +14,7 @@
 //! to a request that was sent after the command arrived. So commands that arrive during a round wait for the next one.
 //! A node has one round at a time. A proxy that is far from the nodes has several, so that no command waits for two.
 //!
-//! **Shares of work.** A session gets a bounded amount of work at a time (`WorkDone`). Long bulk loads, many commands
+//! **Shares of work.** A session gets a bounded amount of work at a time (`WorkBudgetUsed`). Long bulk loads, many commands
 //! sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of the node.
 //! Meanwhile only little more is read from the client. A session also pauses while more than `UNSENT_BYTES_MAX` of
 //! answers have not reached its client. It counts what it sends, and asks the shell to report when the client has
@@ -39,23 +39,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::activity::{Activity, Latency, Outcomes};
+use super::activity::{ActivityCounters, RecentCommitLatency, RecentOutcomeCounts};
 use super::close::CloseReason;
-use super::commit_queue::CommitQueue;
+use super::commit_queue::CommitTurnQueue;
 use super::hints::DelayedSync;
 use super::invalidations::ChangeLog;
 use super::limits::{Access, Limits};
 use super::node::SessionAction;
-use super::requests::RequestKind;
-use super::session::{Commit, Session, WaitState};
-use super::still_cached::{CacheSurvey, StillCached};
+use super::requests::RequestToMaster;
+use super::session::{CommitInFlight, Session, WaitState};
+use super::still_cached::{CacheSurvey, RemovedOidsStillCached};
 use crate::delays::{CONFLICT_SHOWN_MS, RESERVATION_WAIT_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::{BootId, CommitId, ConnId, Generation, Now, Oid, Seq};
 
 /// Who waits for a committed position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Waiter {
+pub(super) enum CommittedSeqWaiter {
     /// A session that was just opened.
     Start(ConnId),
     /// The session's current command.
@@ -80,17 +80,17 @@ pub struct Sessions {
     pub(super) announced: Generation,
     /// The search for removed objects that clients still have, and the result of the last one.
     pub(super) survey: Option<CacheSurvey>,
-    pub(super) still_cached: Option<StillCached>,
+    pub(super) still_cached: Option<RemovedOidsStillCached>,
     pub(super) last_id: u64,
     /// The sessions whose requests are not answered yet, by request id. Syncs are in `rounds`.
     pub(super) requests: BTreeMap<u64, ConnId>,
     /// The sessions that wait for each outstanding sync request, by its id.
-    pub(super) rounds: BTreeMap<u64, Vec<Waiter>>,
+    pub(super) rounds: BTreeMap<u64, Vec<CommittedSeqWaiter>>,
     rounds_max: usize,
-    pub(super) next_round: Vec<Waiter>,
+    pub(super) next_round: Vec<CommittedSeqWaiter>,
     /// Syncs that begin when the commit of another session is decided, oldest first.
     pub(super) delayed_syncs: Vec<DelayedSync>,
-    pub(super) commit_queue: CommitQueue,
+    pub(super) commit_queue: CommitTurnQueue,
     pub(super) local_syncs: u64,
     /// Sessions that continue when a seq becomes visible on this node.
     pub(super) visible: BTreeSet<(Seq, ConnId)>,
@@ -109,9 +109,9 @@ pub struct Sessions {
     /// Memory as limited by `clients_bytes_max`. Each session's part is updated when it does something.
     held_bytes: u64,
     /// Statistics of client activity, collected only while an administrator asks for them.
-    pub(super) activity: Option<Box<Activity>>,
-    pub(super) latency: Latency,
-    pub(super) outcomes: Outcomes,
+    pub(super) activity: Option<Box<ActivityCounters>>,
+    pub(super) latency: RecentCommitLatency,
+    pub(super) outcomes: RecentOutcomeCounts,
 }
 
 impl Sessions {
@@ -146,7 +146,7 @@ impl Sessions {
             rounds_max: 1,
             next_round: Vec::new(),
             delayed_syncs: Vec::new(),
-            commit_queue: CommitQueue::default(),
+            commit_queue: CommitTurnQueue::default(),
             local_syncs: 0,
             visible: BTreeSet::new(),
             settling: BTreeSet::new(),
@@ -158,8 +158,8 @@ impl Sessions {
             commit_bytes: 0,
             held_bytes: 0,
             activity: None,
-            latency: Latency::default(),
-            outcomes: Outcomes::default(),
+            latency: RecentCommitLatency::default(),
+            outcomes: RecentOutcomeCounts::default(),
         }
     }
 
@@ -177,7 +177,7 @@ impl Sessions {
         let before = self.sessions.insert(conn, session);
         assert!(before.is_none(), "connection {conn} opened twice");
         self.live += 1;
-        self.ask_position(Waiter::Start(conn), out);
+        self.ask_position(CommittedSeqWaiter::Start(conn), out);
     }
 
     /// The client has closed its sending side. The session answers all complete commands and then ends; an incomplete
@@ -229,8 +229,9 @@ impl Sessions {
     pub(super) fn close_if_revoked(&mut self, conn: ConnId, out: &mut Vec<SessionAction>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         session.revoked.retain(|oid| session.pool.holds(*oid));
-        let stores =
-            |commit: &Commit| commit.records.iter().any(|(oid, _)| session.revoked.contains(oid));
+        let stores = |commit: &CommitInFlight| {
+            commit.records.iter().any(|(oid, _)| session.revoked.contains(oid))
+        };
         let is_open = matches!(&session.waiting, Some(WaitState::Commit(commit)) if stores(commit));
         if !session.revoked.is_empty() && !is_open {
             self.close(conn, CloseReason::Revoked, out);
@@ -397,7 +398,11 @@ impl Sessions {
     }
 
     /// Waits for a committed position that is requested from now on.
-    pub(super) fn ask_position(&mut self, waiter: Waiter, out: &mut Vec<SessionAction>) {
+    pub(super) fn ask_position(
+        &mut self,
+        waiter: CommittedSeqWaiter,
+        out: &mut Vec<SessionAction>,
+    ) {
         self.next_round.push(waiter);
         // A further round begins at the next tick, so that all syncs that have arrived together share it.
         if self.rounds.is_empty() {
@@ -419,7 +424,7 @@ impl Sessions {
         if self.can_begin_round() {
             let id = self.new_id();
             self.rounds.insert(id, std::mem::take(&mut self.next_round));
-            out.push(SessionAction::Ask { id, ask: RequestKind::Sync });
+            out.push(SessionAction::Ask { id, ask: RequestToMaster::Sync });
         }
     }
 
@@ -468,7 +473,13 @@ impl Sessions {
         let generation = session.invalid.generation();
         let unsettled = match &session.waiting {
             // The commit is stored, and the client that should be told is gone.
-            Some(WaitState::Commit(Commit { id, bytes, seq: Some(seq), said: false, .. })) => {
+            Some(WaitState::Commit(CommitInFlight {
+                id,
+                bytes,
+                seq: Some(seq),
+                said: false,
+                ..
+            })) => {
                 self.settling.remove(&(*seq, conn));
                 self.requests.remove(id);
                 self.commit_bytes -= bytes;
@@ -574,7 +585,10 @@ impl Sessions {
         assert!(session.closed, "session {conn} is open");
         if session.held_oids {
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: RequestKind::FreeSession { session: conn.0 } });
+            out.push(SessionAction::Ask {
+                id,
+                ask: RequestToMaster::FreeSession { session: conn.0 },
+            });
         }
     }
 }

@@ -13,7 +13,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::node::SessionAction;
-use super::requests::RequestKind;
+use super::requests::RequestToMaster;
 use super::sessions::Sessions;
 use crate::types::{ConnId, Generation};
 
@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 2 << 20;
 /// Of all objects that the packs up to `generation` have removed, the clients of one node or proxy can have only these
 /// in their caches.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct StillCached {
+pub struct RemovedOidsStillCached {
     pub generation: Generation,
     pub oids: RoaringTreemap,
 }
@@ -39,7 +39,7 @@ pub(super) struct CacheSurvey {
 
 impl Sessions {
     /// The survey's result, for a registration. None if all clients were told of the last pack, or it is not known yet.
-    pub fn still_cached(&self) -> Option<&StillCached> {
+    pub fn still_cached(&self) -> Option<&RemovedOidsStillCached> {
         self.still_cached.as_ref().filter(|cached| cached.generation > self.told_generation())
     }
 
@@ -61,10 +61,10 @@ impl Sessions {
         if rest.next().is_some() {
             self.survey = Some(survey);
         } else if survey.oids.serialized_size() <= BYTES_MAX {
-            let cached = StillCached { generation, oids: survey.oids };
+            let cached = RemovedOidsStillCached { generation, oids: survey.oids };
             self.still_cached = Some(cached.clone());
             let id = self.new_id();
-            out.push(SessionAction::Ask { id, ask: RequestKind::StillCached(cached) });
+            out.push(SessionAction::Ask { id, ask: RequestToMaster::StillCached(cached) });
         }
     }
 }

@@ -252,9 +252,11 @@ impl Node {
     }
 
     /// The id and the content of the only request, a commit.
-    pub fn asked_commit(&mut self) -> (u64, CommitData) {
+    pub fn asked_commit(&mut self) -> (u64, ForwardedCommit) {
         match self.asked_one() {
-            SessionAction::Ask { id, ask: RequestKind::Commit(commit) } => (id, (*commit).clone()),
+            SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
+                (id, (*commit).clone())
+            }
             other => panic!("{other:?}"),
         }
     }
@@ -262,14 +264,14 @@ impl Node {
     /// The id of the only request, for oids.
     pub fn oids_id(&mut self) -> u64 {
         match self.asked_one() {
-            SessionAction::Ask { id, ask: RequestKind::NewOids { .. } } => id,
+            SessionAction::Ask { id, ask: RequestToMaster::NewOids { .. } } => id,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn sync_id(&mut self) -> u64 {
         match self.asked_one() {
-            SessionAction::Ask { id, ask: RequestKind::Sync } => id,
+            SessionAction::Ask { id, ask: RequestToMaster::Sync } => id,
             other => panic!("{other:?}"),
         }
     }
@@ -277,14 +279,17 @@ impl Node {
     /// The request id and the commit id of the only request, a commit.
     pub fn commit_id(&mut self) -> (u64, CommitId) {
         match self.asked_one() {
-            SessionAction::Ask { id, ask: RequestKind::Commit(commit) } => (id, commit.commit_id),
+            SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
+                (id, commit.commit_id)
+            }
             other => panic!("{other:?}"),
         }
     }
 
     /// Grants the reservation if a session asks for one.
     pub fn give_reservation(&mut self) {
-        if let [SessionAction::Ask { id, ask: RequestKind::Reserve { .. } }] = self.asked()[..] {
+        if let [SessionAction::Ask { id, ask: RequestToMaster::Reserve { .. } }] = self.asked()[..]
+        {
             self.turn(id, self.store.applied.0);
         }
     }
@@ -300,11 +305,9 @@ impl Node {
 
     /// Answers syncs with the newest position until none is out.
     pub fn sync_all(&mut self) {
-        while let Some(at) = self
-            .out
-            .iter()
-            .position(|action| matches!(action, SessionAction::Ask { ask: RequestKind::Sync, .. }))
-        {
+        while let Some(at) = self.out.iter().position(|action| {
+            matches!(action, SessionAction::Ask { ask: RequestToMaster::Sync, .. })
+        }) {
             let SessionAction::Ask { id, .. } = self.out.remove(at) else { unreachable!() };
             self.synced(id, self.store.applied.0);
         }
@@ -333,21 +336,21 @@ pub fn serve(node: &mut Node) {
     {
         for action in asked {
             match action {
-                SessionAction::Ask { id, ask: RequestKind::Sync } => {
+                SessionAction::Ask { id, ask: RequestToMaster::Sync } => {
                     node.synced(id, node.store.applied.0)
                 }
-                SessionAction::Ask { id, ask: RequestKind::Commit(commit) } => {
+                SessionAction::Ask { id, ask: RequestToMaster::Commit(commit) } => {
                     let records = commit.records.iter().map(|(oid, it)| (oid.0, it.clone()));
                     node.apply(&records.collect::<Vec<_>>(), commit.commit_id);
                     node.committed(id, node.store.applied.0);
                 }
-                SessionAction::Ask { id, ask: RequestKind::NewOids { count, .. } } => {
+                SessionAction::Ask { id, ask: RequestToMaster::NewOids { count, .. } } => {
                     let oids: Vec<_> = (next..next + u64::from(count)).map(Oid).collect();
                     next += u64::from(count);
                     node.sessions.oids(id, &oids, node.now, &node.store, &mut node.out);
                 }
-                SessionAction::Ask { ask: RequestKind::Pack, .. } => {}
-                SessionAction::Ask { id, ask: RequestKind::FirstRoot { .. } } => {
+                SessionAction::Ask { ask: RequestToMaster::Pack, .. } => {}
+                SessionAction::Ask { id, ask: RequestToMaster::FirstRoot { .. } } => {
                     node.first_root(id, 0)
                 }
                 other => panic!("{other:?}"),

@@ -5,20 +5,20 @@ use std::collections::VecDeque;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use super::oids::BaseOids;
+use super::oids::FileOidBounds;
 use crate::types::Oid;
 
 /// Holes in the order in which stock Durus gives them out: descending, but the greatest one last.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Holes {
+pub(super) struct OidHoles {
     descending: RoaringTreemap,
     last: Option<u64>,
 }
 
-impl Holes {
-    pub fn new(mut unused: RoaringTreemap) -> Holes {
+impl OidHoles {
+    pub fn new(mut unused: RoaringTreemap) -> OidHoles {
         let last = unused.max().inspect(|last| _ = unused.remove(*last));
-        Holes { descending: unused, last }
+        OidHoles { descending: unused, last }
     }
 
     pub fn count(&self) -> u64 {
@@ -40,15 +40,15 @@ impl Holes {
 
 /// Ranges of oids, each as its first oid and the one after its last. Ranges without any object come first.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Ranges(VecDeque<(Oid, Oid)>);
+pub(super) struct UnusedOidRanges(VecDeque<(Oid, Oid)>);
 
-impl Ranges {
+impl UnusedOidRanges {
     /// The oids from `from` to below `below` that are above the base's offset map.
-    pub fn new(base: &BaseOids, from: Oid, below: Oid) -> Ranges {
+    pub fn new(base: &FileOidBounds, from: Oid, below: Oid) -> UnusedOidRanges {
         let objects_end = base.objects_end.max(base.map_end);
         let all =
             [(objects_end.max(from), below), (base.map_end.max(from), objects_end.min(below))];
-        Ranges(all.into_iter().filter(|(from, below)| from < below).collect())
+        UnusedOidRanges(all.into_iter().filter(|(from, below)| from < below).collect())
     }
 
     pub fn take(&mut self) -> Option<Oid> {

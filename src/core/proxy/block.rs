@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use crate::durus::{BLOCK_SESSION, CommitData, RequestKind};
+use crate::durus::{BLOCK_SESSION, ForwardedCommit, RequestToMaster};
 use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
@@ -44,18 +44,23 @@ impl ProxyOidPool {
     }
 
     /// What must go to the master for a session's request. Only the master knows who may get the oid of a missing root.
-    pub fn on_ask(&mut self, id: u64, mut ask: RequestKind, has_root: bool) -> Option<RequestKind> {
+    pub fn on_ask(
+        &mut self,
+        id: u64,
+        mut ask: RequestToMaster,
+        has_root: bool,
+    ) -> Option<RequestToMaster> {
         match &mut ask {
-            RequestKind::NewOids { session, count } if has_root => {
+            RequestToMaster::NewOids { session, count } if has_root => {
                 self.waiting.push_back((id, *session, *count));
                 return None;
             }
-            RequestKind::Commit(commit) => {
+            RequestToMaster::Commit(commit) => {
                 if let Some(borrower) = self.sessions.get_mut(&commit.session) {
                     Arc::make_mut(commit).claimed = borrower.claim(id, commit);
                 }
             }
-            RequestKind::FreeSession { session } => {
+            RequestToMaster::FreeSession { session } => {
                 self.waiting.retain(|(_, of, _)| of != session);
                 let lent = self.sessions.remove(session).unwrap_or_default().lent;
                 lent.iter().rev().for_each(|oid| self.free.push_front(Oid(oid)));
@@ -123,12 +128,12 @@ impl ProxyOidPool {
     }
 
     /// A request for the master, if a session waits for more oids than are free.
-    pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, RequestKind)> {
+    pub fn refill(&mut self, new_id: impl FnOnce() -> u64) -> Option<(u64, RequestToMaster)> {
         let is_due = !self.waiting.is_empty() && !self.can_give() && self.asked.is_none();
         is_due.then(|| {
             (
                 *self.asked.insert(new_id()),
-                RequestKind::NewOids { session: BLOCK_SESSION, count: self.size },
+                RequestToMaster::NewOids { session: BLOCK_SESSION, count: self.size },
             )
         })
     }
@@ -157,7 +162,7 @@ impl ProxyOidPool {
 }
 
 impl SessionOidLoan {
-    fn claim(&mut self, id: u64, commit: &CommitData) -> Vec<Oid> {
+    fn claim(&mut self, id: u64, commit: &ForwardedCommit) -> Vec<Oid> {
         if self.claim.0 != id {
             let used = commit
                 .records

@@ -8,7 +8,7 @@ use packmaster_proto::{proxy as pb, replication};
 use super::cache::Position;
 use super::nodes::{ChosenNode, PendingWork};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
-use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestKind};
+use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestToMaster};
 use crate::failover::watch::WatchAction;
 use crate::mutants::{self, Mutant};
 use crate::node::Action;
@@ -130,8 +130,8 @@ impl Proxy {
             self.close(link, &LinkError::Silent);
         }
         let ProxyRegistration { requests, loads, sessions, .. } = &self.enrollment;
-        let bytes = |(_, ask): (_, &RequestKind)| {
-            if let RequestKind::Commit(commit) = ask { commit.bytes() } else { 0 }
+        let bytes = |(_, ask): (_, &RequestToMaster)| {
+            if let RequestToMaster::Commit(commit) = ask { commit.bytes() } else { 0 }
         };
         let forwarded =
             requests.iter().map(|(id, _)| id).find(|id| !self.confirmations.handles(*id));
@@ -237,7 +237,7 @@ impl Proxy {
                 requests.take_due(epoch, true, self.setup.sent_again_bytes_max, sessions, self.now)
             {
                 let request = RequestEnvelope { epoch, boot, incarnation, id, ask };
-                if request.ask != RequestKind::Sync || !self.ask_voters(&request) {
+                if request.ask != RequestToMaster::Sync || !self.ask_voters(&request) {
                     self.forward(link, request);
                 }
             }
@@ -246,7 +246,7 @@ impl Proxy {
 
     /// Sends a request to the master, through the followed node.
     fn forward(&mut self, link: LinkId, request: RequestEnvelope) {
-        self.forwarded_syncs += u64::from(request.ask == RequestKind::Sync);
+        self.forwarded_syncs += u64::from(request.ask == RequestToMaster::Sync);
         self.send(link, Kind::Request(requests::put_request(request)));
     }
 

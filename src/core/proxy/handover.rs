@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::cache::Position;
 use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
-use crate::durus::{Access, RequestKind, SavedReferences, SavedSessions, SavedWaits};
+use crate::durus::{Access, RequestToMaster, SavedReferences, SavedSessions, SavedWaitingCommands};
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
@@ -75,7 +75,7 @@ struct SavedProxyExtension {
     commit_id: Option<CommitId>,
     proved_from: Seq,
     learned: Vec<String>,
-    waits: SavedWaits,
+    waits: SavedWaitingCommands,
     /// Unanswered requests that no session waits for: the id, and the session that has ended, or none for a pack.
     notices: Vec<(u64, Option<u64>)>,
 }
@@ -102,8 +102,8 @@ impl Proxy {
         let Position { seq, generation, has_root, chain, commit_id, proved_from, .. } =
             own.position.unwrap_or_default();
         let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
-            RequestKind::FreeSession { session } => Some((id, Some(*session))),
-            RequestKind::Pack => Some((id, None)),
+            RequestToMaster::FreeSession { session } => Some((id, Some(*session))),
+            RequestToMaster::Pack => Some((id, None)),
             _ => None,
         });
         let (learned, waits, notices) =
@@ -186,7 +186,9 @@ impl Proxy {
         for (id, ended) in notices {
             own.requests.add(
                 id,
-                ended.map_or(RequestKind::Pack, |session| RequestKind::FreeSession { session }),
+                ended.map_or(RequestToMaster::Pack, |session| RequestToMaster::FreeSession {
+                    session,
+                }),
             );
         }
         proxy.with_view(None, |sessions, _, _, actions| sessions.restore_waits(waits, actions));

@@ -51,7 +51,7 @@ use self::nodes::NodeSelector;
 pub use self::status::{CacheStatus, FullStatus, NodeStatus, Status, SyncStatus};
 use crate::admin::data_reply;
 use crate::delays::{LOAD_AGAIN_MS, PING_EVERY_MS, RetryTimer, STOP_PATIENCE_MS};
-use crate::durus::{CloseReason, Limits, RequestKind, SessionAction, Sessions};
+use crate::durus::{CloseReason, Limits, RequestToMaster, SessionAction, Sessions};
 pub use crate::node::io::{LOADED_WINDOW_BYTES, LOADS_MAX};
 use crate::node::{Action, Input, StartupQueue};
 use crate::replication::requests::ReplyEnvelope;
@@ -357,8 +357,8 @@ impl Proxy {
                 }
                 Err(SessionAction::Ask { id, ask }) => {
                     match ask {
-                        RequestKind::Sync => self.local_reads.on_sync_begun(id),
-                        RequestKind::Commit(_) => self.nodes.on_commit(self.now),
+                        RequestToMaster::Sync => self.local_reads.on_sync_begun(id),
+                        RequestToMaster::Commit(_) => self.nodes.on_commit(self.now),
                         _ => {}
                     }
                     if let Some(ask) =

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::wire::{self, WireError};
-use crate::durus::{Answer, CommitData, RequestKind, StillCached};
+use crate::durus::{Answer, ForwardedCommit, RemovedOidsStillCached, RequestToMaster};
 use crate::types::{BootId, Epoch, Generation, Oid, Seq};
 
 /// A request from the sessions of one node.
@@ -23,7 +23,7 @@ pub struct RequestEnvelope {
     /// 0 for a node. For a proxy, the number of nodes that it has followed so far.
     pub incarnation: u64,
     pub id: u64,
-    pub ask: RequestKind,
+    pub ask: RequestToMaster,
 }
 
 /// The master's answer to a `RequestEnvelope`, with the same `id`.
@@ -40,15 +40,17 @@ pub struct ReplyEnvelope {
 pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
     let RequestEnvelope { epoch, boot, incarnation, id, ask } = request;
     let ask = match ask {
-        RequestKind::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
-        RequestKind::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
-        RequestKind::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
-        RequestKind::CommitAgain { commit_id, copy } => {
+        RequestToMaster::Sync => PbAsk::Sync(pb::Sync { sender_confirms: false }),
+        RequestToMaster::ConfirmedSync => PbAsk::Sync(pb::Sync { sender_confirms: true }),
+        RequestToMaster::Commit(commit) => PbAsk::Commit(put_commit(&commit)),
+        RequestToMaster::CommitAgain { commit_id, copy } => {
             let commit_id = Bytes::copy_from_slice(&commit_id.0);
             PbAsk::Commit(pb::Commit { commit_id, again: true, copy, ..pb::Commit::default() })
         }
-        RequestKind::NewOids { session, count } => PbAsk::NewOids(pb::NewOids { session, count }),
-        RequestKind::Reserve { session, touched, hold_ms } => {
+        RequestToMaster::NewOids { session, count } => {
+            PbAsk::NewOids(pb::NewOids { session, count })
+        }
+        RequestToMaster::Reserve { session, touched, hold_ms } => {
             let has_touched = touched.is_some();
             PbAsk::Reserve(pb::Reserve {
                 session,
@@ -57,22 +59,22 @@ pub(crate) fn put_request(request: RequestEnvelope) -> pb::ClientRequest {
                 hold_ms,
             })
         }
-        RequestKind::Release { session } => PbAsk::Release(pb::Release { session }),
-        RequestKind::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
-        RequestKind::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
-        RequestKind::Pack => PbAsk::Pack(pb::Pack {}),
-        RequestKind::PackSeen(generation) => {
+        RequestToMaster::Release { session } => PbAsk::Release(pb::Release { session }),
+        RequestToMaster::FirstRoot { session } => PbAsk::FirstRoot(pb::FirstRoot { session }),
+        RequestToMaster::FreeSession { session } => PbAsk::FreeSession(pb::FreeSession { session }),
+        RequestToMaster::Pack => PbAsk::Pack(pb::Pack {}),
+        RequestToMaster::PackSeen(generation) => {
             PbAsk::Told(pb::Told { generation: generation.0, still_cached: None })
         }
         // A master of version 0.2.0 takes this for a report without news.
-        RequestKind::StillCached(cached) => {
+        RequestToMaster::StillCached(cached) => {
             PbAsk::Told(pb::Told { generation: 0, still_cached: Some(put_still_cached(&cached)) })
         }
     };
     pb::ClientRequest { epoch: epoch.0, boot: boot.0, incarnation, id, ask: Some(ask) }
 }
 
-fn put_commit(commit: &CommitData) -> pb::Commit {
+fn put_commit(commit: &ForwardedCommit) -> pb::Commit {
     let record =
         |(oid, record): &(Oid, Bytes)| pb::ObjectRecord { oid: oid.0, record: record.clone() };
     pb::Commit {
@@ -108,39 +110,42 @@ pub(crate) fn oid_set(bytes: &[u8]) -> Result<RoaringTreemap, WireError> {
     RoaringTreemap::deserialize_from(bytes).map_err(|error| WireError::Oids(error.to_string()))
 }
 
-pub(crate) fn put_still_cached(cached: &StillCached) -> pb::StillCached {
+pub(crate) fn put_still_cached(cached: &RemovedOidsStillCached) -> pb::StillCached {
     pb::StillCached { generation: cached.generation.0, oids: put_oid_set(&cached.oids) }
 }
 
-pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<StillCached, WireError> {
-    Ok(StillCached { generation: Generation(cached.generation), oids: oid_set(&cached.oids)? })
+pub(crate) fn still_cached(cached: &pb::StillCached) -> Result<RemovedOidsStillCached, WireError> {
+    Ok(RemovedOidsStillCached {
+        generation: Generation(cached.generation),
+        oids: oid_set(&cached.oids)?,
+    })
 }
 
 pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError> {
     let ask = match request.ask.ok_or(WireError::Missing("the content of a request"))? {
-        PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestKind::Sync,
-        PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestKind::ConfirmedSync,
-        PbAsk::Commit(commit) if commit.again => RequestKind::CommitAgain {
+        PbAsk::Sync(pb::Sync { sender_confirms: false }) => RequestToMaster::Sync,
+        PbAsk::Sync(pb::Sync { sender_confirms: true }) => RequestToMaster::ConfirmedSync,
+        PbAsk::Commit(commit) if commit.again => RequestToMaster::CommitAgain {
             commit_id: wire::commit_id(&commit.commit_id)?,
             copy: commit.copy,
         },
-        PbAsk::Commit(commit) => RequestKind::Commit(Arc::new(get_commit(commit)?)),
+        PbAsk::Commit(commit) => RequestToMaster::Commit(Arc::new(get_commit(commit)?)),
         PbAsk::NewOids(wanted) => {
-            RequestKind::NewOids { session: wanted.session, count: wanted.count }
+            RequestToMaster::NewOids { session: wanted.session, count: wanted.count }
         }
-        PbAsk::Reserve(turn) => RequestKind::Reserve {
+        PbAsk::Reserve(turn) => RequestToMaster::Reserve {
             session: turn.session,
             touched: touched(turn.has_touched, &turn.touched)?,
             hold_ms: turn.hold_ms,
         },
-        PbAsk::Release(turn) => RequestKind::Release { session: turn.session },
-        PbAsk::FirstRoot(wanted) => RequestKind::FirstRoot { session: wanted.session },
-        PbAsk::FreeSession(gone) => RequestKind::FreeSession { session: gone.session },
-        PbAsk::Pack(_) => RequestKind::Pack,
+        PbAsk::Release(turn) => RequestToMaster::Release { session: turn.session },
+        PbAsk::FirstRoot(wanted) => RequestToMaster::FirstRoot { session: wanted.session },
+        PbAsk::FreeSession(gone) => RequestToMaster::FreeSession { session: gone.session },
+        PbAsk::Pack(_) => RequestToMaster::Pack,
         PbAsk::Told(pb::Told { still_cached: Some(cached), .. }) => {
-            RequestKind::StillCached(still_cached(&cached)?)
+            RequestToMaster::StillCached(still_cached(&cached)?)
         }
-        PbAsk::Told(told) => RequestKind::PackSeen(Generation(told.generation)),
+        PbAsk::Told(told) => RequestToMaster::PackSeen(Generation(told.generation)),
     };
     Ok(RequestEnvelope {
         epoch: Epoch(request.epoch),
@@ -151,12 +156,12 @@ pub fn request(request: pb::ClientRequest) -> Result<RequestEnvelope, WireError>
     })
 }
 
-fn get_commit(commit: pb::Commit) -> Result<CommitData, WireError> {
+fn get_commit(commit: pb::Commit) -> Result<ForwardedCommit, WireError> {
     let records =
         commit.records.into_iter().map(|object| (Oid(object.oid), object.record)).collect();
     let ahead =
         (commit.ahead_seq != 0).then_some((Epoch(commit.ahead_epoch), Seq(commit.ahead_seq)));
-    Ok(CommitData {
+    Ok(ForwardedCommit {
         commit_id: wire::commit_id(&commit.commit_id)?,
         session: commit.session,
         base: Seq(commit.base_seq),
@@ -217,7 +222,7 @@ mod tests {
     #[test]
     fn all_requests_and_replies_survive_both_conversions() {
         let touched = Some(RoaringTreemap::from_iter([1, 1 << 40]));
-        let commit = CommitData {
+        let commit = ForwardedCommit {
             commit_id: CommitId([3; 16]),
             session: 4,
             base: Seq(5),
@@ -227,24 +232,24 @@ mod tests {
             claimed: vec![Oid(8)],
         };
         let asks = [
-            RequestKind::Sync,
-            RequestKind::ConfirmedSync,
-            RequestKind::Commit(Arc::new(CommitData {
+            RequestToMaster::Sync,
+            RequestToMaster::ConfirmedSync,
+            RequestToMaster::Commit(Arc::new(ForwardedCommit {
                 ahead: None,
                 touched: None,
                 ..commit.clone()
             })),
-            RequestKind::Commit(Arc::new(commit)),
-            RequestKind::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
-            RequestKind::NewOids { session: 1, count: 2 },
-            RequestKind::Reserve { session: 1, touched, hold_ms: 0 },
-            RequestKind::Reserve { session: 1, touched: None, hold_ms: 240 },
-            RequestKind::Release { session: 1 },
-            RequestKind::FirstRoot { session: 1 },
-            RequestKind::FreeSession { session: 1 },
-            RequestKind::Pack,
-            RequestKind::PackSeen(Generation(3)),
-            RequestKind::StillCached(StillCached {
+            RequestToMaster::Commit(Arc::new(commit)),
+            RequestToMaster::CommitAgain { commit_id: CommitId([9; 16]), copy: 2 },
+            RequestToMaster::NewOids { session: 1, count: 2 },
+            RequestToMaster::Reserve { session: 1, touched, hold_ms: 0 },
+            RequestToMaster::Reserve { session: 1, touched: None, hold_ms: 240 },
+            RequestToMaster::Release { session: 1 },
+            RequestToMaster::FirstRoot { session: 1 },
+            RequestToMaster::FreeSession { session: 1 },
+            RequestToMaster::Pack,
+            RequestToMaster::PackSeen(Generation(3)),
+            RequestToMaster::StillCached(RemovedOidsStillCached {
                 generation: Generation(3),
                 oids: [4, 5].into(),
             }),

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::ASK_AGAIN_MS;
-use crate::durus::{Answer, BLOCK_SESSION, RequestKind, SessionAction, Sessions};
+use crate::durus::{Answer, BLOCK_SESSION, RequestToMaster, SessionAction, Sessions};
 use crate::mutants::{self, Mutant};
 use crate::types::{Epoch, Now};
 
 /// A request that the master has not answered yet.
 #[derive(Serialize, Deserialize)]
 struct UnansweredRequest {
-    ask: RequestKind,
+    ask: RequestToMaster,
     /// The epoch in which the request was last sent, and when.
     sent: Option<(Epoch, Now)>,
     /// How often it was sent in full.
@@ -31,14 +31,14 @@ impl UnansweredRequest {
     /// master reads that question after the last copy, so if it does not have the commit by then, it will not get it. A
     /// new epoch is no exception: its master is often the same node, and a copy for each epoch would queue on the
     /// connection.
-    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestKind {
+    fn send(&mut self, epoch: Epoch, again_bytes_max: u64, now: Now) -> RequestToMaster {
         let before = self.sent.replace((epoch, now));
         let is_repeated =
             before.is_some_and(|(to, _)| to == epoch || !mutants::broken(Mutant::SentInEachEpoch));
         match &self.ask {
-            RequestKind::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
+            RequestToMaster::Commit(commit) if is_repeated && commit.bytes() > again_bytes_max => {
                 self.is_questioned = true;
-                RequestKind::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
+                RequestToMaster::CommitAgain { commit_id: commit.commit_id, copy: self.copies }
             }
             ask => {
                 (self.copies, self.is_questioned) = (self.copies.saturating_add(1), false);
@@ -69,8 +69,8 @@ pub struct UnansweredRequests {
 }
 
 impl UnansweredRequests {
-    pub fn add(&mut self, id: u64, ask: RequestKind) {
-        if matches!(ask, RequestKind::Pack) {
+    pub fn add(&mut self, id: u64, ask: RequestToMaster) {
+        if matches!(ask, RequestToMaster::Pack) {
             if self.pack.is_some_and(|id| self.open.contains_key(&id)) {
                 return;
             }
@@ -84,15 +84,15 @@ impl UnansweredRequests {
     /// See [`SessionAction::Release`].
     pub fn release(&mut self, id: u64, session: u64, asked: u64) {
         self.open.remove(&asked);
-        self.add(id, RequestKind::Release { session });
+        self.add(id, RequestToMaster::Release { session });
     }
 
     /// Drops the syncs before `id`, since the answer to a sync is also valid for all earlier ones.
     pub fn drop_syncs_before(&mut self, id: u64) {
-        self.open.extract_if(..id, |_, open| open.ask == RequestKind::Sync).for_each(drop);
+        self.open.extract_if(..id, |_, open| open.ask == RequestToMaster::Sync).for_each(drop);
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &RequestKind)> {
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &RequestToMaster)> {
         self.open.iter().map(|(id, open)| (*id, &open.ask))
     }
 
@@ -163,14 +163,14 @@ impl UnansweredRequests {
         again_bytes_max: u64,
         sessions: &Sessions,
         now: Now,
-    ) -> Vec<(u64, RequestKind)> {
+    ) -> Vec<(u64, RequestToMaster)> {
         self.fresh = false;
         let mut due = Vec::new();
         self.open.retain(|id, open| {
             let may = match open.sent {
                 None => true,
                 Some((to, at)) if to == epoch => now.since_ms(at) >= ASK_AGAIN_MS,
-                Some(_) => earlier_commits || !matches!(open.ask, RequestKind::Commit(_)),
+                Some(_) => earlier_commits || !matches!(open.ask, RequestToMaster::Commit(_)),
             };
             if !may || !is_wanted(*id, &open.ask, sessions) {
                 return !may;
@@ -214,7 +214,8 @@ impl UnansweredRequests {
                 }
             }
             Answer::SendTouched => {
-                if matches!(&asked.ask, RequestKind::Commit(commit) if commit.touched.is_none()) {
+                if matches!(&asked.ask, RequestToMaster::Commit(commit) if commit.touched.is_none())
+                {
                     self.open.remove(&id);
                     sessions.send_touched(id, out);
                 }
@@ -228,20 +229,20 @@ impl UnansweredRequests {
 /// Whether a request must still be sent. A question is dropped when its session no longer waits for the answer.
 /// (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs the
 /// master is repeated until the master has answered.
-fn is_wanted(id: u64, ask: &RequestKind, sessions: &Sessions) -> bool {
+fn is_wanted(id: u64, ask: &RequestToMaster, sessions: &Sessions) -> bool {
     match ask {
-        RequestKind::NewOids { session: BLOCK_SESSION, .. } => true,
-        RequestKind::Sync
-        | RequestKind::ConfirmedSync
-        | RequestKind::Commit(_)
-        | RequestKind::CommitAgain { .. }
-        | RequestKind::NewOids { .. }
-        | RequestKind::Reserve { .. }
-        | RequestKind::FirstRoot { .. } => sessions.outstanding(id),
-        RequestKind::FreeSession { .. }
-        | RequestKind::PackSeen(_)
-        | RequestKind::StillCached(_)
-        | RequestKind::Release { .. }
-        | RequestKind::Pack => true,
+        RequestToMaster::NewOids { session: BLOCK_SESSION, .. } => true,
+        RequestToMaster::Sync
+        | RequestToMaster::ConfirmedSync
+        | RequestToMaster::Commit(_)
+        | RequestToMaster::CommitAgain { .. }
+        | RequestToMaster::NewOids { .. }
+        | RequestToMaster::Reserve { .. }
+        | RequestToMaster::FirstRoot { .. } => sessions.outstanding(id),
+        RequestToMaster::FreeSession { .. }
+        | RequestToMaster::PackSeen(_)
+        | RequestToMaster::StillCached(_)
+        | RequestToMaster::Release { .. }
+        | RequestToMaster::Pack => true,
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::delays::RESERVATION_MS;
 use crate::durus::testing::*;
-use crate::durus::{Holder, RequestKind, Reservation, Reservations, SessionAction, SessionKey};
+use crate::durus::{
+    RequestToMaster, ReservationQueue, ReservationRequest, SessionAction, SessionHost, SessionKey,
+};
 use crate::types::{CommitId, ConnId, NodeId, Oid, Seq};
 
 /// What a thread waits for.
@@ -28,12 +30,12 @@ struct Thread {
 
 struct Contest {
     node: Node,
-    turns: Reservations<u64>,
+    turns: ReservationQueue<u64>,
     now_ms: u64,
 }
 
 fn key(session: u64) -> SessionKey {
-    SessionKey { holder: Holder::Node(NodeId(1)), session }
+    SessionKey { holder: SessionHost::Node(NodeId(1)), session }
 }
 
 impl Contest {
@@ -56,10 +58,11 @@ impl Contest {
             match action {
                 SessionAction::Ask {
                     id,
-                    ask: RequestKind::Reserve { session, touched, hold_ms },
+                    ask: RequestToMaster::Reserve { session, touched, hold_ms },
                 } => {
                     let (session, hold_ms) = (key(session), hold_ms.max(RESERVATION_MS));
-                    let wanted = Reservation { asker: id, request: id, session, hold_ms, touched };
+                    let wanted =
+                        ReservationRequest { asker: id, request: id, session, hold_ms, touched };
                     self.turns.ask(wanted, self.node.now);
                 }
                 SessionAction::Release { session, asked, .. } => {
@@ -143,7 +146,7 @@ impl Contest {
 /// Runs threads with so many connections and such times of work, for `ms`. With `fast_writers`, clients of other nodes
 /// change the object whenever no session has a reservation.
 fn compete(threads: &[(u64, u64)], fast_writers: bool, ms: u64) -> Vec<Thread> {
-    let mut contest = Contest { node: Node::new(), turns: Reservations::default(), now_ms: 0 };
+    let mut contest = Contest { node: Node::new(), turns: ReservationQueue::default(), now_ms: 0 };
     let mut ids = (1..).map(ConnId);
     let mut threads = Vec::from_iter(threads.iter().map(|(conns, works_ms)| {
         contest.thread(ids.by_ref().take(*conns as usize).collect(), *works_ms)

@@ -25,7 +25,8 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
         let mut random = Lcg(seed);
         let mut log = ChangeLog::new(Seq(5), Generation(1));
         let mut naive = vec![Naive::default(); 4];
-        let mut real: Vec<Invalidations> = (0..4).map(|_| Invalidations::new(&log)).collect();
+        let mut real: Vec<SessionInvalidations> =
+            (0..4).map(|_| SessionInvalidations::new(&log)).collect();
         let conn = |n: usize| ConnId(n as u64);
         for _ in 0..400 {
             let who = random.below(4) as usize;
@@ -64,7 +65,7 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
                     }
                 }
                 7 => {
-                    let told = real.iter().map(Invalidations::generation).min().unwrap();
+                    let told = real.iter().map(SessionInvalidations::generation).min().unwrap();
                     log.told(told);
                 }
                 8 => {
@@ -83,7 +84,7 @@ fn the_shared_log_gives_the_same_result_as_one_set_for_each_session() {
 }
 
 /// The same steps as in `Sessions`.
-fn push(log: &mut ChangeLog, oids: &[Oid], readers: &mut [Invalidations]) {
+fn push(log: &mut ChangeLog, oids: &[Oid], readers: &mut [SessionInvalidations]) {
     log.push(log.last().next(), None, oids, true);
     let (turns, after) = log.turns(oids.len(), readers.len());
     let begin = after.map_or(0, |conn| conn.0 as usize + 1);
@@ -108,8 +109,8 @@ fn a_full_log_is_read_by_all_sessions_and_then_dropped() {
     ];
     for (sessions, oids_each, transactions) in cases {
         let mut log = ChangeLog::new(Seq(0), Generation(1));
-        let mut readers: Vec<Invalidations> =
-            (0..sessions).map(|_| Invalidations::new(&log)).collect();
+        let mut readers: Vec<SessionInvalidations> =
+            (0..sessions).map(|_| SessionInvalidations::new(&log)).collect();
         let oids = |n: u64| -> Vec<Oid> { (0..oids_each as u64).map(|k| Oid(n + k)).collect() };
         for n in 0..transactions {
             push(&mut log, &oids(n), &mut readers);
@@ -136,7 +137,7 @@ fn an_idle_session_reports_only_what_its_client_may_have() {
     for seed in 0..200 {
         let mut random = Lcg(seed);
         let mut log = ChangeLog::new(Seq(5), Generation(1));
-        let (conn, mut invalid) = (ConnId(1), Invalidations::new(&log));
+        let (conn, mut invalid) = (ConnId(1), SessionInvalidations::new(&log));
         let mut naive = Naive::default();
         let mut touched = RoaringTreemap::new();
         ever.clear();
@@ -188,7 +189,7 @@ fn an_idle_session_reports_only_what_its_client_may_have() {
 #[test]
 fn a_session_that_starts_ahead_is_not_brought_back() {
     let mut log = ChangeLog::new(Seq(0), Generation(1));
-    let mut starting = [Invalidations::new(&log)];
+    let mut starting = [SessionInvalidations::new(&log)];
     starting[0].start_at(Seq(10));
     let many: Vec<Oid> = (0..LOG_OIDS_MAX as u64).map(Oid).collect();
     for _ in 1..=10 {

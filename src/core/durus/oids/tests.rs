@@ -1,10 +1,10 @@
 use super::*;
 
-const N1: Holder = Holder::Node(NodeId(1));
-const N2: Holder = Holder::Node(NodeId(2));
+const N1: SessionHost = SessionHost::Node(NodeId(1));
+const N2: SessionHost = SessionHost::Node(NodeId(2));
 const BOOT: BootId = BootId(77);
 
-fn key(node: Holder, session: u64) -> SessionKey {
+fn key(node: SessionHost, session: u64) -> SessionKey {
     SessionKey { holder: node, session }
 }
 
@@ -20,7 +20,7 @@ fn pool(holes: &[u64], block: (u64, u64)) -> OidPool {
     let unused = Some(holes.iter().copied().collect());
     let map_end = Oid(block.0);
     let mut pool = OidPool::new(
-        BaseOids { unused, map_end, objects_end: map_end, packed_below: map_end },
+        FileOidBounds { unused, map_end, objects_end: map_end, packed_below: map_end },
         map_end,
     );
     pool.add_block(Oid(block.0), Oid(block.1));
@@ -37,7 +37,7 @@ fn take(
     exists: ExistsFn<'_>,
 ) -> Vec<u64> {
     match pool.allocate(key, id, count, exists) {
-        Allocation::Granted(oids) => oids.iter().map(|oid| oid.0).collect(),
+        OidAllocationOutcome::Granted(oids) => oids.iter().map(|oid| oid.0).collect(),
         other => panic!("{other:?}"),
     }
 }
@@ -58,23 +58,23 @@ fn a_new_file_gives_out_0_1_2_across_clients_and_0_again_if_unused() {
 #[test]
 fn a_repeated_request_gets_the_same_oids_and_an_ended_session_none() {
     let mut pool = pool(&[], (10, 20));
-    let stranger = key(Holder::Node(NodeId(3)), 1);
-    assert_eq!(pool.allocate(stranger, 5, 3, &rooted), Allocation::RegisterFirst);
+    let stranger = key(SessionHost::Node(NodeId(3)), 1);
+    assert_eq!(pool.allocate(stranger, 5, 3, &rooted), OidAllocationOutcome::RegisterFirst);
     let first = take(&mut pool, key(N1, 1), 5, 3, &rooted);
     assert_eq!(take(&mut pool, key(N1, 1), 5, 3, &rooted), first);
     assert_ne!(take(&mut pool, key(N1, 1), 6, 3, &rooted), first);
     pool.free(key(N1, 1));
-    assert_eq!(pool.allocate(key(N1, 1), 6, 3, &rooted), Allocation::Gone);
-    assert_eq!(pool.check(key(N2, 9), Oid(10), &rooted), OidUse::Free);
+    assert_eq!(pool.allocate(key(N1, 1), 6, 3, &rooted), OidAllocationOutcome::Gone);
+    assert_eq!(pool.check(key(N2, 9), Oid(10), &rooted), OidOwnership::Free);
 }
 
 #[test]
 fn if_the_blocks_have_too_few_oids_none_is_given_out_or_lost() {
     let mut pool = pool(&[], (10, 12));
-    assert_eq!(pool.allocate(key(N1, 1), 1, 3, &rooted), Allocation::NeedBlock);
+    assert_eq!(pool.allocate(key(N1, 1), 1, 3, &rooted), OidAllocationOutcome::NeedBlock);
     assert_eq!(pool.owner(Oid(10)), None);
     assert_eq!(pool.blocks_left(), 0);
-    assert_eq!(pool.check(key(N1, 1), Oid(10), &rooted), OidUse::Surprise);
+    assert_eq!(pool.check(key(N1, 1), Oid(10), &rooted), OidOwnership::Surprise);
     pool.add_block(Oid(50), Oid(60));
     assert_eq!(take(&mut pool, key(N1, 1), 1, 3, &rooted), [10, 11, 50]);
     pool.add_block(Oid(70), Oid(80));
@@ -99,8 +99,12 @@ fn holes_are_given_out_first_in_the_order_of_stock_durus() {
 fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered() {
     // The base ends at 18, all oids below 24 were reserved earlier, and a session holds 21.
     let exists = |oid: Oid| oid.0 < 3 || oid.0 == 20;
-    let base =
-        BaseOids { unused: None, map_end: Oid(18), objects_end: Oid(21), packed_below: Oid(0) };
+    let base = FileOidBounds {
+        unused: None,
+        map_end: Oid(18),
+        objects_end: Oid(21),
+        packed_below: Oid(0),
+    };
     let mut pool = OidPool::new(base, Oid(40));
     pool.add_block(Oid(24), Oid(40));
     assert_eq!(pool.register(N1, BOOT, &[(4, vec![Oid(21)])], &exists), []);
@@ -117,7 +121,7 @@ fn unused_blocks_of_earlier_masters_are_given_out_when_all_nodes_have_registered
 #[test]
 fn blocks_since_the_last_pack_do_not_wait_for_clients_that_were_not_told_of_it() {
     let objects_end = Oid(10);
-    let base = BaseOids { unused: None, map_end: Oid(6), objects_end, packed_below: Oid(12) };
+    let base = FileOidBounds { unused: None, map_end: Oid(6), objects_end, packed_below: Oid(12) };
     let exists = |oid: Oid| oid < objects_end;
     let mut pool = OidPool::new(base, Oid(15));
     assert_eq!(pool.register(N1, BOOT, &[], &exists), []);
@@ -134,14 +138,14 @@ fn which_session_may_commit_which_oid() {
     let mut pool = pool(&[], (10, 20));
     take(&mut pool, key(N1, 1), 1, 2, &rooted);
     let uses = |pool: &OidPool, key, oid| pool.check(key, Oid(oid), &rooted);
-    assert_eq!(uses(&pool, key(N1, 1), 2), OidUse::Existing);
-    assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Own);
-    assert_eq!(uses(&pool, key(N1, 2), 10), OidUse::Foreign);
-    assert_eq!(uses(&pool, key(N2, 1), 10), OidUse::Foreign);
-    assert_eq!(uses(&pool, key(N1, 1), 12), OidUse::Surprise);
-    assert_eq!(pool.check(key(N1, 1), Oid(0), &none), OidUse::Free);
+    assert_eq!(uses(&pool, key(N1, 1), 2), OidOwnership::Existing);
+    assert_eq!(uses(&pool, key(N1, 1), 10), OidOwnership::Own);
+    assert_eq!(uses(&pool, key(N1, 2), 10), OidOwnership::Foreign);
+    assert_eq!(uses(&pool, key(N2, 1), 10), OidOwnership::Foreign);
+    assert_eq!(uses(&pool, key(N1, 1), 12), OidOwnership::Surprise);
+    assert_eq!(pool.check(key(N1, 1), Oid(0), &none), OidOwnership::Free);
     pool.used([Oid(10)]);
-    assert_eq!(uses(&pool, key(N1, 1), 10), OidUse::Surprise);
+    assert_eq!(uses(&pool, key(N1, 1), 10), OidOwnership::Surprise);
 }
 
 #[test]
@@ -172,7 +176,7 @@ fn a_registration_adds_to_that_of_the_same_process_and_replaces_another() {
 #[test]
 fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claimed() {
     let mut pool = pool(&[], (100, 200));
-    let (proxy, other) = (Holder::Proxy(BOOT), Holder::Proxy(BootId(78)));
+    let (proxy, other) = (SessionHost::Proxy(BOOT), SessionHost::Proxy(BootId(78)));
     let block = [(BLOCK_SESSION, vec![Oid(50), Oid(51)])];
     assert_eq!(pool.register(proxy, BOOT, &block, &rooted), []);
     pool.claim(key(proxy, 4), &[Oid(50)]);
@@ -187,7 +191,7 @@ fn a_late_registration_of_a_proxy_revokes_nothing_that_its_own_session_has_claim
 fn oids_of_objects_that_a_client_still_has_are_left_out_until_it_has_synced() {
     // The pack has removed the objects 3 to 5, and 7 to 4999, which were above the greatest one that is left.
     let (unused, map_end) = (Some([3, 4, 5].into()), Oid(7));
-    let base = BaseOids { unused, map_end, objects_end: map_end, packed_below: Oid(6000) };
+    let base = FileOidBounds { unused, map_end, objects_end: map_end, packed_below: Oid(6000) };
     let mut pool = OidPool::new(base, Oid(6000));
     pool.register(N1, BOOT, &[], &none);
     pool.set_usable(true, true);

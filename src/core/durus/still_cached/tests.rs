@@ -7,7 +7,8 @@ fn pack(node: &mut Node, generation: u64, removed: &[u64]) {
 }
 
 fn reported(node: &mut Node) -> (u64, Vec<u64>) {
-    let SessionAction::Ask { ask: RequestKind::StillCached(cached), .. } = node.asked_one() else {
+    let SessionAction::Ask { ask: RequestToMaster::StillCached(cached), .. } = node.asked_one()
+    else {
         panic!()
     };
     assert_eq!(node.sessions.still_cached(), Some(&cached));

@@ -7,7 +7,7 @@ use packmaster_proto::control::{CertificateReport, EnrolmentReport, PeerMessage,
 use packmaster_proto::replication::Register;
 use serde::{Deserialize, Serialize};
 
-use crate::durus::{Answer, Holder};
+use crate::durus::{Answer, SessionHost};
 use crate::failover::flow::StallDetector;
 use crate::failover::health::{PeerHealthTable, PeerLiveness};
 use crate::failover::watch::WatchAction;
@@ -32,7 +32,7 @@ pub struct Peers {
     /// Implausible values from peers, and anything else that is unusual about them.
     disbelieved: PeerOddityLog,
     /// Registrations that arrived before this node opened as master.
-    early_registers: BTreeMap<Holder, (NodeId, Register)>,
+    early_registers: BTreeMap<SessionHost, (NodeId, Register)>,
     /// For each node that this one has answered as master: the newest transaction for which the answered clients may
     /// wait.
     awaited: BTreeMap<NodeId, Seq>,
@@ -92,7 +92,7 @@ impl Peers {
         &mut self.disbelieved
     }
 
-    pub fn early_registers_mut(&mut self) -> &mut BTreeMap<Holder, (NodeId, Register)> {
+    pub fn early_registers_mut(&mut self) -> &mut BTreeMap<SessionHost, (NodeId, Register)> {
         &mut self.early_registers
     }
 

@@ -1,13 +1,19 @@
 use packmaster_proto::proxy::NodeState;
 
 use super::*;
-use crate::durus::RequestKind;
+use crate::durus::RequestToMaster;
 use crate::types::{BootId, Epoch};
 
 const NOW: Now = Now { mono_us: 1_000_000, wall_us: 0 };
 
 fn sync(id: u64) -> RequestEnvelope {
-    RequestEnvelope { epoch: Epoch(4), boot: BootId(2), incarnation: 1, id, ask: RequestKind::Sync }
+    RequestEnvelope {
+        epoch: Epoch(4),
+        boot: BootId(2),
+        incarnation: 1,
+        id,
+        ask: RequestToMaster::Sync,
+    }
 }
 
 /// Three voters on the links 1 to 3. The first one is the master.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
 use crate::admin::{data_reply, refusal};
-use crate::durus::activity::Activity;
+use crate::durus::activity::ActivityCounters;
 use crate::milestones::{self, Milestone};
 use crate::node::handlers::clients::Clients;
 use crate::node::state::Context;
@@ -135,8 +135,8 @@ impl Clients {
     }
 }
 
-fn objects(activity: &Activity, cx: &Context) -> Vec<TopObject> {
-    let Activity { conflicts, loads, writes, .. } = activity;
+fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
+    let ActivityCounters { conflicts, loads, writes, .. } = activity;
     let (mut listed, mut read_bytes) = (BTreeSet::new(), 0);
     let hot = [conflicts, loads, writes].into_iter().flat_map(|tally| tally.most(ROWS_MAX));
     let described = hot.filter(|oid| listed.insert(*oid)).map(|oid| {

@@ -12,7 +12,7 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
-use crate::durus::{Answer, RequestKind};
+use crate::durus::{Answer, RequestToMaster};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, local_file, peers};
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope};
@@ -86,7 +86,7 @@ impl MasterConfirmation {
                 let boot = cx.setup.boot;
                 cx.ask(
                     self.master,
-                    RequestEnvelope { epoch, boot, incarnation: 0, id, ask: RequestKind::Sync },
+                    RequestEnvelope { epoch, boot, incarnation: 0, id, ask: RequestToMaster::Sync },
                 );
             }
         }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::feed::{self, Flip, ProxyFeedSender};
 use super::proof::{ClaimedPosition, PositionVerdict};
-use crate::durus::{Answer, Limits, RequestKind};
+use crate::durus::{Answer, Limits, RequestToMaster};
 use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::types::{BootId, CommitId, ConnId, LinkId, Seq};
@@ -202,8 +202,8 @@ impl FollowingProxy {
         let request = requests::request(request)?;
         let RequestEnvelope { epoch, boot, incarnation, id, .. } = request;
         let is_own_commit = match &request.ask {
-            RequestKind::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
-            RequestKind::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
+            RequestToMaster::Commit(commit) => commit.commit_id == CommitId::new(boot, id),
+            RequestToMaster::CommitAgain { commit_id, .. } => *commit_id == CommitId::new(boot, id),
             _ => true,
         };
         if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
@@ -219,9 +219,9 @@ impl FollowingProxy {
         Ok(())
     }
 
-    fn refusal(&self, ask: &RequestKind, cx: &Context) -> Option<String> {
+    fn refusal(&self, ask: &RequestToMaster, cx: &Context) -> Option<String> {
         // An earlier copy of the commit may have been stored, so this is not a conflict.
-        if let RequestKind::Commit(commit) = ask
+        if let RequestToMaster::Commit(commit) = ask
             && commit.base < self.proved_from
         {
             let base = commit.base;
@@ -237,8 +237,8 @@ impl FollowingProxy {
 }
 
 /// The key of this node's limit that a commit exceeds, if any. A proxy has its own limits, which may be higher.
-fn exceeded(ask: &RequestKind, limits: &Limits) -> Option<&'static str> {
-    let RequestKind::Commit(commit) = ask else { return None };
+fn exceeded(ask: &RequestToMaster, limits: &Limits) -> Option<&'static str> {
+    let RequestToMaster::Commit(commit) = ask else { return None };
     let longest = commit.records.iter().map(|(_, record)| record.len() as u64).max();
     [
         (commit.bytes() > limits.transaction_bytes_max, "transaction_bytes_max"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use crate::delays::RESERVATION_MS;
-use crate::durus::{Answer, CommitData, Reservation, ReservationStatus};
+use crate::durus::{Answer, ForwardedCommit, ReservationRequest, ReservationStatus};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::{RequestOrigin, send_answer, send_sign_of_life};
 use crate::node::state::Context;
@@ -27,7 +27,7 @@ impl Role {
         let Some(master) = self.master() else { return };
         let hold_ms = hold_ms.min(cx.setup.limits.reservation_ms_max()).max(RESERVATION_MS);
         let (request, session) = (asker.id, asker.session(session));
-        let reservation = Reservation { asker, request, session, hold_ms, touched };
+        let reservation = ReservationRequest { asker, request, session, hold_ms, touched };
         match master.reservations.ask(reservation, cx.now) {
             ReservationStatus::New => {}
             ReservationStatus::Waiting => send_sign_of_life(asker, cx),
@@ -48,9 +48,9 @@ impl Role {
     pub fn unless_held(
         &mut self,
         asker: RequestOrigin,
-        commit: Arc<CommitData>,
+        commit: Arc<ForwardedCommit>,
         cx: &mut Context,
-    ) -> Option<Arc<CommitData>> {
+    ) -> Option<Arc<ForwardedCommit>> {
         let (now, handing_over) = (cx.now, self.holds_for(cx).is_some());
         let Some(master) = self.master() else { return Some(commit) };
         let session = asker.session(commit.session);

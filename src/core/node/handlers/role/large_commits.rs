@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::durus::CommitData;
+use crate::durus::ForwardedCommit;
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::serve::RequestOrigin;
 use crate::node::state::Context;
@@ -19,18 +19,23 @@ use crate::shelf::TxBuilder;
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
     pub(super) asker: RequestOrigin,
-    commit: Arc<CommitData>,
+    commit: Arc<ForwardedCommit>,
     building: TxBuilder,
 }
 
 /// Whether the commit is too long to be built in the step in which it is appended.
-pub(super) fn is_large(commit: &CommitData, cx: &Context) -> bool {
+pub(super) fn is_large(commit: &ForwardedCommit, cx: &Context) -> bool {
     commit.bytes() > cx.setup.pacing.piece_max
 }
 
 impl Role {
     /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
-    pub fn prepare(&mut self, asker: RequestOrigin, commit: Arc<CommitData>, cx: &mut Context) {
+    pub fn prepare(
+        &mut self,
+        asker: RequestOrigin,
+        commit: Arc<ForwardedCommit>,
+        cx: &mut Context,
+    ) {
         let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");

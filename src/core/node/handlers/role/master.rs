@@ -13,7 +13,10 @@ use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
 use crate::delays::RetryTimer;
-use crate::durus::{Answer, BaseOids, CommitData, FirstRoot, Holder, OidPool, Reservations};
+use crate::durus::{
+    Answer, FileOidBounds, ForwardedCommit, OidPool, ReservationQueue, RootCreationArbiter,
+    SessionHost,
+};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::handover::HandoverCommitHold;
@@ -64,7 +67,7 @@ pub struct Master {
     pub(super) confirm_sent: RetryTimer,
     /// Commits that are not acknowledged yet, with the requests to answer.
     pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
-    pub(super) registered: BTreeMap<Holder, OidHolderRegistration>,
+    pub(super) registered: BTreeMap<SessionHost, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
     pub(super) refused: BTreeMap<RequestOrigin, Answer>,
@@ -78,11 +81,11 @@ pub struct Master {
     pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: HandoverCommitHold,
-    pub(super) reservations: Reservations<RequestOrigin>,
+    pub(super) reservations: ReservationQueue<RequestOrigin>,
     /// Decides which client creates the root of a new, empty database.
-    pub(super) first_root: FirstRoot<RequestOrigin>,
+    pub(super) first_root: RootCreationArbiter<RequestOrigin>,
     /// Commits that are checked later: see `held`.
-    pub(super) held: Vec<(RequestOrigin, Arc<CommitData>)>,
+    pub(super) held: Vec<(RequestOrigin, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than the reservation, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.
@@ -123,8 +126,8 @@ impl Master {
             pack_asked: RetryTimer::default(),
             opened_at: None,
             handover: HandoverCommitHold::default(),
-            reservations: Reservations::default(),
-            first_root: FirstRoot::default(),
+            reservations: ReservationQueue::default(),
+            first_root: RootCreationArbiter::default(),
             held: Vec::new(),
             held_for_other_reason: false,
             preparing: None,
@@ -277,7 +280,7 @@ impl Role {
     /// Opens the epoch once a majority has the epoch start: from now on this master accepts commits and allocates oids.
     pub fn open(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let base = BaseOids {
+        let base = FileOidBounds {
             unused: cx.file.shelf().base_unused().cloned(),
             map_end: cx.file.shelf().map_end(),
             objects_end: cx.file.shelf().next_free(),

@@ -17,7 +17,10 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::control::PROXIES_MAX;
-use crate::durus::{Answer, BLOCK_SESSION, CommitData, Holder, OidUse, SessionKey, StillCached};
+use crate::durus::{
+    Answer, BLOCK_SESSION, ForwardedCommit, OidOwnership, RemovedOidsStillCached, SessionHost,
+    SessionKey,
+};
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
@@ -34,7 +37,7 @@ pub struct OidHolderRegistration {
     node: NodeId,
     incarnation: u64,
     told: Generation,
-    still_cached: Option<StillCached>,
+    still_cached: Option<RemovedOidsStillCached>,
     /// By session: oids that the session considers unused, although a restore has brought their objects back.
     revived: BTreeMap<u64, Vec<Oid>>,
 }
@@ -42,7 +45,7 @@ pub struct OidHolderRegistration {
 impl OidHolderRegistration {
     /// Whether the commit would store a new object in place of a restored one. The transaction may have begun before
     /// its session learned of the restore.
-    pub(super) fn is_mistaken(&self, commit: &CommitData) -> bool {
+    pub(super) fn is_mistaken(&self, commit: &ForwardedCommit) -> bool {
         let of = |session| self.revived.get(&session).into_iter().flatten();
         of(commit.session).any(|oid| commit.records.iter().any(|(stored, _)| stored == oid))
             || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
@@ -68,7 +71,7 @@ impl Master {
 
     /// The node that this incarnation of a proxy follows. None if the incarnation has not registered.
     pub(super) fn node_of_proxy(&self, proxy: BootId, incarnation: u64) -> Option<NodeId> {
-        let known = self.registered.get(&Holder::Proxy(proxy))?;
+        let known = self.registered.get(&SessionHost::Proxy(proxy))?;
         (known.incarnation == incarnation).then_some(known.node)
     }
 
@@ -89,7 +92,7 @@ impl Master {
             return Some("it has oids that were never given out");
         }
         // A later registration may be overtaken by the commits that use its oids.
-        let holder = Holder::Proxy(BootId(register.boot));
+        let holder = SessionHost::Proxy(BootId(register.boot));
         let is_first = !self.registered.contains_key(&holder);
         let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
         let key = SessionKey { holder, session: BLOCK_SESSION };
@@ -103,7 +106,8 @@ impl Master {
             .map(|oid| Oid(*oid))
             .filter(|oid| !(is_news && is_revived(*oid, cx)));
         let mut uses = oids.map(|oid| self.oids.check(key, oid, &exists));
-        let is_taken = uses.any(|used| matches!(used, OidUse::Existing | OidUse::Foreign));
+        let is_taken =
+            uses.any(|used| matches!(used, OidOwnership::Existing | OidOwnership::Foreign));
         is_taken.then_some("it has oids that were given to others")
     }
 }
@@ -151,7 +155,7 @@ impl Role {
     /// Raft has enrolled or forgotten this proxy.
     pub(super) fn on_enrollment(&mut self, proxy: BootId, cx: &mut Context) {
         let Some(master) = self.master().filter(|master| master.open) else { return };
-        let holder = Holder::Proxy(proxy);
+        let holder = SessionHost::Proxy(proxy);
         master.registered.remove(&holder);
         master.oids.unregister(holder);
         if let Some((from, register)) = cx.peers.early_registers_mut().remove(&holder) {
@@ -226,7 +230,7 @@ impl Role {
         let mut revoked = master.oids.register(holder, boot, &pools, &|oid| shelf.contains(oid));
         let knows_restore =
             cx.control.last_restore().is_some() && !mutants::broken(Mutant::RevivedOidOverwritten);
-        if matches!(holder, Holder::Proxy(_)) || knows_restore {
+        if matches!(holder, SessionHost::Proxy(_)) || knows_restore {
             revoked = with_stored(revoked, &pools, |oid| shelf.contains(oid));
         }
         let mut revived = BTreeMap::new();
@@ -269,7 +273,7 @@ impl Role {
     pub(super) fn on_still_cached(
         &mut self,
         asker: RequestOrigin,
-        cached: StillCached,
+        cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {
         let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
@@ -285,10 +289,10 @@ impl Role {
     /// which of these objects its clients may still cache.
     fn update_usable_holes(&mut self, cx: &mut Context) {
         let generation = cx.file.generation();
-        let nodes = cx.control.data_members().map(|member| Holder::Node(member.id));
+        let nodes = cx.control.data_members().map(|member| SessionHost::Node(member.id));
         let proxies = cx.control.proxies().filter(|_| !mutants::broken(Mutant::ProxyNotAwaited));
-        let everybody: Vec<Holder> =
-            nodes.chain(proxies.map(|(id, _)| Holder::Proxy(id))).collect();
+        let everybody: Vec<SessionHost> =
+            nodes.chain(proxies.map(|(id, _)| SessionHost::Proxy(id))).collect();
         let Role::Master(master) = self else { return };
         let never_waits = mutants::broken(Mutant::HolesBeforeTold);
         let was_told = |known: &OidHolderRegistration| {
@@ -332,8 +336,8 @@ fn with_stored(
     revoked.into_iter().collect()
 }
 
-fn holder(from: NodeId, register: &pb::Register) -> Holder {
-    register.proxy.map_or(Holder::Node(from), |_| Holder::Proxy(BootId(register.boot)))
+fn holder(from: NodeId, register: &pb::Register) -> SessionHost {
+    register.proxy.map_or(SessionHost::Node(from), |_| SessionHost::Proxy(BootId(register.boot)))
 }
 
 fn incarnation(register: &pb::Register) -> u64 {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::{ASK_AGAIN_MS, OID_BLOCK_AFTER_MS, REGISTER_MS, REGISTER_MS_MAX, RetryTimer};
 use crate::durus::{
-    Allocation, Answer, BLOCK_OIDS_MAX, CommitCheck, CommitData, CommitRequest, Holder,
-    RequestKind, SessionKey,
+    Answer, BLOCK_OIDS_MAX, CommitRequest, CommitVerdict, ForwardedCommit, OidAllocationOutcome,
+    RequestToMaster, SessionHost, SessionKey,
 };
 use crate::milestones::{self, Milestone};
 use crate::mutants::{self, Mutant};
@@ -56,13 +56,13 @@ pub struct OidRequest {
 impl RequestOrigin {
     /// Whether the request comes from a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
-        self.holder() == Holder::Node(node)
+        self.holder() == SessionHost::Node(node)
     }
 
-    pub fn holder(&self) -> Holder {
+    pub fn holder(&self) -> SessionHost {
         match self.incarnation {
-            0 => Holder::Node(self.node),
-            _ => Holder::Proxy(self.boot),
+            0 => SessionHost::Node(self.node),
+            _ => SessionHost::Proxy(self.boot),
         }
     }
 
@@ -83,7 +83,7 @@ pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
 /// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
 /// and its sessions lose their reservations. No request has the answer's number, 0, so it has no other effect.
 pub(super) fn send_sign_of_life(to: RequestOrigin, cx: &mut Context) {
-    if matches!(to.holder(), Holder::Proxy(_)) {
+    if matches!(to.holder(), SessionHost::Proxy(_)) {
         send_answer(RequestOrigin { id: 0, ..to }, Answer::Done, cx);
     }
 }
@@ -172,13 +172,13 @@ impl Role {
         let exists = |oid| shelf.contains(oid) || cx.file.is_revived(oid);
         let Role::Master(master) = self else { return };
         let answer = match master.oids.allocate(key, asker.id, count, &exists) {
-            Allocation::Granted(oids) => Answer::Oids(oids),
-            Allocation::NeedBlock => {
+            OidAllocationOutcome::Granted(oids) => Answer::Oids(oids),
+            OidAllocationOutcome::NeedBlock => {
                 master.oids_wanted.push_back(wanted);
                 return;
             }
-            Allocation::Gone => return,
-            Allocation::RegisterFirst => Answer::RegisterFirst,
+            OidAllocationOutcome::Gone => return,
+            OidAllocationOutcome::RegisterFirst => Answer::RegisterFirst,
         };
         send_answer(asker, answer, cx);
     }
@@ -250,7 +250,7 @@ impl Role {
     pub fn on_commit(
         &mut self,
         asker: RequestOrigin,
-        commit: Arc<CommitData>,
+        commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> HandlerResult {
         if self.answer_refused(&asker, cx) {
@@ -275,7 +275,7 @@ impl Role {
     pub fn check_and_append(
         &mut self,
         asker: RequestOrigin,
-        commit: Arc<CommitData>,
+        commit: Arc<ForwardedCommit>,
         made: Option<TxBuilder>,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -297,18 +297,18 @@ impl Role {
         };
         let mut verdict = self.decide_commit(&asker, &request, cx)?;
         let registered = self.master().and_then(|master| master.registered.get(&asker.holder()));
-        if verdict == CommitCheck::Accept
+        if verdict == CommitVerdict::Accept
             && registered.is_some_and(|known| known.is_mistaken(&commit))
         {
-            verdict = CommitCheck::Refused(
+            verdict = CommitVerdict::Refused(
                 "it uses an oid that a restore has given back to its former object".into(),
             );
         }
-        if verdict != CommitCheck::SendTouched {
+        if verdict != CommitVerdict::SendTouched {
             self.release(&asker, commit.session);
         }
         let answer = match verdict {
-            CommitCheck::Accept => {
+            CommitVerdict::Accept => {
                 if made.is_none() && is_large(&commit, cx) {
                     self.prepare(asker, commit, cx)
                 } else {
@@ -316,19 +316,19 @@ impl Role {
                 }
                 return Ok(());
             }
-            CommitCheck::InFlight(seq) => {
+            CommitVerdict::InFlight(seq) => {
                 if let Some(master) = self.master() {
                     master.in_flight.insert(seq, asker);
                 }
                 return Ok(());
             }
-            CommitCheck::AlreadyCommitted(seq) => Answer::Committed(seq),
-            CommitCheck::SendTouched => Answer::SendTouched,
-            CommitCheck::Conflict { why, dead, changed_by } => {
+            CommitVerdict::AlreadyCommitted(seq) => Answer::Committed(seq),
+            CommitVerdict::SendTouched => Answer::SendTouched,
+            CommitVerdict::Conflict { why, dead, changed_by } => {
                 slog::debug!(cx.log, "conflict"; "trace" => %commit.commit_id, "node" => asker.node.0, "why" => &why);
                 Answer::Conflict { why, dead, changed_by }
             }
-            CommitCheck::Refused(why) => Answer::Refused(why),
+            CommitVerdict::Refused(why) => Answer::Refused(why),
         };
         if let (Answer::Conflict { .. } | Answer::Refused(_), Some(master)) =
             (&answer, self.master())
@@ -347,7 +347,7 @@ impl Role {
         asker: &RequestOrigin,
         request: &CommitRequest<'_>,
         cx: &mut Context,
-    ) -> HandlerResult<CommitCheck> {
+    ) -> HandlerResult<CommitVerdict> {
         let acknowledged = acknowledged_for(asker, cx);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
         // This master serves before Raft has its `Opened`.
@@ -381,8 +381,8 @@ impl Role {
             return Ok(());
         }
         match ask {
-            RequestKind::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
-            RequestKind::Commit(commit) => {
+            RequestToMaster::Commit(_) if self.is_held(&asker) => send_sign_of_life(asker, cx),
+            RequestToMaster::Commit(commit) => {
                 // No client can know of transactions that the master does not have. With a base after the master's tip,
                 // the commit could overwrite changes that its client has not seen.
                 let ours = cx.file.tip().seq.0;
@@ -397,49 +397,51 @@ impl Role {
                 }
                 return self.on_commit(asker, commit, cx);
             }
-            RequestKind::CommitAgain { commit_id, copy } => {
+            RequestToMaster::CommitAgain { commit_id, copy } => {
                 self.on_commit_again(asker, commit_id, copy, cx)
             }
-            RequestKind::NewOids { session, count } => {
+            RequestToMaster::NewOids { session, count } => {
                 self.grant_oids(
                     OidRequest { asker, session, count: count.min(BLOCK_OIDS_MAX) },
                     cx,
                 );
             }
-            RequestKind::Sync => self.on_sync(asker, false, cx),
-            RequestKind::ConfirmedSync => self.on_sync(asker, true, cx),
-            RequestKind::Pack => {
+            RequestToMaster::Sync => self.on_sync(asker, false, cx),
+            RequestToMaster::ConfirmedSync => self.on_sync(asker, true, cx),
+            RequestToMaster::Pack => {
                 self.propose_pack(from, cx);
                 send_answer(asker, Answer::Done, cx);
             }
-            RequestKind::PackSeen(told) if has_generation(&asker, told, cx) => {
+            RequestToMaster::PackSeen(told) if has_generation(&asker, told, cx) => {
                 self.on_told(asker, told, cx)
             }
-            RequestKind::StillCached(cached) if has_generation(&asker, cached.generation, cx) => {
+            RequestToMaster::StillCached(cached)
+                if has_generation(&asker, cached.generation, cx) =>
+            {
                 self.on_still_cached(asker, cached, cx);
             }
-            RequestKind::PackSeen(_) | RequestKind::StillCached(_) => {}
+            RequestToMaster::PackSeen(_) | RequestToMaster::StillCached(_) => {}
             ask => self.on_session_request(asker, ask, cx),
         }
         Ok(())
     }
 
     /// Handles requests that concern only the session and nothing in the file.
-    fn on_session_request(&mut self, asker: RequestOrigin, ask: RequestKind, cx: &mut Context) {
+    fn on_session_request(&mut self, asker: RequestOrigin, ask: RequestToMaster, cx: &mut Context) {
         let now = cx.now;
         let Some(master) = self.master() else { return };
         match ask {
-            RequestKind::FirstRoot { session } => {
+            RequestToMaster::FirstRoot { session } => {
                 master.first_root.ask(asker, asker.session(session), now);
             }
-            RequestKind::Reserve { session, touched, hold_ms } => {
+            RequestToMaster::Reserve { session, touched, hold_ms } => {
                 self.on_reserve(asker, session, touched, hold_ms, cx);
             }
-            RequestKind::Release { session } => {
+            RequestToMaster::Release { session } => {
                 self.release(&asker, session);
                 send_answer(asker, Answer::Done, cx);
             }
-            RequestKind::FreeSession { session } => {
+            RequestToMaster::FreeSession { session } => {
                 let session = asker.session(session);
                 master.oids.free(session);
                 master.first_root.end(session);

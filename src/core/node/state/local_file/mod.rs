@@ -20,7 +20,7 @@ pub use self::{
     acknowledged::*, cut_back::*, damage::*, follow::*, garbage::*, losses::*, rechain::*,
     served::*, tasks::*, transfer::*,
 };
-use crate::durus::{CommitCheck, CommitChecker, CommitContext, CommitRequest, OidPool};
+use crate::durus::{CommitChecker, CommitContext, CommitRequest, CommitVerdict, OidPool};
 use crate::node::state::{Context, HandlerResult, members};
 use crate::replication::transfer::TransactionAssembler;
 use crate::replication::wire::Position;
@@ -201,7 +201,7 @@ impl LocalFile {
         acknowledged: Seq,
         restored: Seq,
         pool: &OidPool,
-    ) -> HandlerResult<CommitCheck> {
+    ) -> HandlerResult<CommitVerdict> {
         let (exists, stored) = (&|oid| self.shelf.contains(oid), &|oid| self.shelf.load(oid));
         let (dead, revived) = (self.dropped.as_ref(), self.revived.as_ref());
         let context = CommitContext { acknowledged, exists, pool, dead, stored, restored, revived };

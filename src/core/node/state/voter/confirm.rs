@@ -1,7 +1,7 @@
 //! Decides whether this node confirms an epoch for a sync (`role::confirm`).
 
 use super::is_accused;
-use crate::durus::RequestKind;
+use crate::durus::RequestToMaster;
 use crate::mutants::{self, Mutant};
 use crate::node::state::Context;
 use crate::replication::requests::RequestEnvelope;
@@ -21,11 +21,11 @@ pub fn confirms(epoch: Epoch, cx: &Context) -> bool {
 
 /// Sends a request to the master. A sync carries this node's confirmation if it can give one, and never a proxy's.
 pub fn ask_master(master: NodeId, mut request: RequestEnvelope, cx: &mut Context) {
-    if let RequestKind::Sync | RequestKind::ConfirmedSync = request.ask {
+    if let RequestToMaster::Sync | RequestToMaster::ConfirmedSync = request.ask {
         request.ask = if confirms(request.epoch, cx) {
-            RequestKind::ConfirmedSync
+            RequestToMaster::ConfirmedSync
         } else {
-            RequestKind::Sync
+            RequestToMaster::Sync
         };
     }
     cx.ask(master, request);

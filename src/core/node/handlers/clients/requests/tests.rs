@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::durus::{Answer, RequestKind};
+use crate::durus::{Answer, RequestToMaster};
 use crate::node::Core;
 use crate::node::state::{StandingChange, local_file};
 use crate::node::testing::{
@@ -103,7 +103,7 @@ fn oids_from_an_older_master_are_refused_after_registering_with_a_newer_one() {
     let now = Now { mono_us: 1, wall_us: 1 };
     let mut core = first_of_three(Arc::new(MemDisk::default()), now);
     let Clients { requests, sessions, .. } = &mut core.clients;
-    requests.add(61, RequestKind::NewOids { session: durus::BLOCK_SESSION, count: 16 });
+    requests.add(61, RequestToMaster::NewOids { session: durus::BLOCK_SESSION, count: 16 });
     requests.take_due(Epoch(4), true, 0, sessions, now);
     requests.registers(Epoch(5), sessions, now);
     let boot = core.cx.setup.boot;
@@ -161,7 +161,7 @@ fn only_one_request_for_a_pack_is_open_at_a_time() {
     let mut core = serving();
     let asked = |core: &Core| -> Vec<u64> {
         let packs =
-            core.clients.requests.iter().filter(|(_, ask)| matches!(ask, RequestKind::Pack));
+            core.clients.requests.iter().filter(|(_, ask)| matches!(ask, RequestToMaster::Pack));
         packs.map(|(id, _)| id).collect()
     };
     let out = client_says(&mut core, CLIENT, b"PPP");
@@ -203,7 +203,7 @@ fn a_request_for_oids_ends_with_its_session() {
     asks(&mut node, 401, &mut third);
     assert_eq!(third.role.master().unwrap().oids().owner(Oid::ROOT), None);
     let wanted = node.clients.requests.iter();
-    assert_eq!(wanted.filter(|(_, ask)| matches!(ask, RequestKind::NewOids { .. })).count(), 0);
+    assert_eq!(wanted.filter(|(_, ask)| matches!(ask, RequestToMaster::NewOids { .. })).count(), 0);
 }
 
 /// Tests the messages between this node and its masters. `durus::session_tests` has the part of the sessions.
@@ -234,7 +234,7 @@ fn a_commit_that_a_dead_master_has_stored_is_acknowledged_by_the_next_one() {
 #[test]
 fn a_large_commit_is_sent_again_only_if_its_last_copy_is_missing() {
     let (mut node, _) = with_unsent_commit();
-    let is_commit = |ask: &RequestKind| matches!(ask, RequestKind::Commit(_));
+    let is_commit = |ask: &RequestToMaster| matches!(ask, RequestToMaster::Commit(_));
     let (id, _) = node.clients.requests.iter().find(|(_, ask)| is_commit(ask)).unwrap();
     // Whether the whole commit is sent, after the master has said that this copy is missing.
     let mut sends = |epoch, ms, missing: Option<u32>| {
@@ -266,7 +266,7 @@ fn with_unsent_commit() -> (Core, Core) {
     for ms in [3, 4] {
         asks(&mut node, ms, &mut master);
         let id =
-            node.clients.requests.iter().find(|(_, ask)| **ask == RequestKind::Sync).unwrap().0;
+            node.clients.requests.iter().find(|(_, ask)| **ask == RequestToMaster::Sync).unwrap().0;
         let (boot, answer) = (node.cx.setup.boot, Answer::Synced(Seq(0)));
         let reply = ReplyEnvelope { epoch: Epoch(4), boot, id, answer };
         node.clients.on_client_reply(NodeId(2), reply, &mut node.cx);

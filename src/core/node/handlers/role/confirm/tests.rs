@@ -1,7 +1,7 @@
 use packmaster_proto::replication::client_request::Ask as SentAsk;
 
 use super::*;
-use crate::durus::RequestKind;
+use crate::durus::RequestToMaster;
 use crate::node::testing::open_master;
 use crate::node::{Action, Core};
 use crate::replication::requests::RequestEnvelope;
@@ -41,7 +41,7 @@ fn only_the_registered_incarnation_of_a_proxy_gets_the_position_of_an_open_maste
 fn a_sync_carries_the_confirmation_of_the_node_and_not_the_claim_of_a_proxy() {
     let mut core = master_with_proxy();
     for (epoch, ask, sender_confirms) in
-        [(EPOCH, RequestKind::Sync, true), (EPOCH - 1, RequestKind::ConfirmedSync, false)]
+        [(EPOCH, RequestToMaster::Sync, true), (EPOCH - 1, RequestToMaster::ConfirmedSync, false)]
     {
         let request = RequestEnvelope {
             epoch: Epoch(epoch),

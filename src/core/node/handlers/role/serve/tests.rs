@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 
 use super::known_ahead;
 use crate::delays::RetryTimer;
-use crate::durus::Holder;
+use crate::durus::SessionHost;
 use crate::node::state::{DiskTaskPurpose, consensus};
 use crate::node::testing::{asked_for, carry_out, first_of, open_master, says};
 use crate::node::{Action, Core, Input};
@@ -120,14 +120,14 @@ fn requests_for_oids_of_an_ended_process_are_dropped() {
     out.append(&mut asked_for(&mut core));
     assert_eq!(answered(&out), [(22, 1)]);
     let owner = core.role.master().unwrap().oids.owner(Oid::ROOT).unwrap();
-    assert_eq!((owner.holder, owner.session), (Holder::Node(NodeId(2)), 3));
+    assert_eq!((owner.holder, owner.session), (SessionHost::Node(NodeId(2)), 3));
 }
 
 /// Regression: beside a client that never synced, each mastership after a pack took a new block.
 #[test]
 fn free_oids_are_used_beside_clients_that_have_not_synced() {
     let mut core = open_master(0, at(0));
-    let base = crate::durus::BaseOids { packed_below: Oid(100), ..Default::default() };
+    let base = crate::durus::FileOidBounds { packed_below: Oid(100), ..Default::default() };
     core.role.master().unwrap().oids = crate::durus::OidPool::new(base, Oid(100));
     let generation = core.cx.file.generation().0;
     let cached = |oids: &[u64]| {
@@ -623,10 +623,10 @@ fn a_late_registration_of_an_ended_process_is_ignored() {
     says(&mut core, at(1), 2, beat(22));
     says(&mut core, at(2), 2, registers(22));
     says(&mut core, at(3), 2, registers(21));
-    assert_eq!(core.role.master().unwrap().registered[&Holder::Node(NodeId(2))].boot.0, 22);
+    assert_eq!(core.role.master().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0, 22);
     says(&mut core, at(4), 2, beat(23));
     says(&mut core, at(5), 2, registers(23));
-    assert_eq!(core.role.master().unwrap().registered[&Holder::Node(NodeId(2))].boot.0, 23);
+    assert_eq!(core.role.master().unwrap().registered[&SessionHost::Node(NodeId(2))].boot.0, 23);
 }
 
 /// The master remembers only a limited number of refused commits, so a late copy could otherwise be stored after its
