@@ -8,8 +8,8 @@
 //! makes a readable file valid, and does not change any other.
 
 use packmaster::shelf::{
-    Kind, MapShape, OffsetMap, Opened, PREAMBLE, SealInfo, Shelf, ShelfError, Stitch, Torn, TxMeta,
-    adopt, build, parse, refs, split_transactions,
+    Kind, MapShape, OffsetMap, Opened, PREAMBLE, SealInfo, Shelf, ShelfError, SlotValueGenerator,
+    Torn, TxMeta, adopt, build, parse, refs, split_transactions,
 };
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{SuggestedRemedy, examine};
@@ -231,7 +231,7 @@ fn base(script: &mut Script<'_>) -> Vec<u8> {
     let greatest = offsets.last_key_value().map(|(oid, _)| *oid).filter(|oid| oid.0 < 5000);
     let shape = MapShape::new(start, greatest).expect("the map is small");
     file.extend(shape.head());
-    let mut stitch = Stitch::new(shape);
+    let mut stitch = SlotValueGenerator::new(shape);
     (0..shape.slots)
         .for_each(|slot| stitch.push(slot, offsets.get(&Oid(slot)).copied(), &mut file));
     file

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, DamageMap, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta,
+    self, DamageMap, Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TxMeta,
 };
 use crate::storage::Disk;
 use crate::types::{Chain, CommitId, Generation, Oid, Seq, Tip};
@@ -69,7 +69,7 @@ enum BuildStage {
     Rest(Box<BaseWriter>, Box<roaring::treemap::IntoIter>),
     Map {
         base: Box<BaseWriter>,
-        stitch: Stitch,
+        stitch: SlotValueGenerator,
         shape: MapShape,
         slot: u64,
     },
@@ -314,14 +314,15 @@ impl Build {
             return Err(JobError::MapTooLarge { name, oid: last.unwrap_or_default() });
         };
         base.out.push(&shape.head())?;
-        self.stage = BuildStage::Map { base, stitch: Stitch::new(shape), shape, slot: 0 };
+        self.stage =
+            BuildStage::Map { base, stitch: SlotValueGenerator::new(shape), shape, slot: 0 };
         Ok(())
     }
 
     fn map(
         &mut self,
         mut base: Box<BaseWriter>,
-        mut stitch: Stitch,
+        mut stitch: SlotValueGenerator,
         shape: MapShape,
         mut slot: u64,
     ) -> Result<u32, JobError> {

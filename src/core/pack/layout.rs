@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 use super::JobError;
 use super::walk::{IndexedRecordReader, ReachabilityWalk, place};
-use crate::shelf::{Moment, OffsetMap, OidMap, Progress, Scan, ScanItem, ScanState, refs};
+use crate::shelf::{Moment, OffsetMap, OidMap, Progress, Scan, ScanItem, ScanResumePoint, refs};
 use crate::storage::{DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -27,7 +27,7 @@ pub struct Objects {
     file: Arc<dyn DiskFile>,
     index: OidMap,
     records: IndexedRecordReader,
-    reached: ScanState,
+    reached: ScanResumePoint,
 }
 
 /// The result of arranging a base.
@@ -63,7 +63,7 @@ impl Objects {
     }
 
     /// The end of the last transaction that was read.
-    pub fn reached(&self) -> &ScanState {
+    pub fn reached(&self) -> &ScanResumePoint {
         &self.reached
     }
 

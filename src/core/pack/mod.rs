@@ -38,8 +38,8 @@ use serde::{Deserialize, Serialize};
 pub use verify_blocks::{BlockVerdict, BlockVerifier, Proof};
 
 use crate::shelf::{
-    DamageInfo, IndexSummary, IndexWriter, Opened, ShelfError, ShelfLoader, Verify, VerifySummary,
-    blocks_of, reconstruct,
+    DamageReportingError, IndexWriter, NewlySavedIndex, Opened, ShelfError, ShelfLoader, Verify,
+    VerifySummary, blocks_of, reconstruct,
 };
 use crate::storage::{Disk, DiskError};
 use crate::types::{Chain, Generation, Oid, Seq, Tip};
@@ -123,7 +123,7 @@ pub enum JobOutcome {
     /// The result of [`Job::Restore`].
     Restore(reconstruct::ReconstructOutcome),
     /// The result of [`Job::Index`].
-    Indexed(Box<IndexSummary>),
+    Indexed(Box<NewlySavedIndex>),
 }
 
 /// A new base, complete and durable under its temporary name.
@@ -143,7 +143,7 @@ pub struct Built {
     pub removed: RoaringTreemap,
 }
 
-impl DamageInfo for JobError {
+impl DamageReportingError for JobError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             JobError::Changed { offset, .. } => blocks_of(*offset, offset + 1).collect(),

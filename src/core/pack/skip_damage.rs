@@ -18,8 +18,8 @@ use super::walk::place;
 use super::{JobError, STEP_BYTES};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
-    self, DamageMap, Gap, OidMap, PREFIX, Progress, Reader, Scan, ScanState, ShelfError, blocks_of,
-    u64_at,
+    self, DamageMap, DamagedTxRange, OidMap, PREFIX, Progress, Reader, Scan, ScanResumePoint,
+    ShelfError, blocks_of, u64_at,
 };
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::view::{ReadOnly, View};
@@ -135,7 +135,7 @@ impl DamageSkippingScan {
 
     fn scan_from(&self, tip: Tip, time_us: u64, end: u64) -> Scan {
         let sealed = Some((self.damage_map.seal, tip));
-        let reached = ScanState { end: tip.offset, sealed, time_us, foreign: None };
+        let reached = ScanResumePoint { end: tip.offset, sealed, time_us, foreign: None };
         Scan::going_on(self.file.clone(), end, &reached)
     }
 
@@ -232,7 +232,7 @@ impl DamageSkippingScan {
         mut scan: Box<Scan>,
         index: &mut OidMap,
     ) -> Result<DamageScanStage, JobError> {
-        let Gap { from, chains, .. } = &self.damage_map.gaps[gap];
+        let DamagedTxRange { from, chains, .. } = &self.damage_map.gaps[gap];
         Ok(if self.scan_to(&mut scan, chains[from], index)? {
             DamageScanStage::Gap { gap, valid: Vec::new() }
         } else {
@@ -267,7 +267,7 @@ impl DamageSkippingScan {
     }
 
     /// The epoch of a transaction of the gap, if it has the right seq and matches its chain.
-    fn epoch_if_valid(&self, gap: &Gap, nth: usize) -> Result<Option<Epoch>, DiskError> {
+    fn epoch_if_valid(&self, gap: &DamagedTxRange, nth: usize) -> Result<Option<Epoch>, DiskError> {
         let range = range_of(gap, nth);
         let mut before = Chain::default();
         match gap.chains.get(&range.start) {
@@ -307,7 +307,7 @@ impl DamageSkippingScan {
     }
 }
 
-fn range_of(gap: &Gap, nth: usize) -> Range<u64> {
+fn range_of(gap: &DamagedTxRange, nth: usize) -> Range<u64> {
     gap.ends[..nth].last().copied().unwrap_or(gap.from)..gap.ends[nth]
 }
 

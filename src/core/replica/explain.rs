@@ -6,7 +6,7 @@ use std::sync::Arc;
 use sha1::{Digest, Sha1};
 
 use super::{FileOffer, ReplicaError, SharedSource, locked};
-use crate::shelf::{Scan, ScanItem, ScanState, announced_len};
+use crate::shelf::{Scan, ScanItem, ScanResumePoint, announced_len};
 use crate::storage::DiskFile;
 use crate::storage::view::FilePrefix;
 use crate::types::{Chain, Seq, Tip};
@@ -51,7 +51,7 @@ struct TransactionEnd {
 
 fn ends(
     file: &Arc<dyn DiskFile>,
-    reached: &ScanState,
+    reached: &ScanResumePoint,
 ) -> Result<Vec<TransactionEnd>, ReplicaError> {
     let mut ends = Vec::new();
     let part = FilePrefix::of(file.clone(), reached.end);
@@ -71,7 +71,7 @@ fn ends(
 /// The tips after all chained transactions of a replica. Empty if stock Durus has appended to it.
 pub(super) fn tips(
     file: &Arc<dyn DiskFile>,
-    reached: &ScanState,
+    reached: &ScanResumePoint,
 ) -> Result<Vec<Tip>, ReplicaError> {
     match reached.chain() {
         Some(_) => Ok(ends(file, reached)?.into_iter().filter_map(|end| end.tip).collect()),
@@ -84,7 +84,7 @@ pub(super) fn parting(
     source: &SharedSource,
     offer: &FileOffer,
     file: &Arc<dyn DiskFile>,
-    reached: &ScanState,
+    reached: &ScanResumePoint,
 ) -> Result<CommonPrefix, ReplicaError> {
     let ends = ends(file, reached)?;
     let common = match common_bytes(source, offer, file, reached.end)? {

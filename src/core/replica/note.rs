@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::{FileOffer, SharedSource, SourceError, TAIL_BYTES, locked};
-use crate::shelf::{ScanState, SealInfo};
+use crate::shelf::{ScanResumePoint, SealInfo};
 use crate::storage::{Disk, DiskError, DiskFile, whole};
 use crate::types::{Chain, Epoch, Generation, Seq, Tip};
 
@@ -62,7 +62,7 @@ impl ReplicaResumeNote {
         file: &dyn DiskFile,
         source: &str,
         synced: u64,
-        reached: Option<&ScanState>,
+        reached: Option<&ScanResumePoint>,
     ) -> Result<ReplicaResumeNote, DiskError> {
         let chained = reached.and_then(|reached| reached.sealed).map(|(info, tip)| ChainEnd {
             generation: info.generation.0,
@@ -129,13 +129,13 @@ impl ReplicaResumeNote {
     }
 
     /// The state of the scan; None if the copy ends inside the base, or if the note contradicts itself.
-    pub fn reached(&self) -> Option<ScanState> {
+    pub fn reached(&self) -> Option<ScanResumePoint> {
         let end = self.end.filter(|end| *end <= self.synced)?;
         let sealed = match &self.chained {
             Some(chained) => Some(chained.sealed()?),
             None => None,
         };
-        Some(ScanState { end, sealed, time_us: self.time_us, foreign: self.foreign })
+        Some(ScanResumePoint { end, sealed, time_us: self.time_us, foreign: self.foreign })
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     part_name,
 };
 use crate::admin::rfc3339;
-use crate::shelf::{Moment, Progress, Scan, ScanItem, ScanState, hash_before};
+use crate::shelf::{Moment, Progress, Scan, ScanItem, ScanResumePoint, hash_before};
 use crate::storage::{DiskError, DiskFile};
 
 /// Bytes that are verified before they are written.
@@ -26,7 +26,7 @@ pub(super) struct CopyRange<'a> {
     /// The number of bytes that the copy contains already.
     pub written: u64,
     /// The state of the scan that has verified these bytes; None: they are not verified yet.
-    pub from: Option<ScanState>,
+    pub from: Option<ScanResumePoint>,
     /// Copy nothing after this state.
     pub until: Option<Moment>,
     /// While copying, record under this name how much is durable.
@@ -35,7 +35,7 @@ pub(super) struct CopyRange<'a> {
 
 /// The result of copying from a file.
 pub(super) struct PullOutcome {
-    pub reached: ScanState,
+    pub reached: ScanResumePoint,
     pub transactions: u64,
     pub moved: u64,
     pub unfinished: u64,

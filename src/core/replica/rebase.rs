@@ -23,7 +23,7 @@ use crate::admin::rfc3339;
 use crate::pack::layout::Objects;
 use crate::shelf::{
     CHAIN_RECORD_LEN, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, SEAL_RECORD_LEN, Scan,
-    ScanItem, ScanState, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
+    ScanItem, ScanResumePoint, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
 };
 use crate::storage::DiskFile;
 use crate::storage::view::FilePrefix;
@@ -342,7 +342,7 @@ fn lost_after(
     cut: Seq,
     have: &ReplicaState,
     new: &Arc<dyn DiskFile>,
-    reached: &ScanState,
+    reached: &ScanResumePoint,
 ) -> Result<Option<Seq>, ReplicaError> {
     let Some((_, tip)) = have.reached.sealed.filter(|(_, tip)| tip.seq > cut) else {
         return Ok(None);

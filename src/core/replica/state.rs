@@ -6,7 +6,7 @@ use super::note::ReplicaResumeNote;
 use super::pull::STEP_BYTES;
 use super::watch::ReplicaScrubPass;
 use super::{FileOffer, Origin, Replica, ReplicaError, SharedSource, locked};
-use crate::shelf::{Progress, Scan, ScanItem, ScanState, ShelfError};
+use crate::shelf::{Progress, Scan, ScanItem, ScanResumePoint, ShelfError};
 use crate::storage::again::write_again;
 use crate::storage::{DiskError, DiskFile};
 
@@ -30,7 +30,7 @@ pub struct ReplicaFile {
 pub(super) struct ReplicaState {
     pub file: Arc<dyn DiskFile>,
     /// How far the replica is verified. `end` is 0 if the file cannot be read at all.
-    pub reached: ScanState,
+    pub reached: ScanResumePoint,
     /// The identity of the source's file with which the replica was last compared.
     pub of: Option<String>,
     /// That source file, if the last round has found the replica to be a prefix of it.
@@ -139,7 +139,7 @@ impl Replica {
             // After a power failure, some bytes may be missing, or the disk has damaged them. The source has the right
             // ones. The present ones are saved (`clear_rest`).
             None | Some(ShelfError::Corrupt { .. }) => scan.reached().unwrap_or_default(),
-            Some(_) => ScanState::default(),
+            Some(_) => ScanResumePoint::default(),
         };
         let was_complete = note.as_ref().map_or(0, |note| note.synced.min(len));
         let damage = (reached.end == 0 || reached.end < was_complete).then(|| match error {
@@ -169,7 +169,11 @@ fn origin_of(note: &ReplicaResumeNote) -> Option<Origin> {
 
 impl ReplicaState {
     /// The state of a new copy that is durable up to the end of `reached`.
-    pub fn fresh(file: Arc<dyn DiskFile>, reached: ScanState, offer: &FileOffer) -> ReplicaState {
+    pub fn fresh(
+        file: Arc<dyn DiskFile>,
+        reached: ScanResumePoint,
+        offer: &FileOffer,
+    ) -> ReplicaState {
         ReplicaState {
             file,
             reached,

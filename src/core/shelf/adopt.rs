@@ -34,7 +34,7 @@ pub struct Adopted {
 /// and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
-    let mut seen = ScanSummary::default();
+    let mut seen = AdoptionScanSummary::default();
     let end = scan.finish(&mut |found| seen.note(&found))?;
     seal(name, &mut scan, seen, end)
 }
@@ -54,14 +54,14 @@ impl VerifiedFile {
         let file = disk.open(name)?;
         let bytes = file.len()?;
         let scan = Scan::up_to(file.clone(), bytes).keeping_sums(BlockSums::new(0));
-        let (mut opening, mut seen) = (ShelfLoader::by(name, scan), ScanSummary::default());
+        let (mut opening, mut seen) = (ShelfLoader::by(name, scan), AdoptionScanSummary::default());
         let mut end = run(&mut opening, &mut seen)?;
         if opening.scan().sealed().is_some() {
             file.sync()?;
         } else {
             seal(name, opening.scan(), seen, end)?;
             opening.scan().go_on(None)?;
-            end = run(&mut opening, &mut ScanSummary::default())?;
+            end = run(&mut opening, &mut AdoptionScanSummary::default())?;
         }
         Ok(VerifiedFile {
             opened: opening.opened(end)?,
@@ -79,7 +79,7 @@ impl VerifiedFile {
     }
 }
 
-fn run(opening: &mut ShelfLoader, seen: &mut ScanSummary) -> Result<End, ShelfError> {
+fn run(opening: &mut ShelfLoader, seen: &mut AdoptionScanSummary) -> Result<End, ShelfError> {
     loop {
         if let Some(end) = opening.advance(u64::MAX, |found| seen.note(found))? {
             return Ok(end);
@@ -89,13 +89,13 @@ fn run(opening: &mut ShelfLoader, seen: &mut ScanSummary) -> Result<End, ShelfEr
 
 /// What an adoption needs from a scan.
 #[derive(Default)]
-struct ScanSummary {
+struct AdoptionScanSummary {
     base: OidMap,
     twice: Option<Oid>,
     plain_transactions: u64,
 }
 
-impl ScanSummary {
+impl AdoptionScanSummary {
     fn note(&mut self, found: &ScanItem<'_>) {
         match *found {
             ScanItem::Base { oid, offset } => {
@@ -111,8 +111,13 @@ impl ScanSummary {
 }
 
 /// Appends the seal to a file whose scan has ended.
-fn seal(name: &str, scan: &mut Scan, seen: ScanSummary, end: End) -> Result<Adopted, ShelfError> {
-    let (file, ScanSummary { base, twice, plain_transactions }) = (scan.file(), seen);
+fn seal(
+    name: &str,
+    scan: &mut Scan,
+    seen: AdoptionScanSummary,
+    end: End,
+) -> Result<Adopted, ShelfError> {
+    let (file, AdoptionScanSummary { base, twice, plain_transactions }) = (scan.file(), seen);
     if let Some(Torn { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }

@@ -14,7 +14,7 @@ use super::offset_map::OffsetMap;
 use super::open::ShelfLoader;
 use super::scan::BASE_START;
 use super::store::{Opened, Shelf};
-use super::suspect_blocks::DamageInfo;
+use super::suspect_blocks::DamageReportingError;
 use super::transaction::u64_at;
 use crate::mutants::{self, Mutant};
 use crate::storage::Disk;

@@ -31,7 +31,7 @@ pub(crate) struct DamageMap {
     /// The objects of the base. Empty if the base is undamaged.
     pub base_oids: RoaringTreemap,
     /// The damaged parts after the base, ascending. They do not overlap.
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<DamagedTxRange>,
     /// Time of `last`, in microseconds since 1970-01-01 UTC.
     pub time_us: u64,
     /// The records in the gaps, and in a damaged base, that are the newest of their objects at `valid_from` or later.
@@ -42,7 +42,7 @@ pub(crate) struct DamageMap {
 
 /// Consecutive transactions that overlap damaged blocks.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Gap {
+pub(crate) struct DamagedTxRange {
     /// The offset at which the first transaction begins.
     pub from: u64,
     /// The offset at which each transaction ends.
@@ -110,7 +110,7 @@ impl Shelf {
     }
 
     /// The runs of transactions that overlap these blocks. None if a chain cannot be read, because more is damaged.
-    fn gaps(&self, blocks: &BTreeSet<u64>) -> Option<Vec<Gap>> {
+    fn gaps(&self, blocks: &BTreeSet<u64>) -> Option<Vec<DamagedTxRange>> {
         let mut runs: Vec<Range<u64>> = Vec::new();
         for block in blocks {
             match runs.last_mut() {
@@ -118,11 +118,16 @@ impl Shelf {
                 _ => runs.push(*block..block + CHECK_BLOCK),
             }
         }
-        let mut gaps: Vec<Gap> = Vec::new();
+        let mut gaps: Vec<DamagedTxRange> = Vec::new();
         for span in runs.iter().filter_map(|run| self.span(run.start, run.end, blocks)) {
             if gaps.last().is_none_or(|gap| gap.after.offset < span.from) {
                 let chains = BTreeMap::from([(span.from, span.before)]);
-                gaps.push(Gap { from: span.from, ends: Vec::new(), chains, after: span.after });
+                gaps.push(DamagedTxRange {
+                    from: span.from,
+                    ends: Vec::new(),
+                    chains,
+                    after: span.after,
+                });
             }
             let gap = gaps.last_mut()?;
             let first = span.after.seq.0 + 1 - span.ends.len() as u64;

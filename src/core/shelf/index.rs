@@ -16,9 +16,9 @@ use roaring::RoaringTreemap;
 
 use super::RecordAt;
 use super::oid_map::OidMap;
-use super::saved_places::SavedPlaces;
+use super::saved_places::SavedRecordOffsets;
 use super::transaction::CHAIN_RECORD_LEN;
-use super::undo::Undo;
+use super::undo::IndexUndoLog;
 use crate::storage::DiskError;
 use crate::types::Oid;
 use crate::work;
@@ -48,27 +48,27 @@ fn len_of(entry: u64) -> u64 {
 
 /// Finds the newest record of each object that was stored after the base, and counts the garbage.
 #[derive(Default)]
-pub(super) struct Index {
+pub(super) struct ObjectIndex {
     /// An `entry` for each object that was stored after the base, except those whose place is in `saved`.
     map: OidMap,
-    saved: Option<Arc<SavedPlaces>>,
+    saved: Option<Arc<SavedRecordOffsets>>,
     /// While the index is being saved: the objects that were stored after its end.
     newer: Option<RoaringTreemap>,
     /// The objects of the base.
     pub base: RoaringTreemap,
     /// Garbage in bytes.
     pub garbage: u64,
-    undo: Undo,
+    undo: IndexUndoLog,
 }
 
-impl Index {
+impl ObjectIndex {
     /// The index as it was saved.
-    pub fn restored(saved: SavedPlaces, base: RoaringTreemap, garbage: u64) -> Index {
-        let undo = Undo::beginning_at(saved.tip.offset);
-        Index { saved: Some(Arc::new(saved)), base, garbage, undo, ..Index::default() }
+    pub fn restored(saved: SavedRecordOffsets, base: RoaringTreemap, garbage: u64) -> ObjectIndex {
+        let undo = IndexUndoLog::beginning_at(saved.tip.offset);
+        ObjectIndex { saved: Some(Arc::new(saved)), base, garbage, undo, ..ObjectIndex::default() }
     }
 
-    pub fn saved(&self) -> Option<&Arc<SavedPlaces>> {
+    pub fn saved(&self) -> Option<&Arc<SavedRecordOffsets>> {
         self.saved.as_ref()
     }
 
@@ -85,7 +85,7 @@ impl Index {
 
     /// Uses these saved offsets from now on, if they were expected or equal the present ones. Returns the map that is
     /// no longer needed.
-    pub fn rely_on(&mut self, saved: Arc<SavedPlaces>) -> Option<OidMap> {
+    pub fn rely_on(&mut self, saved: Arc<SavedRecordOffsets>) -> Option<OidMap> {
         let mut map = OidMap::new();
         if self.saved.as_ref().is_none_or(|present| present.tip != saved.tip) {
             let newer = self.newer.take()?;
@@ -103,8 +103,8 @@ impl Index {
     }
 
     /// An index of the same base, without later transactions.
-    pub fn anew(&self) -> Index {
-        Index { base: self.base.clone(), ..Index::default() }
+    pub fn anew(&self) -> ObjectIndex {
+        ObjectIndex { base: self.base.clone(), ..ObjectIndex::default() }
     }
 
     /// Adds a transaction that begins at `offset`.
@@ -201,7 +201,7 @@ impl Index {
 
     #[cfg(test)]
     pub(crate) fn forget_undo(&mut self) {
-        self.undo = Undo::forgotten();
+        self.undo = IndexUndoLog::forgotten();
     }
 
     /// The oids of all objects.
@@ -224,7 +224,7 @@ impl Index {
     }
 
     /// The saved places, if they have this object.
-    pub fn saved_with(&self, oid: Oid) -> Option<&SavedPlaces> {
+    pub fn saved_with(&self, oid: Oid) -> Option<&SavedRecordOffsets> {
         self.saved.as_deref().filter(|saved| saved.oids.contains(oid.0))
     }
 
@@ -255,7 +255,8 @@ mod tests {
 
     #[test]
     fn replaced_records_and_chain_records_are_garbage() {
-        let mut index = Index { base: [0, 1].into_iter().collect(), ..Index::default() };
+        let mut index =
+            ObjectIndex { base: [0, 1].into_iter().collect(), ..ObjectIndex::default() };
         index.add(1000, &[record(5, 92)]);
         assert_eq!(index.garbage, OVERHEAD, "a new object replaces nothing");
         index.add(2000, &[record(1, 92), record(5, 192)]);
@@ -270,7 +271,8 @@ mod tests {
     #[test]
     fn a_large_record_is_garbage_only_when_it_is_replaced() {
         for first in [0, 1] {
-            let mut index = Index { base: [0].into_iter().collect(), ..Index::default() };
+            let mut index =
+                ObjectIndex { base: [0].into_iter().collect(), ..ObjectIndex::default() };
             index.add(1000, &[record(first, 92)]);
             index.add(2000, &[record(0, 3_000_000)]);
             assert!(index.garbage <= 2000);

@@ -29,14 +29,14 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
-use self::stream::{Sink, Source};
-use super::index::Index;
+use self::stream::{ChecksummingReader, ChecksummingWriter};
+use super::index::ObjectIndex;
 use super::offset_map::{MapShape, OffsetMap};
-use super::open::Base;
-use super::saved_places::{Directory, PAGE, Pages, SavedPlaces};
+use super::open::BaseSummary;
+use super::saved_places::{OffsetPageWriter, PAGE, PageDirectory, SavedRecordOffsets};
 use super::store::{RECENT_MAX, RecentChains, Shelf};
 use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
-use super::{ScanState, ShelfError};
+use super::{ScanResumePoint, ShelfError};
 use crate::mutants::{self, Mutant};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -55,7 +55,7 @@ const SPARED_BYTES: u64 = 64 << 20;
 
 /// Describes an index on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct SavedIndex {
+pub struct SavedIndexExtent {
     /// The end of the prefix that it covers.
     pub tip: Tip,
     /// The length of the index file.
@@ -64,24 +64,24 @@ pub struct SavedIndex {
 
 /// An index that was just saved.
 #[derive(Serialize, Deserialize)]
-pub struct IndexSummary {
+pub struct NewlySavedIndex {
     /// The prefix that the index covers, and its length.
-    pub saved: SavedIndex,
+    pub saved: SavedIndexExtent,
     /// The saved offsets. A flight recording omits them, as it omits the in-memory index that takes them.
     #[serde(skip)]
-    pub(super) places: Option<Arc<SavedPlaces>>,
+    pub(super) places: Option<Arc<SavedRecordOffsets>>,
 }
 
 /// The contents of an index.
-pub(super) struct Prefix {
-    pub saved: SavedIndex,
-    pub reached: ScanState,
+pub(super) struct IndexFileContents {
+    pub saved: SavedIndexExtent,
+    pub reached: ScanResumePoint,
     pub seal: (TxMeta, Chain),
     pub ends: Vec<u64>,
     pub recent: RecentChains,
     pub sums: BlockSums,
-    pub base: Base,
-    pub index: Index,
+    pub base: BaseSummary,
+    pub index: ObjectIndex,
 }
 
 /// Durably replaces the index by that of a shelf which was just opened. `sums` are of the bytes that were verified.
@@ -89,7 +89,7 @@ pub(super) fn write(
     disk: &dyn Disk,
     shelf: &Shelf,
     sums: &BlockSums,
-) -> Result<IndexSummary, ShelfError> {
+) -> Result<NewlySavedIndex, ShelfError> {
     let tip = shelf.tip();
     assert_eq!(sums.end(), tip.offset, "the checksums are of another prefix than {tip}");
     let mut oids = shelf.index().oids_after_base();
@@ -100,7 +100,7 @@ pub(super) fn write(
         return Err(DiskError::NoSpace { what: format!("write {INDEX}"), needed, free }.into());
     }
     let file = disk.create(INDEX_UNFINISHED)?;
-    let written = encode(Sink::new(file.clone()), shelf, sums, &oids);
+    let written = encode(ChecksummingWriter::new(file.clone()), shelf, sums, &oids);
     if written.is_err() {
         // If this fails, the next start removes the file.
         let _ = disk.remove(INDEX_UNFINISHED);
@@ -108,17 +108,17 @@ pub(super) fn write(
     let (start, directory, bytes) = written?;
     disk.rename(INDEX_UNFINISHED, INDEX)?;
     disk.sync_dir()?;
-    let places = SavedPlaces { tip, oids, file, start, directory };
-    Ok(IndexSummary { saved: SavedIndex { tip, bytes }, places: Some(Arc::new(places)) })
+    let places = SavedRecordOffsets { tip, oids, file, start, directory };
+    Ok(NewlySavedIndex { saved: SavedIndexExtent { tip, bytes }, places: Some(Arc::new(places)) })
 }
 
 /// Returns the offset of the pages, their directory, and the length of the file.
 fn encode(
-    mut out: Sink,
+    mut out: ChecksummingWriter,
     shelf: &Shelf,
     sums: &BlockSums,
     oids: &RoaringTreemap,
-) -> Result<(u64, Directory, u64), DiskError> {
+) -> Result<(u64, PageDirectory, u64), DiskError> {
     let (file, ends, map, index) = (shelf.file(), shelf.ends(), shelf.offset_map(), shelf.index());
     out.bytes(MAGIC)?;
     out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
@@ -143,12 +143,12 @@ fn encode(
     }
     put_set(&mut out, oids)?;
     let start = out.position();
-    let mut pages = Pages::new(|page: &[u8]| out.bytes(page));
+    let mut pages = OffsetPageWriter::new(|page: &[u8]| out.bytes(page));
     index.for_each(|oid, offset| pages.push(oid, offset))?;
     Ok((start, pages.finish()?, out.finish()?))
 }
 
-fn put_set(out: &mut Sink, set: &RoaringTreemap) -> Result<(), DiskError> {
+fn put_set(out: &mut ChecksummingWriter, set: &RoaringTreemap) -> Result<(), DiskError> {
     let mut bytes = Vec::with_capacity(set.serialized_size());
     set.serialize_into(&mut bytes).expect("a vector takes all bytes");
     out.number(bytes.len() as u64)?;
@@ -163,9 +163,13 @@ fn ending_at<const N: usize>(file: &dyn DiskFile, end: u64) -> Result<[u8; N], D
 }
 
 /// Reads the saved index. None unless it is undamaged and covers a prefix of `file` that ends at or before `end_max`.
-pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> Option<Prefix> {
+pub(super) fn read(
+    disk: &dyn Disk,
+    file: &Arc<dyn DiskFile>,
+    end_max: u64,
+) -> Option<IndexFileContents> {
     let index_file = disk.open(INDEX).ok()?;
-    let mut from = Source::new(index_file.clone())?;
+    let mut from = ChecksummingReader::new(index_file.clone())?;
     from.array().filter(|magic| magic == MAGIC)?;
     let seal_record: [u8; SEAL_RECORD_LEN] = from.array()?;
     let ends = from.list(u64::from_be_bytes)?;
@@ -183,7 +187,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let (base_records, garbage) = (from.number()?, from.number()?);
     let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
     let oids = take_set(&mut from)?;
-    let (start, mut directory) = (from.position(), Directory::default());
+    let (start, mut directory) = (from.position(), PageDirectory::default());
     while let Some(page) = from.bytes(PAGE) {
         directory.add(page.try_into().ok()?);
     }
@@ -196,21 +200,21 @@ pub(super) fn read(disk: &dyn Disk, file: &Arc<dyn DiskFile>, end_max: u64) -> O
     let (last, chain) = *recent.back().unwrap_or(&seal);
     let tip = Tip { epoch: last.epoch, seq: last.seq, offset: end, chain };
     let sealed = Some((info, tip));
-    let places = SavedPlaces { tip, oids, file: index_file, start, directory };
-    let index = Index::restored(places, used, garbage);
-    (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| Prefix {
-        saved: SavedIndex { tip, bytes },
-        reached: ScanState { end, sealed, time_us: last.time_us, foreign: None },
+    let places = SavedRecordOffsets { tip, oids, file: index_file, start, directory };
+    let index = ObjectIndex::restored(places, used, garbage);
+    (tip.seq.0.checked_sub(info.cut.0) == Some(ends.len() as u64 - 1)).then(|| IndexFileContents {
+        saved: SavedIndexExtent { tip, bytes },
+        reached: ScanResumePoint { end, sealed, time_us: last.time_us, foreign: None },
         seal,
         ends,
         recent,
         sums,
-        base: Base { map, records: base_records, unused: Some(unused) },
+        base: BaseSummary { map, records: base_records, unused: Some(unused) },
         index,
     })
 }
 
-fn take_set(from: &mut Source) -> Option<RoaringTreemap> {
+fn take_set(from: &mut ChecksummingReader) -> Option<RoaringTreemap> {
     let len = usize::try_from(from.number()?).ok()?;
     RoaringTreemap::deserialize_from(from.bytes(len)?).ok()
 }

@@ -5,7 +5,7 @@
 //! of a file that is in use, so a running node shares no memory with the job, and waits for nothing.
 
 use super::ShelfError;
-use super::index_file::{self, IndexSummary};
+use super::index_file::{self, NewlySavedIndex};
 use super::open::ShelfLoader;
 use super::scan::Scan;
 use super::store::{Opened, Shelf};
@@ -60,7 +60,7 @@ impl IndexWriter {
         &mut self,
         disk: &dyn Disk,
         budget: u64,
-    ) -> Result<Option<IndexSummary>, ShelfError> {
+    ) -> Result<Option<NewlySavedIndex>, ShelfError> {
         let (opening, _) = match &mut self.opening {
             Some(begun) => begun,
             None => {

@@ -54,13 +54,13 @@ use std::path::Path;
 
 pub(crate) use adopt::VerifiedFile;
 pub use adopt::{Adopted, adopt};
-pub(crate) use damage_map::{DamageMap, Gap};
+pub(crate) use damage_map::{DamageMap, DamagedTxRange};
 pub use end_tip::end_tip;
 pub(crate) use index_file::INDEX_UNFINISHED;
-pub use index_file::{INDEX, INDEX_BYTES_MIN, IndexSummary, SavedIndex};
+pub use index_file::{INDEX, INDEX_BYTES_MIN, NewlySavedIndex, SavedIndexExtent};
 pub use indexing::IndexWriter;
 pub use moment::Moment;
-pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, Stitch};
+pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, SlotValueGenerator};
 pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
 pub use prefetch::{Prefetch, Prefetched};
@@ -69,11 +69,13 @@ pub(crate) use reader::hash_before;
 pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
 pub(crate) use saved_places::is_lost_page;
-pub use scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, ScanState, Torn, trailing_zeros};
+pub use scan::{
+    End, Hashing, PREFIX, Progress, Scan, ScanItem, ScanResumePoint, Torn, trailing_zeros,
+};
 use serde::{Deserialize, Serialize};
 pub use store::{Opened, Shelf};
 pub(crate) use suspect_blocks::blocks_of;
-pub use suspect_blocks::{DamageInfo, Span};
+pub use suspect_blocks::{DamageReportingError, Span};
 pub use transaction::{
     BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SEAL_RECORD_LEN,
     SealInfo, TxBuilder, TxMeta, announced_len, build, check_chain, check_record, parse,
@@ -190,7 +192,11 @@ pub mod testing;
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamageInfo as Doubtful, IndexSummary as Written, IndexWriter as Indexing, ScanItem as Found,
-    ScanState as Reached, TxBuilder as Building, find_flipped_bit as turned_bit,
-    reconstruct as restore,
+    DamageReportingError as Doubtful, IndexWriter as Indexing, NewlySavedIndex as Written,
+    ScanItem as Found, ScanResumePoint as Reached, TxBuilder as Building,
+    find_flipped_bit as turned_bit, reconstruct as restore,
 };
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{SavedIndexExtent as SavedIndex, SlotValueGenerator as Stitch};

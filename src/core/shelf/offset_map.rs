@@ -105,16 +105,16 @@ impl MapShape {
 }
 
 /// Computes the checksums (CRC32C) of a map's blocks while its slots are read once, in pieces of any size.
-pub struct Sums {
+pub struct MapBlockChecksummer {
     block_len: usize,
     done: Vec<u32>,
     crc: u32,
     summed: usize,
 }
 
-impl Sums {
-    pub fn new(shape: &MapShape) -> Sums {
-        Sums { block_len: shape.block_len(), done: Vec::new(), crc: 0, summed: 0 }
+impl MapBlockChecksummer {
+    pub fn new(shape: &MapShape) -> MapBlockChecksummer {
+        MapBlockChecksummer { block_len: shape.block_len(), done: Vec::new(), crc: 0, summed: 0 }
     }
 
     pub fn update(&mut self, mut bytes: &[u8]) {
@@ -141,15 +141,15 @@ impl Sums {
 }
 
 /// Computes the values of all slots in order: the offset of a record, or the link to another hole.
-pub struct Stitch {
+pub struct SlotValueGenerator {
     shape: MapShape,
     last_hole: u64,
 }
 
-impl Stitch {
+impl SlotValueGenerator {
     /// Begins at the first slot of a map with this shape.
-    pub fn new(shape: MapShape) -> Stitch {
-        Stitch { shape, last_hole: shape.slots.saturating_sub(1) }
+    pub fn new(shape: MapShape) -> SlotValueGenerator {
+        SlotValueGenerator { shape, last_hole: shape.slots.saturating_sub(1) }
     }
 
     /// Appends the bytes of slot number `slot` to `out`. `offset`: the place of the record; None for a hole.
@@ -187,7 +187,7 @@ impl OffsetMap {
         file.read_at(start, &mut head)?;
         let shape = MapShape::parse(start, &head).filter(|shape| shape.end() <= len);
         let Some(shape) = shape else { return Ok(None) };
-        let mut sums = Sums::new(&shape);
+        let mut sums = MapBlockChecksummer::new(&shape);
         let mut reader = Reader::new(file.clone(), shape.end());
         let mut at = shape.slots_start();
         while at < shape.end() {
@@ -199,7 +199,11 @@ impl OffsetMap {
     }
 
     /// A map whose bytes were verified and have the checksums `sums`.
-    pub fn proved(file: &Arc<dyn DiskFile>, shape: MapShape, sums: &Sums) -> OffsetMap {
+    pub fn proved(
+        file: &Arc<dyn DiskFile>,
+        shape: MapShape,
+        sums: &MapBlockChecksummer,
+    ) -> OffsetMap {
         OffsetMap { file: file.clone(), shape, sums: sums.finish() }
     }
 
@@ -382,7 +386,7 @@ impl OffsetMap {
         &self,
         offset_of: impl Fn(Oid) -> Option<u64>,
     ) -> Result<Option<Oid>, DiskError> {
-        let mut stitch = Stitch::new(self.shape);
+        let mut stitch = SlotValueGenerator::new(self.shape);
         let mut wrong = None;
         self.for_each(|slot, value| {
             let expected = stitch.value(slot, offset_of(Oid(slot)));
@@ -409,7 +413,7 @@ mod tests {
     fn write(start: u64, records: &[(u64, u64)]) -> Vec<u8> {
         let shape = MapShape::new(start, records.iter().map(|(oid, _)| Oid(*oid)).max()).unwrap();
         let mut bytes = shape.head().to_vec();
-        let mut stitch = Stitch::new(shape);
+        let mut stitch = SlotValueGenerator::new(shape);
         for slot in 0..shape.slots {
             let offset = records.iter().find(|(oid, _)| *oid == slot).map(|(_, offset)| *offset);
             stitch.push(slot, offset, &mut bytes);
@@ -504,7 +508,7 @@ mod tests {
         let shape = open(70_000, &bytes).unwrap().shape();
         let slots = &bytes[MAP_HEAD..];
         let of = |piece: usize| {
-            let mut sums = Sums::new(&shape);
+            let mut sums = MapBlockChecksummer::new(&shape);
             slots.chunks(piece).for_each(|piece| sums.update(piece));
             sums.finish()
         };

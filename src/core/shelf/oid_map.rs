@@ -26,9 +26,9 @@ const OBJECTS_PER_NEAR_PAGE: u64 = 16;
 #[derive(Default, Clone)]
 pub struct OidMap {
     /// The first pages, by their number.
-    near: Vec<Page>,
+    near: Vec<OidMapPage>,
     /// The pages beyond `near`, by their number.
-    far: BTreeMap<u64, Page>,
+    far: BTreeMap<u64, OidMapPage>,
     /// The content of the full pages: offsets by the low byte of the oid; 0 for none.
     arrays: Vec<[u64; PAGE]>,
     /// Indexes in `arrays` that no page uses.
@@ -38,15 +38,15 @@ pub struct OidMap {
 
 /// The entries of the oids that differ only in their low byte.
 #[derive(Clone)]
-enum Page {
+enum OidMapPage {
     /// The low byte of each oid and its offset, ascending.
     Few(Vec<(u8, u64)>),
     /// The page's index in `arrays`.
     Full(usize),
 }
 
-impl Page {
-    const EMPTY: Page = Page::Few(Vec::new());
+impl OidMapPage {
+    const EMPTY: OidMapPage = OidMapPage::Few(Vec::new());
 }
 
 impl OidMap {
@@ -69,11 +69,11 @@ impl OidMap {
     pub fn get(&self, oid: Oid) -> Option<u64> {
         let number = oid.0 >> 8;
         match self.near.get(number as usize).or_else(|| self.far.get(&number))? {
-            Page::Few(few) => {
+            OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&(oid.0 as u8), |(low, _)| *low).ok()?;
                 Some(few[found].1)
             }
-            Page::Full(at) => {
+            OidMapPage::Full(at) => {
                 Some(self.arrays[*at][oid.0 as u8 as usize]).filter(|offset| *offset != 0)
             }
         }
@@ -89,7 +89,7 @@ impl OidMap {
         assert!(offset != 0, "no record can be at offset 0: {oid:?}");
         let low = oid.0 as u8;
         let page = page_for(&mut self.near, &mut self.far, self.len, oid.0 >> 8);
-        if let Page::Few(few) = page
+        if let OidMapPage::Few(few) = page
             && few.len() == FEW_MAX
         {
             let at = self.unused.pop().unwrap_or_else(|| {
@@ -97,24 +97,26 @@ impl OidMap {
                 self.arrays.len() - 1
             });
             few.iter().for_each(|(low, offset)| self.arrays[at][usize::from(*low)] = *offset);
-            *page = Page::Full(at);
+            *page = OidMapPage::Full(at);
         }
         let old = match page {
-            Page::Few(few) => match few.binary_search_by_key(&low, |(low, _)| *low) {
+            OidMapPage::Few(few) => match few.binary_search_by_key(&low, |(low, _)| *low) {
                 Ok(found) => std::mem::replace(&mut few[found].1, offset),
                 Err(place) => {
                     few.insert(place, (low, offset));
                     0
                 }
             },
-            Page::Full(at) => std::mem::replace(&mut self.arrays[*at][usize::from(low)], offset),
+            OidMapPage::Full(at) => {
+                std::mem::replace(&mut self.arrays[*at][usize::from(low)], offset)
+            }
         };
         self.len += u64::from(old == 0);
         Some(old).filter(|old| *old != 0)
     }
 
     /// All pages with their numbers, ascending.
-    fn pages(&self) -> impl DoubleEndedIterator<Item = (u64, &Page)> {
+    fn pages(&self) -> impl DoubleEndedIterator<Item = (u64, &OidMapPage)> {
         let near = self.near.iter().enumerate().map(|(number, page)| (number as u64, page));
         near.chain(self.far.iter().map(|(number, page)| (*number, page)))
     }
@@ -125,22 +127,23 @@ impl OidMap {
         let number = oid.0 >> 8;
         let page = self.near.get_mut(number as usize).or_else(|| self.far.get_mut(&number))?;
         let old = match page {
-            Page::Few(few) => {
+            OidMapPage::Few(few) => {
                 let found = few.binary_search_by_key(&low, |(low, _)| *low).ok()?;
                 few.remove(found).1
             }
-            Page::Full(at) => std::mem::take(&mut self.arrays[*at][usize::from(low)]),
+            OidMapPage::Full(at) => std::mem::take(&mut self.arrays[*at][usize::from(low)]),
         };
-        if let Page::Full(at) = *page
+        if let OidMapPage::Full(at) = *page
             && self.arrays[at].iter().filter(|offset| **offset != 0).nth(FEW_MAX / 2).is_none()
         {
             let slots = std::mem::replace(&mut self.arrays[at], [0; PAGE]);
-            *page =
-                Page::Few((0..=u8::MAX).zip(slots).filter(|(_, offset)| *offset != 0).collect());
+            *page = OidMapPage::Few(
+                (0..=u8::MAX).zip(slots).filter(|(_, offset)| *offset != 0).collect(),
+            );
             self.unused.push(at);
         }
-        if matches!(page, Page::Few(few) if few.is_empty()) {
-            *page = Page::EMPTY;
+        if matches!(page, OidMapPage::Few(few) if few.is_empty()) {
+            *page = OidMapPage::EMPTY;
             self.far.remove(&number);
         }
         self.len -= u64::from(old != 0);
@@ -151,8 +154,8 @@ impl OidMap {
     pub fn iter(&self) -> impl Iterator<Item = (Oid, u64)> + '_ {
         self.pages().flat_map(|(high, page)| {
             let (few, full) = match page {
-                Page::Few(few) => (few.as_slice(), [].as_slice()),
-                Page::Full(at) => ([].as_slice(), self.arrays[*at].as_slice()),
+                OidMapPage::Few(few) => (few.as_slice(), [].as_slice()),
+                OidMapPage::Full(at) => ([].as_slice(), self.arrays[*at].as_slice()),
             };
             let full = full.iter().enumerate().map(|(low, offset)| (low as u64, *offset));
             let few = few.iter().map(|(low, offset)| (u64::from(*low), *offset));
@@ -188,8 +191,8 @@ impl OidMap {
     pub fn last(&self) -> Option<Oid> {
         self.pages().rev().find_map(|(high, page)| {
             let low = match page {
-                Page::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
-                Page::Full(at) => {
+                OidMapPage::Few(few) => few.last().map(|(low, _)| u64::from(*low)),
+                OidMapPage::Full(at) => {
                     self.arrays[*at].iter().rposition(|offset| *offset != 0).map(|low| low as u64)
                 }
             };
@@ -200,17 +203,19 @@ impl OidMap {
 
 /// The page with this number in a map of `len` objects. It is added if necessary.
 fn page_for<'a>(
-    near: &'a mut Vec<Page>,
-    far: &'a mut BTreeMap<u64, Page>,
+    near: &'a mut Vec<OidMapPage>,
+    far: &'a mut BTreeMap<u64, OidMapPage>,
     len: u64,
     number: u64,
-) -> &'a mut Page {
+) -> &'a mut OidMapPage {
     let first_far = near.len() as u64;
     if number >= first_far {
         if number >= NEAR_PAGES + len / OBJECTS_PER_NEAR_PAGE {
-            return far.entry(number).or_insert(Page::EMPTY);
+            return far.entry(number).or_insert(OidMapPage::EMPTY);
         }
-        near.extend((first_far..=number).map(|number| far.remove(&number).unwrap_or(Page::EMPTY)));
+        near.extend(
+            (first_far..=number).map(|number| far.remove(&number).unwrap_or(OidMapPage::EMPTY)),
+        );
     }
     &mut near[number as usize]
 }
@@ -234,7 +239,7 @@ mod tests {
             assert_eq!(map.remove(Oid(oid)), Some(oid + 1));
         }
         assert!(map.iter().eq(kept.map(|oid| (Oid(oid), oid + 1))));
-        assert!(map.far.len() == 1 && map.pages().all(|(_, it)| matches!(it, Page::Few(_))));
+        assert!(map.far.len() == 1 && map.pages().all(|(_, it)| matches!(it, OidMapPage::Few(_))));
         // Other oids get the same arrays, and find nothing of the removed ones in them.
         let (arrays, others) = (map.arrays.len(), (4096..6144).step_by(2));
         others.clone().for_each(|oid| assert_eq!(map.insert(Oid(oid), 5), None));

@@ -4,12 +4,12 @@ use roaring::RoaringTreemap;
 use sha1::{Digest, Sha1};
 
 use super::adopt::first_seal;
-use super::index::Index;
-use super::index_file::{Prefix, SavedIndex};
+use super::index::ObjectIndex;
+use super::index_file::{IndexFileContents, SavedIndexExtent};
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
 use super::scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, Torn};
-use super::store::{Opened, Parts, RecentChains, Shelf, remember};
+use super::store::{LoadedShelfParts, Opened, RecentChains, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
 use crate::storage::table_file::Identity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
@@ -125,16 +125,16 @@ fn copy_torn(file: &dyn DiskFile, torn: &Torn, kept: &dyn DiskFile) -> Result<()
 pub struct ShelfLoader {
     name: String,
     scan: Scan,
-    index: Index,
+    index: ObjectIndex,
     ends: Vec<u64>,
     recent: RecentChains,
     seal: Option<(TxMeta, Chain)>,
     /// If the scan skipped a prefix: the saved index of that prefix, and what it says about the base.
-    skipped: Option<(SavedIndex, Base)>,
+    skipped: Option<(SavedIndexExtent, BaseSummary)>,
 }
 
 /// What is known about a base, beside the oids that it uses.
-pub(super) struct Base {
+pub(super) struct BaseSummary {
     pub map: OffsetMap,
     pub records: u64,
     /// The unused oids below the end of the map; None if the map could not be read.
@@ -149,7 +149,7 @@ impl ShelfLoader {
     /// Creates a loader from a scan that is at the beginning of the file.
     pub(super) fn by(name: &str, scan: Scan) -> ShelfLoader {
         let name = name.to_owned();
-        let (index, ends, recent) = (Index::default(), Vec::new(), RecentChains::new());
+        let (index, ends, recent) = (ObjectIndex::default(), Vec::new(), RecentChains::new());
         ShelfLoader { name, scan, index, ends, recent, seal: None, skipped: None }
     }
 
@@ -157,10 +157,10 @@ impl ShelfLoader {
     /// end.
     pub(super) fn after(
         name: &str,
-        prefix: Prefix,
+        prefix: IndexFileContents,
         scan: impl FnOnce(BlockSums) -> Scan,
     ) -> ShelfLoader {
-        let Prefix { saved, seal, ends, recent, sums, base, index, .. } = prefix;
+        let IndexFileContents { saved, seal, ends, recent, sums, base, index, .. } = prefix;
         let (name, skipped) = (name.to_owned(), Some((saved, base)));
         ShelfLoader { name, scan: scan(sums), index, ends, recent, seal: Some(seal), skipped }
     }
@@ -269,8 +269,8 @@ impl ShelfLoader {
         let file = self.scan.file();
         file.identify(Identity { generation: info.generation, base_hash }, self.ends[0]);
         let (opened_by, base) = self.skipped.take().unzip();
-        let Base { map, records, unused } = base.unwrap_or_else(|| self.scanned_base());
-        Ok(Shelf::from_parts(Parts {
+        let BaseSummary { map, records, unused } = base.unwrap_or_else(|| self.scanned_base());
+        Ok(Shelf::from_parts(LoadedShelfParts {
             name,
             file,
             map,
@@ -288,10 +288,10 @@ impl ShelfLoader {
         }))
     }
 
-    fn scanned_base(&self) -> Base {
+    fn scanned_base(&self) -> BaseSummary {
         let map = self.scan.map().expect("the map precedes the seal");
         // Read now, in a job or at the start, because a new master needs it while its clients wait.
         let unused = map.unused().ok();
-        Base { map, records: self.scan.base_records().max(self.index.base.len()), unused }
+        BaseSummary { map, records: self.scan.base_records().max(self.index.base.len()), unused }
     }
 }

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
 use super::offset_map::OffsetMap;
-use super::saved_places::SavedPlaces;
-use super::step_reads::{StepReads, Wait};
+use super::saved_places::SavedRecordOffsets;
+use super::step_reads::{MayWaitForDisk, StepReadCache};
 use super::store::corrupt;
 use super::transaction::u64_at;
 use crate::storage::{DiskError, DiskFile};
@@ -35,7 +35,7 @@ pub struct Prefetch {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) map: OffsetMap,
-    pub(super) saved: Option<Arc<SavedPlaces>>,
+    pub(super) saved: Option<Arc<SavedRecordOffsets>>,
     /// Bytes that are only brought into the page cache.
     pub(super) range: Range<u64>,
     pub(super) lineage: Arc<()>,
@@ -77,7 +77,7 @@ impl Prefetch {
             None => self.map.will_get(*oid),
         };
         let get = |oid: Oid| match saved(oid) {
-            Some(saved) => saved.get(oid, Wait::Yes).map(Some),
+            Some(saved) => saved.get(oid, MayWaitForDisk::Yes).map(Some),
             None => self.map.get(oid),
         };
         read.places = in_turn(&unknown, &turn, &will_get, |oid| (*oid, get(*oid))).collect();
@@ -90,7 +90,7 @@ impl Prefetch {
         let mut places: Vec<(u64, Oid)> = self.wanted.iter().filter_map(place).collect();
         places.sort_unstable();
         places.dedup();
-        let reads = StepReads::default();
+        let reads = StepReadCache::default();
         reads.keep(true);
         let mut bytes = 0;
         let others = places.into_iter().filter(|place| Some(*place) != first);
@@ -111,11 +111,16 @@ impl Prefetch {
         read
     }
 
-    fn read_record(&self, reads: &StepReads, oid: Oid, offset: u64) -> Result<Bytes, ShelfError> {
+    fn read_record(
+        &self,
+        reads: &StepReadCache,
+        oid: Oid,
+        offset: u64,
+    ) -> Result<Bytes, ShelfError> {
         let Prefetch { name, limit, indexed, .. } = self;
-        let place = Place { name, oid, offset, limit: *limit, indexed: *indexed };
+        let place = RecordLocation { name, oid, offset, limit: *limit, indexed: *indexed };
         place.read_record(|len| {
-            let read = reads.read(&*self.file, offset, len, *limit, Wait::Yes);
+            let read = reads.read(&*self.file, offset, len, *limit, MayWaitForDisk::Yes);
             Ok(read.expect("reads are kept")?)
         })
     }
@@ -138,7 +143,7 @@ fn in_turn<T, R>(
 }
 
 /// The place of a record.
-pub(super) struct Place<'a> {
+pub(super) struct RecordLocation<'a> {
     /// Name of the file.
     pub name: &'a str,
     pub oid: Oid,
@@ -149,14 +154,14 @@ pub(super) struct Place<'a> {
     pub indexed: Seq,
 }
 
-impl Place<'_> {
+impl RecordLocation<'_> {
     /// Reads the record, which begins with its own oid. `read` returns at least the given number of bytes from `offset`
     /// on.
     pub fn read_record(
         &self,
         read: impl Fn(u64) -> Result<Bytes, ShelfError>,
     ) -> Result<Bytes, ShelfError> {
-        let Place { oid, offset, limit, .. } = *self;
+        let RecordLocation { oid, offset, limit, .. } = *self;
         let wrong = |why: &str| Err(corrupt(self.name, offset, self.indexed, why));
         let mut bytes = read(LOAD_READ.min(limit - offset))?;
         let (Some(len), Some(outer)) = (u64_at(&bytes, 0), u64_at(&bytes, 8)) else {

@@ -38,7 +38,7 @@ pub type Patches = BTreeMap<u64, Bytes>;
 
 /// The file to reconstruct.
 #[derive(Clone, Serialize, Deserialize)]
-pub enum DamagedFile {
+pub enum ReconstructTarget {
     /// The file, or its end, was set aside when the node started.
     Kept(SetAsideFile),
     /// A node has the file open.
@@ -52,20 +52,20 @@ pub enum DamagedFile {
     },
 }
 
-impl DamagedFile {
+impl ReconstructTarget {
     /// The generation whose files can help.
     pub fn generation(&self) -> Generation {
         match self {
-            DamagedFile::Kept(kept) => kept.generation,
-            DamagedFile::InUse { generation, .. } => *generation,
+            ReconstructTarget::Kept(kept) => kept.generation,
+            ReconstructTarget::InUse { generation, .. } => *generation,
         }
     }
 
     /// The length of the file in bytes.
     pub fn end(&self) -> u64 {
         match self {
-            DamagedFile::Kept(kept) => kept.end,
-            DamagedFile::InUse { tip, .. } => tip.offset,
+            ReconstructTarget::Kept(kept) => kept.end,
+            ReconstructTarget::InUse { tip, .. } => tip.offset,
         }
     }
 }
@@ -82,7 +82,7 @@ pub enum MergeOutcome {
 /// The parts of a reconstruction that read or write files.
 pub enum ReconstructJob {
     /// Computes the checksums of the blocks in this range of the damaged file.
-    Sums(DamagedFile, std::ops::Range<u64>),
+    Sums(ReconstructTarget, std::ops::Range<u64>),
     /// Finds the blocks of a copy that have other checksums.
     Compare {
         /// The files that make up the copy.
@@ -93,7 +93,7 @@ pub enum ReconstructJob {
         sums: Bytes,
     },
     /// Looks for the right bytes among the differing blocks of each copy.
-    Merge(DamagedFile, Vec<Patches>),
+    Merge(ReconstructTarget, Vec<Patches>),
     /// `Merge` after its first step.
     Merging(Box<Merge>),
     /// Saves the result for the next start.
@@ -157,7 +157,7 @@ pub fn from_copies(
     kept: &SetAsideFile,
     copies: &[Arc<dyn DiskFile>],
 ) -> Result<MergeOutcome, ShelfError> {
-    let damaged = DamagedFile::Kept(kept.clone());
+    let damaged = ReconstructTarget::Kept(kept.clone());
     let ours = image::of(disk, &damaged)?;
     let copies = copies.iter().map(|copy| compare::all_differences(&*ours, &**copy));
     let mut merge = Merge::new(disk, &damaged, copies.collect::<Result<_, _>>()?)?;
@@ -173,8 +173,8 @@ pub fn from_copies(
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamagedFile as Damaged, FilePatches as Restored, MergeOutcome as Merged,
-    ReconstructJob as Work, ReconstructOutcome as Done,
+    FilePatches as Restored, MergeOutcome as Merged, ReconstructJob as Work,
+    ReconstructOutcome as Done, ReconstructTarget as Damaged,
 };
 
 #[cfg(test)]

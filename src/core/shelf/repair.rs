@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::scan::{Scan, ScanItem, ScanState};
+use super::scan::{Scan, ScanItem, ScanResumePoint};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{End, ShelfError, Torn, blocks_of};
@@ -78,7 +78,7 @@ fn repair_with(
     let file = disk.open(name)?;
     make_durable(disk, &*file, name)?;
     let mut repaired = Repaired::default();
-    let mut from: Option<ScanState> = None;
+    let mut from: Option<ScanResumePoint> = None;
     loop {
         let len = file.len()?;
         let mut scan = match &from {
@@ -86,7 +86,7 @@ fn repair_with(
             None => Scan::up_to(file.clone(), len),
         };
         let scanned = scan.finish(&mut |_: ScanItem<'_>| {});
-        let proved = scan.sealed().map(|(info, tip)| ScanState {
+        let proved = scan.sealed().map(|(info, tip)| ScanResumePoint {
             end: tip.offset,
             sealed: Some((info, tip)),
             time_us: scan.time_us(),
@@ -128,7 +128,7 @@ fn repair_with(
 /// Finds the right bytes of the transaction that follows the verified ones.
 fn transaction(
     file: &Arc<dyn DiskFile>,
-    reached: &ScanState,
+    reached: &ScanResumePoint,
     copy: Option<&Arc<dyn DiskFile>>,
 ) -> Result<Option<VerifiedPatches>, ShelfError> {
     let (at, Some(before)) = (reached.end, reached.chain()) else { return Ok(None) };

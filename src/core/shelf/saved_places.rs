@@ -10,7 +10,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::INDEX;
-use super::step_reads::Wait;
+use super::step_reads::MayWaitForDisk;
 use crate::storage::{DiskError, DiskFile, crc};
 use crate::types::{Oid, Tip};
 
@@ -21,12 +21,12 @@ type Page = [u8; PAGE];
 
 /// What is kept in memory for each page: its first oid and its checksum.
 #[derive(Default)]
-pub(super) struct Directory {
+pub(super) struct PageDirectory {
     firsts: Vec<u64>,
     sums: Vec<u32>,
 }
 
-impl Directory {
+impl PageDirectory {
     pub fn add(&mut self, page: &Page) {
         self.firsts.push(runs(page).next().map_or(0, |(first, _)| first));
         self.sums.push(crc::of(page));
@@ -34,18 +34,18 @@ impl Directory {
 }
 
 /// Where the objects that were stored after the base are in the state at `tip`.
-pub struct SavedPlaces {
+pub struct SavedRecordOffsets {
     pub(super) tip: Tip,
     pub(super) oids: RoaringTreemap,
     pub(super) file: Arc<dyn DiskFile>,
     /// Offset of the first page in the file.
     pub(super) start: u64,
-    pub(super) directory: Directory,
+    pub(super) directory: PageDirectory,
 }
 
-impl SavedPlaces {
+impl SavedRecordOffsets {
     /// The offset of the record of one of `oids`.
-    pub(super) fn get(&self, oid: Oid, wait: Wait) -> Result<u64, DiskError> {
+    pub(super) fn get(&self, oid: Oid, wait: MayWaitForDisk) -> Result<u64, DiskError> {
         let page = self.read(self.page_of(oid), wait)?;
         let offset = runs(&page).find_map(|(first, offsets)| {
             offsets.get(usize::try_from(oid.0.checked_sub(first)?).ok()?).copied()
@@ -64,7 +64,7 @@ impl SavedPlaces {
         mut visit: impl FnMut(Oid, u64) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
         for number in 0..self.directory.sums.len() {
-            for (first, offsets) in runs(&self.read(number, Wait::Yes)?) {
+            for (first, offsets) in runs(&self.read(number, MayWaitForDisk::Yes)?) {
                 for (nth, offset) in offsets.iter().enumerate() {
                     visit(Oid(first + nth as u64), u64::from_be_bytes(*offset))?;
                 }
@@ -81,11 +81,11 @@ impl SavedPlaces {
         self.start + page as u64 * PAGE as u64
     }
 
-    fn read(&self, number: usize, wait: Wait) -> Result<Page, DiskError> {
+    fn read(&self, number: usize, wait: MayWaitForDisk) -> Result<Page, DiskError> {
         let (at, mut page) = (self.offset_of(number), [0; PAGE]);
         let read = match wait {
-            Wait::Yes => self.file.read_at(at, &mut page),
-            Wait::No => self.file.read_cached(at, &mut page),
+            MayWaitForDisk::Yes => self.file.read_at(at, &mut page),
+            MayWaitForDisk::No => self.file.read_cached(at, &mut page),
         };
         match read {
             Ok(()) if self.directory.sums.get(number) == Some(&crc::of(&page)) => Ok(page),
@@ -119,18 +119,24 @@ fn runs(page: &Page) -> impl Iterator<Item = (u64, &[[u8; 8]])> {
 }
 
 /// Fills pages, and passes each to `full`.
-pub(super) struct Pages<F> {
+pub(super) struct OffsetPageWriter<F> {
     full: F,
     page: Page,
     used: usize,
     /// Where the last run begins in the page, and its last oid.
     run: Option<(usize, u64)>,
-    directory: Directory,
+    directory: PageDirectory,
 }
 
-impl<F: FnMut(&[u8]) -> Result<(), DiskError>> Pages<F> {
-    pub fn new(full: F) -> Pages<F> {
-        Pages { full, page: [0; PAGE], used: 0, run: None, directory: Directory::default() }
+impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
+    pub fn new(full: F) -> OffsetPageWriter<F> {
+        OffsetPageWriter {
+            full,
+            page: [0; PAGE],
+            used: 0,
+            run: None,
+            directory: PageDirectory::default(),
+        }
     }
 
     /// Adds the offset of an object. Oids must ascend.
@@ -147,7 +153,7 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> Pages<F> {
         Ok(())
     }
 
-    pub fn finish(mut self) -> Result<Directory, DiskError> {
+    pub fn finish(mut self) -> Result<PageDirectory, DiskError> {
         if self.used > 0 {
             self.end_page()?;
         }

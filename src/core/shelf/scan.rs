@@ -10,7 +10,7 @@ use sha1::{Digest, Sha1};
 
 use super::ShelfError;
 use super::moment::Moment;
-use super::offset_map::{MapShape, OffsetMap, Sums};
+use super::offset_map::{MapBlockChecksummer, MapShape, OffsetMap};
 use super::reader::{READ, Reader, sum_before};
 use super::transaction::{
     CHAIN_RECORD_LEN, Kind, RecordAt, SEAL_RECORD_LEN, SealInfo, TxError, TxMeta, check_chain,
@@ -74,7 +74,7 @@ pub enum ScanItem<'a> {
 
 /// The state of a scan, from which another one can continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ScanState {
+pub struct ScanResumePoint {
     /// All transactions before this offset are complete, and nothing will be written there any more.
     pub end: u64,
     /// The last seal, and the newest verified tip after it.
@@ -85,7 +85,7 @@ pub struct ScanState {
     pub foreign: Option<u64>,
 }
 
-impl ScanState {
+impl ScanResumePoint {
     /// The chain at `end`; None if the transactions before it are of stock Durus.
     pub fn chain(&self) -> Option<Chain> {
         self.sealed.filter(|_| self.foreign.is_none()).map(|(_, tip)| tip.chain)
@@ -103,7 +103,7 @@ pub enum Progress {
 }
 
 /// The part of the file that a scan reads next.
-enum Phase {
+enum ScanPhase {
     Start,
     Base,
     Map,
@@ -143,12 +143,12 @@ impl Hashing for Sha1 {
 pub struct Scan {
     reader: Reader,
     file: Arc<dyn DiskFile>,
-    phase: Phase,
+    phase: ScanPhase,
     /// Everything before this offset has been read and accepted.
     at: u64,
     base_end: u64,
     base_records: u64,
-    map: Option<(MapShape, Sums)>,
+    map: Option<(MapShape, MapBlockChecksummer)>,
     /// The hash of all bytes before `at`; None after a seal, or if no seal is expected.
     whole: Option<Box<dyn Hashing>>,
     summing: ChecksumMode,
@@ -184,7 +184,7 @@ impl Scan {
         Scan {
             reader: Reader::new(file.clone(), end),
             file,
-            phase: Phase::Start,
+            phase: ScanPhase::Start,
             at: 0,
             base_end: 0,
             base_records: 0,
@@ -211,9 +211,9 @@ impl Scan {
     }
 
     /// Continues where another scan ended, in a file with the same bytes up to there.
-    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanState) -> Scan {
+    pub fn going_on(file: Arc<dyn DiskFile>, end: u64, reached: &ScanResumePoint) -> Scan {
         Scan {
-            phase: Phase::Tail,
+            phase: ScanPhase::Tail,
             at: reached.end,
             whole: None,
             sealed: reached.sealed,
@@ -228,12 +228,12 @@ impl Scan {
     ///
     /// An empty transaction at the end does not count: stock Durus writes the length of a transaction last, so an
     /// unfinished one begins like an empty one.
-    pub fn reached(&self) -> Option<ScanState> {
-        if !matches!(self.phase, Phase::Tail) {
+    pub fn reached(&self) -> Option<ScanResumePoint> {
+        if !matches!(self.phase, ScanPhase::Tail) {
             return None;
         }
         let zeros = self.foreign.filter(|_| !self.foreign_records);
-        Some(ScanState {
+        Some(ScanResumePoint {
             end: zeros.or(self.last_empty).unwrap_or(self.at),
             sealed: self.sealed,
             time_us: self.time_us,
@@ -369,10 +369,10 @@ impl Scan {
         let until = self.at.saturating_add(budget);
         loop {
             match self.phase {
-                Phase::Start => self.start()?,
-                Phase::Base => self.pass_base(until, visit)?,
-                Phase::Map => self.pass_map(until)?,
-                Phase::Tail => {
+                ScanPhase::Start => self.start()?,
+                ScanPhase::Base => self.pass_base(until, visit)?,
+                ScanPhase::Map => self.pass_map(until)?,
+                ScanPhase::Tail => {
                     if self.stops_here()? || self.is_past()? {
                         return Ok(Progress::Stopped);
                     }

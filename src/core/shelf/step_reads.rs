@@ -23,7 +23,7 @@ const AHEAD_BYTES: u64 = 32 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum MayWaitForDisk {
     Yes,
     /// Fails with `DiskError::NotCached` instead of waiting.
     No,
@@ -31,7 +31,7 @@ pub(super) enum Wait {
 
 /// The data that the loads of the current step share. Holds None outside of a step.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct StepReads(Mutex<Option<CachedRead>>);
+pub(super) struct StepReadCache(Mutex<Option<CachedRead>>);
 
 /// What is kept during one step.
 #[derive(Default, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ impl CachedRead {
     }
 }
 
-impl StepReads {
+impl StepReadCache {
     /// Begins a step (true), or ends it. Drops what was kept in both cases.
     pub fn keep(&self, keep: bool) {
         *self.lock() = keep.then(CachedRead::default);
@@ -83,7 +83,7 @@ impl StepReads {
         offset: u64,
         len: u64,
         limit: u64,
-        wait: Wait,
+        wait: MayWaitForDisk,
     ) -> Option<Result<Bytes, DiskError>> {
         let mut kept = self.lock();
         let kept = kept.as_mut()?;
@@ -95,8 +95,8 @@ impl StepReads {
                 let end = (offset + wanted).next_multiple_of(CHECK_BLOCK).min(limit);
                 let mut bytes = vec![0; (end - start) as usize];
                 let read = match wait {
-                    Wait::Yes => file.read_at(start, &mut bytes),
-                    Wait::No => file.read_cached(start, &mut bytes),
+                    MayWaitForDisk::Yes => file.read_at(start, &mut bytes),
+                    MayWaitForDisk::No => file.read_cached(start, &mut bytes),
                 };
                 read.map(|()| Bytes::from(bytes))
             };
@@ -129,9 +129,9 @@ mod tests {
         let file = disk.create("data").unwrap();
         let content: Vec<u8> = (0..100_000).map(|at| (at * 31 % 251) as u8).collect();
         file.write_at(0, &content).unwrap();
-        let reads = StepReads::default();
+        let reads = StepReadCache::default();
         let read = |offset: u64, len: u64, limit: u64| {
-            let read = reads.read(&*file, offset, len, limit, Wait::Yes)?.unwrap();
+            let read = reads.read(&*file, offset, len, limit, MayWaitForDisk::Yes)?.unwrap();
             assert!(read.len() as u64 >= len && offset + read.len() as u64 <= limit);
             assert_eq!(read[..], content[offset as usize..offset as usize + read.len()]);
             Some(read.len() as u64)
@@ -144,7 +144,7 @@ mod tests {
         file.write_at(60_000, &[0; 500]).unwrap();
         assert_eq!(read(60_000, 500, 60_500), Some(500), "as first read in this step");
         reads.keep(true);
-        let after = reads.read(&*file, 60_000, 500, 60_500, Wait::Yes).unwrap().unwrap();
+        let after = reads.read(&*file, 60_000, 500, 60_500, MayWaitForDisk::Yes).unwrap().unwrap();
         assert_eq!(after[..], [0; 500], "the next step reads again");
         reads.keep(false);
         assert_eq!(read(10, 100, 100_000), None);
@@ -155,9 +155,11 @@ mod tests {
         let disk = MemDisk::new();
         let file = disk.create("data").unwrap();
         file.write_at(0, &[7; 5000]).unwrap();
-        let reads = StepReads::default();
+        let reads = StepReadCache::default();
         reads.keep(true);
-        let read = |offset, len, limit| reads.read(&*file, offset, len, limit, Wait::Yes).unwrap();
+        let read = |offset, len, limit| {
+            reads.read(&*file, offset, len, limit, MayWaitForDisk::Yes).unwrap()
+        };
         assert!(read(4096, 100, 5000).is_ok());
         assert!(read(5000, 4000, 9000).is_err());
         assert!(read(100, 100, 5000).is_ok());

@@ -17,13 +17,13 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::before::EarlierVersions;
-use super::index::Index;
-use super::index_file::SavedIndex;
+use super::index::ObjectIndex;
+use super::index_file::SavedIndexExtent;
 use super::offset_map::OffsetMap;
 use super::oid_map::OidMap;
 use super::record_cache::RecordCache;
 use super::scan::Torn;
-use super::step_reads::StepReads;
+use super::step_reads::StepReadCache;
 use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
     self, CHAIN_RECORD_LEN, ParsedTx, SealInfo, TxMeta, parse_chain_record, u64_at,
@@ -54,7 +54,7 @@ pub(super) fn remember(recent: &mut RecentChains, meta: TxMeta, chain: Chain) {
 
 /// Why a transaction may not follow the tip, although its chain is correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OutOfOrder {
+pub enum TxOrderViolation {
     #[error("a seal, seq {seq}, after {after}")]
     Seal { seq: Seq, after: Tip },
     #[error("seq {seq} of epoch {epoch} after {after}")]
@@ -84,7 +84,7 @@ pub struct Shelf {
     time_us: u64,
     indexed: Seq,
     #[serde(skip)]
-    index: Index,
+    index: ObjectIndex,
     /// Earlier versions of objects, while a client reads a state before `indexed`.
     before: Option<EarlierVersions>,
     /// Transactions after `indexed`, oldest first.
@@ -95,14 +95,14 @@ pub struct Shelf {
     /// stay available even if their block is damaged.
     recent: RecentChains,
     doubts: SuspectBlocks,
-    step_reads: StepReads,
+    step_reads: StepReadCache,
     #[serde(skip)]
     records: RefCell<RecordCache>,
     /// Replaced at each cut, and when a saved index is adopted. Prefetched data is valid only while this is unchanged.
     lineage: Arc<()>,
     /// A page of the saved index could not be read.
     has_lost_page: Cell<bool>,
-    opened_by: Option<SavedIndex>,
+    opened_by: Option<SavedIndexExtent>,
 }
 
 /// A transaction that was appended, but is not in the index yet.
@@ -127,7 +127,7 @@ impl UnwrittenBytes {
 }
 
 /// What `ShelfLoader` has found out about a file.
-pub(super) struct Parts {
+pub(super) struct LoadedShelfParts {
     pub name: String,
     pub file: Arc<dyn DiskFile>,
     pub map: OffsetMap,
@@ -140,8 +140,8 @@ pub(super) struct Parts {
     pub recent: RecentChains,
     pub tip: Tip,
     pub time_us: u64,
-    pub index: Index,
-    pub opened_by: Option<SavedIndex>,
+    pub index: ObjectIndex,
+    pub opened_by: Option<SavedIndexExtent>,
 }
 
 /// The result of `Shelf::open`.
@@ -163,8 +163,8 @@ pub struct VisibleTx {
 }
 
 impl Shelf {
-    pub(super) fn from_parts(parts: Parts) -> Shelf {
-        let Parts { name, file, map, seal, seal_meta, base_hash, .. } = parts;
+    pub(super) fn from_parts(parts: LoadedShelfParts) -> Shelf {
+        let LoadedShelfParts { name, file, map, seal, seal_meta, base_hash, .. } = parts;
         Shelf {
             name,
             file,
@@ -184,7 +184,7 @@ impl Shelf {
             pending: VecDeque::new(),
             recent: parts.recent,
             doubts: SuspectBlocks::default(),
-            step_reads: StepReads::default(),
+            step_reads: StepReadCache::default(),
             records: RefCell::default(),
             lineage: Arc::default(),
             has_lost_page: Cell::new(false),
@@ -193,7 +193,7 @@ impl Shelf {
     }
 
     /// The saved index that was read in place of a prefix of the file. None if the whole file was read.
-    pub fn opened_by(&self) -> Option<SavedIndex> {
+    pub fn opened_by(&self) -> Option<SavedIndexExtent> {
         self.opened_by
     }
 
@@ -354,7 +354,7 @@ impl Shelf {
     }
 
     /// The index of the objects. It must be read through `replay_log`.
-    pub(super) fn index(&self) -> &Index {
+    pub(super) fn index(&self) -> &ObjectIndex {
         &self.index
     }
 
@@ -374,16 +374,16 @@ impl Shelf {
 
     /// Checks whether this transaction, whose chain is correct, may follow the tip. The rules are those of a scan, and
     /// are applied to everything that other nodes send.
-    pub fn check_next(&self, tx: &ParsedTx) -> Result<(), OutOfOrder> {
+    pub fn check_next(&self, tx: &ParsedTx) -> Result<(), TxOrderViolation> {
         let TxMeta { kind, epoch, seq, time_us, .. } = tx.meta;
         if let transaction::Kind::Seal(_) = kind {
-            return Err(OutOfOrder::Seal { seq, after: self.tip });
+            return Err(TxOrderViolation::Seal { seq, after: self.tip });
         }
         if self.tip.seq.0.checked_add(1) != Some(seq.0) || epoch < self.tip.epoch {
-            return Err(OutOfOrder::Seq { seq, epoch, after: self.tip });
+            return Err(TxOrderViolation::Seq { seq, epoch, after: self.tip });
         }
         if time_us < self.time_us {
-            return Err(OutOfOrder::Time { time_us, seq, after: self.time_us });
+            return Err(TxOrderViolation::Time { time_us, seq, after: self.time_us });
         }
         Ok(())
     }
@@ -538,7 +538,7 @@ impl Shelf {
     }
 
     /// The index as of the transaction that ends at `end`.
-    fn index_before(&self, end: u64) -> Result<Index, ShelfError> {
+    fn index_before(&self, end: u64) -> Result<ObjectIndex, ShelfError> {
         let mut index = self.index.anew();
         let mut records = Vec::new();
         let mut at = self.map.shape().end();

@@ -29,7 +29,7 @@ pub(super) struct SuspectBlocks(Mutex<BTreeSet<u64>>);
 
 impl SuspectBlocks {
     /// Records the damaged blocks as suspect if `result` is an error, and returns `result`.
-    pub fn noted<T, E: DamageInfo>(&self, result: Result<T, E>) -> Result<T, E> {
+    pub fn noted<T, E: DamageReportingError>(&self, result: Result<T, E>) -> Result<T, E> {
         if let Err(error) = &result {
             self.add(error.blocks());
         }
@@ -50,7 +50,7 @@ impl SuspectBlocks {
 }
 
 /// What an error says about damage of the file.
-pub trait DamageInfo {
+pub trait DamageReportingError {
     /// Offsets of the blocks that returned wrong bytes or none; empty for other errors.
     fn blocks(&self) -> Vec<u64>;
     /// The name of the damaged file; None for other errors.
@@ -66,7 +66,7 @@ pub fn blocks_of(from: u64, to: u64) -> impl Iterator<Item = u64> {
     (block_of(from)..to).step_by(CHECK_BLOCK as usize)
 }
 
-impl DamageInfo for DiskError {
+impl DamageReportingError for DiskError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             DiskError::Rot { offset, .. } => vec![block_of(*offset)],
@@ -95,7 +95,7 @@ impl DamageInfo for DiskError {
     }
 }
 
-impl DamageInfo for ShelfError {
+impl DamageReportingError for ShelfError {
     fn blocks(&self) -> Vec<u64> {
         match self {
             ShelfError::Io(error) => error.blocks(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Kind, MapShape, Shelf, Stitch, TxMeta, build, parse};
+use super::{Kind, MapShape, Shelf, SlotValueGenerator, TxMeta, build, parse};
 use crate::storage::Disk;
 use crate::storage::mem::MemDisk;
 use crate::types::{CommitId, Oid, Seq};
@@ -41,7 +41,7 @@ pub fn plain_file(base: Objects<'_>, transactions: &[Objects<'_>]) -> Vec<u8> {
     let max = offsets.iter().map(|(oid, _)| Oid(*oid)).max();
     let shape = MapShape::new(bytes.len() as u64, max).unwrap();
     bytes.extend_from_slice(&shape.head());
-    let mut stitch = Stitch::new(shape);
+    let mut stitch = SlotValueGenerator::new(shape);
     for slot in 0..shape.slots {
         let found = offsets.iter().find(|(oid, _)| *oid == slot);
         stitch.push(slot, found.map(|(_, offset)| *offset), &mut bytes);

@@ -521,7 +521,7 @@ fn walk(tx: &[u8], records: &mut Vec<RecordAt>) -> Result<(), TxError> {
 /// Parses a complete chain record, from its length field to the end of `bytes`.
 pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
     let bad = |why| TxError::ChainRecord(why);
-    let mut rest = Fields(bytes);
+    let mut rest = FixedFieldReader(bytes);
     let len = rest.number().ok_or(bad("too short"))?;
     if len != bytes.len() as u64 - 8 {
         return Err(bad("its length does not match its place"));
@@ -546,7 +546,7 @@ pub fn parse_chain_record(bytes: &[u8]) -> Result<(TxMeta, Chain), TxError> {
     Ok((meta, chain))
 }
 
-fn parse_meta(rest: &mut Fields<'_>) -> Option<TxMeta> {
+fn parse_meta(rest: &mut FixedFieldReader<'_>) -> Option<TxMeta> {
     let [kind] = rest.take::<1>()?;
     let epoch = Epoch(rest.number()?);
     let seq = Seq(rest.number()?);
@@ -566,9 +566,9 @@ fn parse_meta(rest: &mut Fields<'_>) -> Option<TxMeta> {
 }
 
 /// Reads fields of fixed width from the front.
-struct Fields<'a>(&'a [u8]);
+struct FixedFieldReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
+impl FixedFieldReader<'_> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk()?;
         self.0 = rest;

@@ -14,33 +14,33 @@ const NOTED_MAX: usize = 1 << 16;
 
 /// What is needed to take the newest transactions out of the index again.
 #[derive(Default)]
-pub(super) struct Undo {
+pub(super) struct IndexUndoLog {
     /// The newest transactions, oldest first.
-    transactions: VecDeque<IndexedTx>,
+    transactions: VecDeque<TxUndoEntry>,
     /// The stored objects with their previous offsets, in the order of the records. None if not in the in-memory index.
     places: VecDeque<(Oid, Option<u64>)>,
     /// All transactions that begin at this offset or later are remembered.
     from: u64,
 }
 
-/// One transaction in `Undo`: its offset, its number of records, and the bytes of garbage before it.
+/// One transaction in `IndexUndoLog`: its offset, its number of records, and the bytes of garbage before it.
 #[derive(Clone, Copy)]
-struct IndexedTx {
+struct TxUndoEntry {
     offset: u64,
     records: usize,
     garbage_before: u64,
 }
 
-impl Undo {
+impl IndexUndoLog {
     /// Remembers nothing before `offset`.
-    pub fn beginning_at(offset: u64) -> Undo {
-        Undo { from: offset, ..Undo::default() }
+    pub fn beginning_at(offset: u64) -> IndexUndoLog {
+        IndexUndoLog { from: offset, ..IndexUndoLog::default() }
     }
 
     /// Remembers nothing.
     #[cfg(test)]
-    pub fn forgotten() -> Undo {
-        Undo { from: u64::MAX, ..Undo::default() }
+    pub fn forgotten() -> IndexUndoLog {
+        IndexUndoLog { from: u64::MAX, ..IndexUndoLog::default() }
     }
 
     /// Records that the next transaction passed to `indexed` stores `oid`, whose previous offset is `place`.
@@ -50,7 +50,7 @@ impl Undo {
 
     /// Completes the entry for the transaction at `offset`, after all its records were passed to `stored`.
     pub fn indexed(&mut self, offset: u64, records: usize, garbage_before: u64) {
-        self.transactions.push_back(IndexedTx { offset, records, garbage_before });
+        self.transactions.push_back(TxUndoEntry { offset, records, garbage_before });
         while self.transactions.len() > 1
             && self.transactions.len() + self.places.len() > NOTED_MAX
             && let Some(oldest) = self.transactions.pop_front()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_core::replica::SourceError;
-use packmaster_core::shelf::{ScanState, SealInfo};
+use packmaster_core::shelf::{ScanResumePoint, SealInfo};
 use packmaster_core::types::{Chain, Epoch, Generation, Seq, Tip};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ impl PieceSummary {
 }
 
 impl LastCompleteTransaction {
-    pub fn of(reached: &ScanState) -> LastCompleteTransaction {
+    pub fn of(reached: &ScanResumePoint) -> LastCompleteTransaction {
         let chained = reached.sealed.map(|(seal, tip)| SealAndChainTip {
             generation: seal.generation.0,
             cut: seal.cut.0,
@@ -134,9 +134,9 @@ impl LastCompleteTransaction {
     }
 
     /// The state from which a scan can continue; None if a hash is malformed.
-    pub fn reached(&self) -> Option<ScanState> {
+    pub fn reached(&self) -> Option<ScanResumePoint> {
         let mut reached =
-            ScanState { end: self.end, foreign: self.foreign, ..ScanState::default() };
+            ScanResumePoint { end: self.end, foreign: self.foreign, ..ScanResumePoint::default() };
         if let Some(last) = &self.chained {
             let previous_chain = Chain::from_hex(&last.previous_chain)?;
             let (generation, cut) = (Generation(last.generation), Seq(last.cut));

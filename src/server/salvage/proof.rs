@@ -8,7 +8,7 @@ use std::ops::Range;
 use packmaster_core::shelf;
 use packmaster_core::shelf::{
     CHAIN_RECORD_LEN, ChainSoFar, Kind, MapShape, OidMap, PREFIX, ParsedTx, Reader,
-    SEAL_RECORD_LEN, SealInfo, Stitch, TxMeta,
+    SEAL_RECORD_LEN, SealInfo, SlotValueGenerator, TxMeta,
 };
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
@@ -172,7 +172,7 @@ impl<'a> TransactionVerifier<'a> {
             return Ok(None);
         }
         let start = [&PREFIX[..], &(map_start - BASE_START).to_be_bytes()].concat();
-        let (mut map, mut stitch) = (shape.head().to_vec(), Stitch::new(shape));
+        let (mut map, mut stitch) = (shape.head().to_vec(), SlotValueGenerator::new(shape));
         (0..shape.slots).for_each(|slot| stitch.push(slot, base.get(Oid(slot)), &mut map));
         let mut hash = Sha1::new_with_prefix(&start);
         self.hash(BASE_START..map_start, &mut hash)?;

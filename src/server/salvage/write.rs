@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use packmaster_core::shelf;
-use packmaster_core::shelf::{Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, Stitch, TxMeta};
+use packmaster_core::shelf::{
+    Kind, MapShape, OidMap, PREFIX, Reader, SealInfo, SlotValueGenerator, TxMeta,
+};
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use packmaster_core::types::{Chain, CommitId, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
@@ -62,7 +64,7 @@ impl Plan {
             source: std::io::Error::other("an oid is too large for an offset map"),
         })?;
         out.room()?.extend(shape.head());
-        let mut stitch = Stitch::new(shape);
+        let mut stitch = SlotValueGenerator::new(shape);
         for slot in 0..shape.slots {
             stitch.push(slot, places.get(Oid(slot)), out.room()?);
         }

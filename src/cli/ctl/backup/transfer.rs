@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use packmaster_core::replica::{
     FileOffer, Provenance, ReplicaError, SharedSource, Source, SourceError, file_at,
 };
-use packmaster_core::shelf::{Moment, Progress, Scan, ScanState};
+use packmaster_core::shelf::{Moment, Progress, Scan, ScanResumePoint};
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::view::{ReadOnly, View};
 use packmaster_core::types::Seq;
@@ -241,7 +241,7 @@ impl<'a> Transfer<'a> {
 
 impl TransferPlan {
     /// Whether a scan has reached exactly the wanted state. `has_stopped`: it has seen a later transaction.
-    fn check(&self, reached: &ScanState, has_stopped: bool) -> anyhow::Result<Seq> {
+    fn check(&self, reached: &ScanResumePoint, has_stopped: bool) -> anyhow::Result<Seq> {
         if let Some(moment) = self.moment {
             check_reached(moment, reached)?;
         }

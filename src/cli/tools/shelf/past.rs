@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::rfc3339;
 use packmaster_core::pack::layout::Objects;
-use packmaster_core::shelf::{Moment, Scan, ScanState};
+use packmaster_core::shelf::{Moment, Scan, ScanResumePoint};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::HashBehind;
@@ -59,7 +59,7 @@ impl PointInTime {
     }
 
     /// Fails unless a scan of `file` has `reached` exactly the state of this point in time.
-    pub fn check(&self, file: &Path, reached: &ScanState) -> Result<()> {
+    pub fn check(&self, file: &Path, reached: &ScanResumePoint) -> Result<()> {
         let Some(moment) = self.moment() else { return Ok(()) };
         if reached.sealed.is_none() {
             bail!("{}", no_such_moment(file)?);
@@ -71,7 +71,7 @@ impl PointInTime {
 }
 
 /// Fails unless a scan up to `moment` has reached exactly that state. The error text is meant to follow a file name.
-pub(crate) fn check_reached(moment: Moment, reached: &ScanState) -> Result<()> {
+pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result<()> {
     let Some((_, tip)) = reached.sealed else { bail!("begins after that point in time") };
     let seq = tip.seq;
     match moment {

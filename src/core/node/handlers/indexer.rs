@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::delays::{INDEX_WITHDRAW_AGAIN_MS, INDEX_WITHDRAWN_AFTER_MS};
 use crate::node::state::{Context, Event, JobDone, JobPurpose, jobs, local_file};
 use crate::pack::{Job, JobOutcome};
-use crate::shelf::{INDEX, IndexSummary, IndexWriter, SavedIndex, Shelf};
+use crate::shelf::{INDEX, IndexWriter, NewlySavedIndex, SavedIndexExtent, Shelf};
 use crate::types::{Chain, Tip};
 
 /// Indexes are written no faster than this on average, in bytes per millisecond: 4 MB/s.
@@ -33,12 +33,12 @@ const BYTES_PER_MS: u64 = 4000;
 pub(in crate::node) struct Indexer {
     /// The base hash of the file to which the other fields refer.
     of: Chain,
-    saved: Option<SavedIndex>,
+    saved: Option<SavedIndexExtent>,
     job: Option<u64>,
     /// The job replaces an index that cannot be read.
     is_replacing: bool,
     /// The result of the last job, until the open file can use it.
-    written: Option<Box<IndexSummary>>,
+    written: Option<Box<NewlySavedIndex>>,
     /// No job begins before this time, in microseconds of the monotonic clock.
     due_us: u64,
     /// No removal of the index begins before this time, in microseconds of the monotonic clock.

@@ -32,8 +32,8 @@ use crate::pack::{Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::policy::eligible;
 use crate::shelf::reconstruct::{
-    COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, DamagedFile, FilePatches, MergeOutcome, Patches,
-    ReconstructJob, ReconstructOutcome,
+    COMPARED_BYTES_MAX, DIFFERING_BYTES_MAX, FilePatches, MergeOutcome, Patches, ReconstructJob,
+    ReconstructOutcome, ReconstructTarget,
 };
 use crate::storage::CHECK_BLOCK;
 use crate::storage::block_repair::{BlockPatch, RepairOutcome};
@@ -73,7 +73,7 @@ struct ReconstructionBackoff {
 /// One attempt to reconstruct the damaged file from the other nodes' copies.
 #[derive(Serialize, Deserialize)]
 struct ReconstructionAttempt {
-    damaged: DamagedFile,
+    damaged: ReconstructTarget,
     /// The nodes that remain to be compared. The comparison with the last one is in progress, and has reached `offset`.
     peers: Vec<NodeId>,
     offset: u64,
@@ -183,11 +183,11 @@ impl Reconstruction {
         self.kept.is_some()
             && !cx.file.shelf().is_placeholder()
             && self.pause.as_ref().is_none_or(|pause| pause.failures == 0)
-            && matches!(self.damaged(cx), Some(DamagedFile::Kept(_)))
+            && matches!(self.damaged(cx), Some(ReconstructTarget::Kept(_)))
     }
 
     /// The file to reconstruct, if the usual repairs do not work at present.
-    fn damaged(&self, cx: &Context) -> Option<DamagedFile> {
+    fn damaged(&self, cx: &Context) -> Option<ReconstructTarget> {
         if cx.voter.quarantined().is_some() || mutants::broken(Mutant::DamagedWaitForSound) {
             return None;
         }
@@ -198,12 +198,12 @@ impl Reconstruction {
             && (kept.generation == generation || shelf.is_placeholder())
             && !has_sound_master(cx)
         {
-            return Some(DamagedFile::Kept(kept.clone()));
+            return Some(ReconstructTarget::Kept(kept.clone()));
         }
         let waits =
             local_file::nobody_repairs(cx) || local_file::uncommitted_damage(0, 0, cx).is_some();
         (waits && !cx.file.cutting() && cx.control.data_members().count() > 1)
-            .then(|| DamagedFile::InUse { name: shelf.name().to_owned(), generation, tip })
+            .then(|| ReconstructTarget::InUse { name: shelf.name().to_owned(), generation, tip })
     }
 
     fn rest(&mut self, cx: &mut Context) {
@@ -244,10 +244,10 @@ impl Reconstruction {
         let blocks = || copies.iter().flat_map(Patches::values);
         let checksum = blocks().fold(0, |sum, block| crc32c::crc32c_append(sum, block));
         let is_useless = match damaged {
-            DamagedFile::Kept(_) => {
+            ReconstructTarget::Kept(_) => {
                 self.pause.as_ref().is_some_and(|pause| pause.useless == Some(checksum))
             }
-            DamagedFile::InUse { .. } => blocks().next().is_none(),
+            ReconstructTarget::InUse { .. } => blocks().next().is_none(),
         };
         if is_useless {
             return self.fail(cx);
@@ -332,7 +332,7 @@ impl Reconstruction {
     // ---- the result ----
 
     fn on_lacks(&mut self, offset: u64, cx: &mut Context) {
-        if let Some(ReconstructionAttempt { damaged: DamagedFile::Kept(kept), stage, .. }) =
+        if let Some(ReconstructionAttempt { damaged: ReconstructTarget::Kept(kept), stage, .. }) =
             &self.attempt
             && let (ReconstructionStage::Merging { checksum, .. }, Some(pause)) =
                 (stage, &mut self.pause)
@@ -354,7 +354,7 @@ impl Reconstruction {
         let has_it = shelf.tip() == tip || shelf.find(&tip).unwrap_or(false);
         let stage = match &attempt.damaged {
             // If other nodes know of later transactions, the file was already too short before it was damaged.
-            DamagedFile::Kept(kept) => {
+            ReconstructTarget::Kept(kept) => {
                 let epochs = [kept.epoch, cx.voter.promised()];
                 let is_short =
                     epochs.iter().any(|epoch| voter::is_remembered_beyond(*epoch, tip.seq, cx));
@@ -362,12 +362,12 @@ impl Reconstruction {
                 let save = ReconstructJob::Save { kept: kept.clone(), restored, continues };
                 (!is_short).then(|| ReconstructionStage::Saving { job: start(save, cx) })
             }
-            DamagedFile::InUse { name, .. }
+            ReconstructTarget::InUse { name, .. }
                 if has_it && name == shelf.name() && !cx.file.cutting() =>
             {
                 write(restored.blocks, cx)
             }
-            DamagedFile::InUse { .. } => None,
+            ReconstructTarget::InUse { .. } => None,
         };
         match stage {
             Some(stage) => attempt.stage = stage,

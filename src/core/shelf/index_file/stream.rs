@@ -8,16 +8,16 @@ use crate::storage::{DiskError, DiskFile, crc};
 const PIECE: usize = 1 << 20;
 
 /// Writes an index file through a buffer, and computes the checksum of what it writes.
-pub(super) struct Sink {
+pub(super) struct ChecksummingWriter {
     file: Arc<dyn DiskFile>,
     buf: Vec<u8>,
     written: u64,
     sum: u32,
 }
 
-impl Sink {
-    pub fn new(file: Arc<dyn DiskFile>) -> Sink {
-        Sink { file, buf: Vec::new(), written: 0, sum: 0 }
+impl ChecksummingWriter {
+    pub fn new(file: Arc<dyn DiskFile>) -> ChecksummingWriter {
+        ChecksummingWriter { file, buf: Vec::new(), written: 0, sum: 0 }
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), DiskError> {
@@ -63,9 +63,9 @@ impl Sink {
     }
 }
 
-/// Reads what `Sink` has written. Every method returns None if the file ends too soon or cannot be read. Nothing that
+/// Reads what `ChecksummingWriter` has written. Every method returns None if the file ends too soon or cannot be read. Nothing that
 /// is returned is checked before `finish`.
-pub(super) struct Source {
+pub(super) struct ChecksummingReader {
     file: Arc<dyn DiskFile>,
     /// Where the checksum begins.
     end: u64,
@@ -77,10 +77,10 @@ pub(super) struct Source {
     sum: u32,
 }
 
-impl Source {
-    pub fn new(file: Arc<dyn DiskFile>) -> Option<Source> {
+impl ChecksummingReader {
+    pub fn new(file: Arc<dyn DiskFile>) -> Option<ChecksummingReader> {
         let end = file.len().ok()?.checked_sub(4)?;
-        Some(Source { file, end, read: 0, buf: Vec::new(), taken: 0, sum: 0 })
+        Some(ChecksummingReader { file, end, read: 0, buf: Vec::new(), taken: 0, sum: 0 })
     }
 
     pub fn position(&self) -> u64 {
@@ -120,7 +120,7 @@ impl Source {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// Reads what `Sink::list` has written.
+    /// Reads what `ChecksummingWriter::list` has written.
     pub fn list<T, const N: usize>(&mut self, decode: impl Fn([u8; N]) -> T) -> Option<Vec<T>> {
         let count = self.number().filter(|count| *count <= self.left() / N as u64)? as usize;
         let mut items = Vec::with_capacity(count);

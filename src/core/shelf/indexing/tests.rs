@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::shelf::testing::{commit, get, plain_file, plain_transaction, put};
-use crate::shelf::{DamageInfo, INDEX, SavedIndex, adopt};
+use crate::shelf::{DamageReportingError, INDEX, SavedIndexExtent, adopt};
 use crate::storage::checked::CheckedDisk;
 use crate::storage::mem::MemDisk;
 use crate::types::{Oid, Seq};
@@ -34,14 +34,14 @@ fn save(mem: &MemDisk, shelf: &Shelf, seq: u64) -> u64 {
     run(mem, shelf, seq).1
 }
 
-fn run(mem: &MemDisk, shelf: &Shelf, seq: u64) -> (IndexSummary, u64) {
+fn run(mem: &MemDisk, shelf: &Shelf, seq: u64) -> (NewlySavedIndex, u64) {
     let until = shelf.tip_at(Seq(seq)).unwrap().unwrap();
     let mut indexing = IndexWriter::new(NAME.into(), until);
     loop {
         if let Some(written) = indexing.step(mem, 1000).unwrap() {
             assert_eq!(
                 written.saved,
-                SavedIndex { tip: until, bytes: get(mem, INDEX).len() as u64 }
+                SavedIndexExtent { tip: until, bytes: get(mem, INDEX).len() as u64 }
             );
             return (written, indexing.moved());
         }

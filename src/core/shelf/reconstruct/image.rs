@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
-use super::{DamagedFile, Patches};
+use super::{Patches, ReconstructTarget};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::set_aside::Piece;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
 /// The damaged file as it is.
-pub(super) fn of(disk: &dyn Disk, damaged: &DamagedFile) -> Result<Arc<dyn DiskFile>, DiskError> {
+pub(super) fn of(
+    disk: &dyn Disk,
+    damaged: &ReconstructTarget,
+) -> Result<Arc<dyn DiskFile>, DiskError> {
     let layers = match damaged {
-        DamagedFile::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
-        DamagedFile::Kept(kept) => {
+        ReconstructTarget::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
+        ReconstructTarget::Kept(kept) => {
             // Only the first piece shows how the file ended, so no other layer may stand in for it.
             let Piece { offset, name } = kept.pieces[0].clone();
             let wanted = kept.end.saturating_sub(offset);
@@ -37,7 +40,7 @@ pub(super) fn join(
             Err(DiskError::Missing { .. }) => continue,
             file => file?,
         };
-        opened.push(Layer { from: *offset, to: offset.saturating_add(file.len()?), file });
+        opened.push(FileRangeLayer { from: *offset, to: offset.saturating_add(file.len()?), file });
     }
     let end = end.or(opened.iter().map(|layer| layer.to).max()).unwrap_or(0);
     Ok(Arc::new(ReadOnly(LayeredFile { layers: opened, end })))
@@ -70,7 +73,7 @@ pub(super) fn apply(patches: &Patches, offset: u64, bytes: &mut [u8]) {
 }
 
 /// A file that provides the bytes `from..to` of a `LayeredFile`.
-struct Layer {
+struct FileRangeLayer {
     from: u64,
     to: u64,
     file: Arc<dyn DiskFile>,
@@ -78,7 +81,7 @@ struct Layer {
 
 /// A view of several files as one. Later layers hide earlier ones, and bytes in no layer are zero.
 struct LayeredFile {
-    layers: Vec<Layer>,
+    layers: Vec<FileRangeLayer>,
     end: u64,
 }
 

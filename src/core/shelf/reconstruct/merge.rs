@@ -14,9 +14,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::mixtures::{self, Source};
-use super::{DamagedFile, FilePatches, MergeOutcome, Patches, image};
-use crate::shelf::{End, Kind, Progress, Scan, ScanItem, ScanState, ShelfError};
+use super::mixtures::{self, MixtureStrategy};
+use super::{FilePatches, MergeOutcome, Patches, ReconstructTarget, image};
+use crate::shelf::{End, Kind, Progress, Scan, ScanItem, ScanResumePoint, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -32,7 +32,7 @@ const TRIED_BYTES_MAX: u64 = 4 << 30;
 
 /// A merge in progress.
 pub struct Merge {
-    damaged: DamagedFile,
+    damaged: ReconstructTarget,
     /// The damaged file, without patches.
     ours: Arc<dyn DiskFile>,
     /// The blocks in which each copy differs from `ours`.
@@ -40,23 +40,23 @@ pub struct Merge {
     /// Whole blocks, which are right up to `verified`.
     patches: Arc<Patches>,
     /// The end of the last verified unit.
-    verified: Option<ScanState>,
+    verified: Option<ScanResumePoint>,
     /// Since this offset no unit was known to be the file's own.
     unproved: Option<u64>,
     /// The scan that verifies the file; None during a search.
     scan: Option<Scan>,
-    search: Search,
+    search: CorrectBytesSearch,
 }
 
 /// The search for the right bytes of one unit.
 #[derive(Default)]
-struct Search {
-    sources: VecDeque<Source>,
+struct CorrectBytesSearch {
+    sources: VecDeque<MixtureStrategy>,
     untried: VecDeque<Arc<Patches>>,
     seen: BTreeSet<Patches>,
     trial: Option<(Arc<Patches>, Scan)>,
     /// A valid unit that is not known to be the file's own.
-    other: Option<(Arc<Patches>, ScanState)>,
+    other: Option<(Arc<Patches>, ScanResumePoint)>,
     /// The rest of the file may be an interrupted append.
     is_torn: bool,
 }
@@ -64,7 +64,7 @@ struct Search {
 impl Merge {
     pub(super) fn new(
         disk: &dyn Disk,
-        damaged: &DamagedFile,
+        damaged: &ReconstructTarget,
         copies: Vec<Patches>,
     ) -> Result<Merge, DiskError> {
         let ours = image::of(disk, damaged)?;
@@ -78,7 +78,7 @@ impl Merge {
             patches: Arc::default(),
             verified: None,
             unproved: None,
-            search: Search::default(),
+            search: CorrectBytesSearch::default(),
         })
     }
 
@@ -99,11 +99,17 @@ impl Merge {
             self.unproved = None;
         }
         let (may_be_torn, flips) = match &self.damaged {
-            DamagedFile::Kept(kept) => (self.verified.is_some() && self.at() >= kept.synced, true),
-            DamagedFile::InUse { .. } => (false, false),
+            ReconstructTarget::Kept(kept) => {
+                (self.verified.is_some() && self.at() >= kept.synced, true)
+            }
+            ReconstructTarget::InUse { .. } => (false, false),
         };
         let sources = mixtures::sources(self.copies.len(), flips);
-        self.search = Search { sources, is_torn: is_torn && may_be_torn, ..Search::default() };
+        self.search = CorrectBytesSearch {
+            sources,
+            is_torn: is_torn && may_be_torn,
+            ..CorrectBytesSearch::default()
+        };
         self.scan = None;
         Ok(None)
     }
@@ -164,15 +170,17 @@ impl Merge {
             }
             let mixed = match search.sources.pop_front() {
                 None => break,
-                Some(Source::Whole) => {
+                Some(MixtureStrategy::Whole) => {
                     search.untried.extend(self.copies.iter().cloned());
                     continue;
                 }
-                Some(Source::Majority) => vec![mixtures::majority(&*file, &self.copies, at)?],
-                Some(Source::Spots { copies, grain }) => {
+                Some(MixtureStrategy::Majority) => {
+                    vec![mixtures::majority(&*file, &self.copies, at)?]
+                }
+                Some(MixtureStrategy::Spots { copies, grain }) => {
                     mixtures::of_spots(&*file, &self.copies[copies], at, grain, tries)?
                 }
-                Some(Source::FlippedBit) => {
+                Some(MixtureStrategy::FlippedBit) => {
                     let Some(before) = &before else { continue };
                     let flipped = mixtures::flipped_bit(&*file, at, before)?;
                     Vec::from_iter(flipped.map(|(at, byte)| [(at, vec![byte].into())].into()))
@@ -200,7 +208,7 @@ impl Merge {
     }
 
     /// Keeps the bytes of the mixture that the unit has verified, and continues after it.
-    fn accept(&mut self, mixture: &Patches, unit: ScanState) -> Result<(), DiskError> {
+    fn accept(&mut self, mixture: &Patches, unit: ScanResumePoint) -> Result<(), DiskError> {
         let at = self.at();
         let within = mixture.range(at - at % CHECK_BLOCK..unit.end);
         let blocks: BTreeSet<u64> =
@@ -224,7 +232,7 @@ impl Merge {
     }
 
     /// Whether the damaged file has the chain of this unit at its end.
-    fn is_own(&self, unit: Option<&ScanState>) -> Result<bool, DiskError> {
+    fn is_own(&self, unit: Option<&ScanResumePoint>) -> Result<bool, DiskError> {
         let Some(tip) = unit.and_then(tip_of) else { return Ok(false) };
         let stored = read_unchecked(&*self.ours, tip.offset - Chain::LEN as u64, Chain::LEN)?;
         let same = stored.iter().zip(tip.chain.0).filter(|(stored, made)| *stored == made);
@@ -237,8 +245,8 @@ impl Merge {
             return Ok(MergeOutcome::Lacks(0));
         };
         let is_restored = match &self.damaged {
-            DamagedFile::InUse { tip: wanted, .. } => tip == *wanted,
-            DamagedFile::Kept(kept) => {
+            ReconstructTarget::InUse { tip: wanted, .. } => tip == *wanted,
+            ReconstructTarget::Kept(kept) => {
                 self.is_own(self.verified.as_ref())?
                     || (tip.offset, tip.epoch) == (kept.end, kept.epoch)
             }
@@ -250,12 +258,12 @@ impl Merge {
     }
 }
 
-fn tip_of(reached: &ScanState) -> Option<Tip> {
+fn tip_of(reached: &ScanResumePoint) -> Option<Tip> {
     reached.sealed.map(|(_, tip)| tip)
 }
 
 /// The state after `found`, if that ends a unit. `before` is an earlier state with the same seal.
-fn reached(found: &ScanItem<'_>, before: Option<&ScanState>) -> Option<ScanState> {
+fn reached(found: &ScanItem<'_>, before: Option<&ScanResumePoint>) -> Option<ScanResumePoint> {
     let (ScanItem::Seal { meta, tip, .. } | ScanItem::Chained { meta, tip, .. }) = found else {
         return None;
     };
@@ -263,7 +271,7 @@ fn reached(found: &ScanItem<'_>, before: Option<&ScanState>) -> Option<ScanState
         Kind::Seal(seal) => seal,
         Kind::Commit | Kind::EpochStart => before?.sealed?.0,
     };
-    Some(ScanState {
+    Some(ScanResumePoint {
         end: tip.offset,
         sealed: Some((seal, *tip)),
         time_us: meta.time_us,

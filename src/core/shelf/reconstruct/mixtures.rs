@@ -20,7 +20,7 @@ const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// Where mixtures come from.
-pub(super) enum Source {
+pub(super) enum MixtureStrategy {
     /// Each copy as it is.
     Whole,
     /// For each byte, the value that most copies have.
@@ -32,20 +32,20 @@ pub(super) enum Source {
 }
 
 /// The sources of mixtures, in the order in which they are used.
-pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<Source> {
-    let mut sources = VecDeque::from([Source::Whole]);
-    sources.extend((copies > 1).then_some(Source::Majority));
+pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<MixtureStrategy> {
+    let mut sources = VecDeque::from([MixtureStrategy::Whole]);
+    sources.extend((copies > 1).then_some(MixtureStrategy::Majority));
     for grain in GRAINS {
         // One copy at a time first, since another one may differ everywhere.
         let each = (0..copies).map(|copy| copy..copy + 1).chain((copies > 1).then_some(0..copies));
-        sources.extend(each.map(|copies| Source::Spots { copies, grain }));
+        sources.extend(each.map(|copies| MixtureStrategy::Spots { copies, grain }));
     }
-    sources.extend(flips.then_some(Source::FlippedBit));
+    sources.extend(flips.then_some(MixtureStrategy::FlippedBit));
     sources
 }
 
 /// One block, as the file and as each copy has it.
-struct Versions {
+struct BlockVersions {
     offset: u64,
     ours: Vec<u8>,
     theirs: Vec<Vec<u8>>,
@@ -56,7 +56,7 @@ fn versions(
     file: &dyn DiskFile,
     copies: &[Arc<Patches>],
     at: u64,
-) -> impl Iterator<Item = Result<Versions, DiskError>> {
+) -> impl Iterator<Item = Result<BlockVersions, DiskError>> {
     let blocks = copies.iter().flat_map(|copy| copy.range(at - at % CHECK_BLOCK..));
     let offsets: BTreeSet<u64> = blocks.map(|(offset, _)| *offset).collect();
     offsets.into_iter().map(move |offset| {
@@ -68,7 +68,7 @@ fn versions(
             block
         };
         let theirs = copies.iter().map(version).collect();
-        Ok(Versions { offset, ours, theirs })
+        Ok(BlockVersions { offset, ours, theirs })
     })
 }
 
@@ -79,7 +79,7 @@ pub(super) fn majority(
 ) -> Result<Patches, DiskError> {
     let mut mixture = Patches::new();
     for block in versions(file, copies, at) {
-        let Versions { offset, ours, theirs } = block?;
+        let BlockVersions { offset, ours, theirs } = block?;
         let vote = |nth: usize| {
             // The file's own value comes last, and so wins a tie.
             let values = || theirs.iter().chain([&ours]).map(|version| version[nth]);
@@ -126,7 +126,7 @@ pub(super) fn of_spots(
     Ok(mixtures)
 }
 
-fn spots(block: &Versions, grain: usize) -> Vec<Range<usize>> {
+fn spots(block: &BlockVersions, grain: usize) -> Vec<Range<usize>> {
     let differs =
         |nth: &usize| block.theirs.iter().any(|version| version[*nth] != block.ours[*nth]);
     let mut spots: Vec<Range<usize>> = Vec::new();

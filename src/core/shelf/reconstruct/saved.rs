@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{DamagedFile, Patches, image};
+use super::{Patches, ReconstructTarget, image};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::set_aside::SetAsideFile;
 use crate::storage::{Disk, DiskError, DiskFile, disk_space, whole};
@@ -76,7 +76,7 @@ impl FilePatches {
     }
 
     fn file(&self, disk: &dyn Disk, kept: &SetAsideFile) -> Result<Arc<dyn DiskFile>, DiskError> {
-        let damaged = image::of(disk, &DamagedFile::Kept(kept.clone()))?;
+        let damaged = image::of(disk, &ReconstructTarget::Kept(kept.clone()))?;
         Ok(image::patched(damaged, Arc::new(self.blocks.clone()), 0))
     }
 }

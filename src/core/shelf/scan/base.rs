@@ -1,8 +1,8 @@
 //! Reads the base: its objects, and the offset map after them.
 
-use super::{BASE_START, ChecksumMode, PREFIX, Phase, Scan, ScanItem};
+use super::{BASE_START, ChecksumMode, PREFIX, Scan, ScanItem, ScanPhase};
 use crate::shelf::ShelfError;
-use crate::shelf::offset_map::{MAP_HEAD, MapShape, Sums};
+use crate::shelf::offset_map::{MAP_HEAD, MapBlockChecksummer, MapShape};
 use crate::shelf::reader::READ;
 use crate::shelf::transaction::{RECORD_HEAD, u64_at};
 use crate::types::Oid;
@@ -21,9 +21,9 @@ impl Scan {
             return Err(self.corrupt("the base transaction runs past the end of the file"));
         }
         self.accept(BASE_START)?;
-        self.phase = if len == 0 { Phase::Map } else { Phase::Base };
+        self.phase = if len == 0 { ScanPhase::Map } else { ScanPhase::Base };
         if self.skips_base {
-            (self.at, self.phase) = (self.base_end, Phase::Map);
+            (self.at, self.phase) = (self.base_end, ScanPhase::Map);
         }
         Ok(())
     }
@@ -38,7 +38,7 @@ impl Scan {
         let mut at = self.at;
         let mut rest = self.reader.buffered(at);
         while at < until
-            && let Some(head) = Head::parse(rest, self.base_end - at)
+            && let Some(head) = BaseRecordHeader::parse(rest, self.base_end - at)
             && let Some((record, others)) = rest.split_at_checked(head.len as usize)
             && !has_reserved(&record[head.refs_at as usize..])
         {
@@ -52,7 +52,7 @@ impl Scan {
             self.base_record(visit)?
         }
         if self.at == self.base_end {
-            self.phase = Phase::Map;
+            self.phase = ScanPhase::Map;
         }
         Ok(())
     }
@@ -61,7 +61,8 @@ impl Scan {
     fn base_record(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<(), ShelfError> {
         let (offset, room) = (self.at, self.base_end - self.at);
         let head = self.reader.bytes(offset, room.min(RECORD_HEAD as u64) as usize)?;
-        let Some(Head { oid, len, refs_at }) = Head::parse(head, room) else {
+        let Some(BaseRecordHeader { oid, len, refs_at }) = BaseRecordHeader::parse(head, room)
+        else {
             return Err(self.corrupt("a record of the base transaction contradicts itself"));
         };
         self.accept(offset + refs_at)?;
@@ -94,7 +95,7 @@ impl Scan {
             let shape = shape.filter(|shape| shape.end() <= self.reader.end());
             let shape = shape.ok_or_else(|| self.corrupt(bad))?;
             self.accept(shape.slots_start())?;
-            self.map = Some((shape, Sums::new(&shape)));
+            self.map = Some((shape, MapBlockChecksummer::new(&shape)));
         }
         let Some((shape, sums)) = &mut self.map else { unreachable!("made above") };
         let to = shape.end().min(until.max(self.at + READ as u64));
@@ -111,28 +112,32 @@ impl Scan {
             self.at += piece as u64;
         }
         if self.at == shape.end() {
-            self.phase = Phase::Tail;
+            self.phase = ScanPhase::Tail;
         }
         Ok(())
     }
 }
 
 /// What the first bytes of a record say. Lengths are in bytes, from the beginning of its length field.
-struct Head {
+struct BaseRecordHeader {
     oid: Oid,
     len: u64,
     refs_at: u64,
 }
 
-impl Head {
+impl BaseRecordHeader {
     /// None if the head is incomplete or contradicts itself, or if the record is longer than `room`.
-    fn parse(bytes: &[u8], room: u64) -> Option<Head> {
+    fn parse(bytes: &[u8], room: u64) -> Option<BaseRecordHeader> {
         let head = bytes.first_chunk::<RECORD_HEAD>()?;
         let field = |at| u64_at(head, at).unwrap_or_default();
         let (len, oid, inner) = (field(0).checked_add(8)?, field(8), field(16));
         let refs_at = RECORD_HEAD as u64 + (field(20) & u64::from(u32::MAX));
         let fits = len <= room && len.checked_sub(refs_at)? % 8 == 0;
-        (fits && oid == inner && oid != u64::MAX).then_some(Head { oid: Oid(oid), len, refs_at })
+        (fits && oid == inner && oid != u64::MAX).then_some(BaseRecordHeader {
+            oid: Oid(oid),
+            len,
+            refs_at,
+        })
     }
 }
 

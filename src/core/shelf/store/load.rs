@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::Shelf;
 use crate::replay_log;
 use crate::shelf::ShelfError;
-use crate::shelf::prefetch::{Place, Prefetch, Prefetched};
+use crate::shelf::prefetch::{Prefetch, Prefetched, RecordLocation};
 use crate::shelf::record_cache::RecordCache;
-use crate::shelf::step_reads::Wait;
+use crate::shelf::step_reads::MayWaitForDisk;
 use crate::storage::DiskError;
 use crate::types::{Oid, Seq};
 
@@ -20,7 +20,7 @@ const SAMPLE_BYTES: usize = 128 << 10;
 impl Shelf {
     /// The record of `oid` as of `indexed`, which begins with its own oid; None if there is no such object.
     pub fn load(&self, oid: Oid) -> Result<Option<Bytes>, ShelfError> {
-        self.load_now(oid, Wait::Yes)
+        self.load_now(oid, MayWaitForDisk::Yes)
     }
 
     /// Like `load`, but fails with `DiskError::NotCached` instead of waiting for the disk. See `prefetch`.
@@ -30,7 +30,7 @@ impl Shelf {
         if kept.is_some() {
             return Ok(kept);
         }
-        let loaded = self.load_now(oid, Wait::No)?;
+        let loaded = self.load_now(oid, MayWaitForDisk::No)?;
         Ok(loaded.inspect(|record| self.records.borrow_mut().put(oid, record)))
     }
 
@@ -46,7 +46,7 @@ impl Shelf {
         self.records = RecordCache::new(bytes_max).into();
     }
 
-    fn load_now(&self, oid: Oid, wait: Wait) -> Result<Option<Bytes>, ShelfError> {
+    fn load_now(&self, oid: Oid, wait: MayWaitForDisk) -> Result<Option<Bytes>, ShelfError> {
         let offset = self.offset_of(oid, wait)?;
         offset.map(|offset| self.load_at(oid, offset, wait)).transpose()
     }
@@ -61,10 +61,10 @@ impl Shelf {
         };
         let offset = match before.place(oid, seq) {
             Some(Some(offset)) => Some(offset),
-            Some(None) => self.offset_on_disk(oid, Wait::No)?,
-            None => self.offset_of(oid, Wait::No)?,
+            Some(None) => self.offset_on_disk(oid, MayWaitForDisk::No)?,
+            None => self.offset_of(oid, MayWaitForDisk::No)?,
         };
-        Ok(Some(offset.map(|offset| self.load_at(oid, offset, Wait::No)).transpose()?))
+        Ok(Some(offset.map(|offset| self.load_at(oid, offset, MayWaitForDisk::No)).transpose()?))
     }
 
     /// Whether `load_before` knows the state after this transaction.
@@ -78,7 +78,7 @@ impl Shelf {
         self.before.as_ref().is_none_or(|before| before.place(oid, from) == before.place(oid, to))
     }
 
-    fn load_at(&self, oid: Oid, offset: u64, wait: Wait) -> Result<Bytes, ShelfError> {
+    fn load_at(&self, oid: Oid, offset: u64, wait: MayWaitForDisk) -> Result<Bytes, ShelfError> {
         if let Some(record) = self.step_reads.record(oid, offset) {
             return self.doubts.noted(record);
         }
@@ -86,7 +86,7 @@ impl Shelf {
             Some(first) if offset < first.offset => first.offset,
             _ => self.tip.offset,
         };
-        let place = Place { name: &self.name, oid, offset, limit, indexed: self.indexed };
+        let place = RecordLocation { name: &self.name, oid, offset, limit, indexed: self.indexed };
         let read = |len| self.load_bytes(offset, len, limit, wait);
         self.doubts.noted(place.read_record(read))
     }
@@ -97,7 +97,7 @@ impl Shelf {
         offset: u64,
         len: u64,
         limit: u64,
-        wait: Wait,
+        wait: MayWaitForDisk,
     ) -> Result<Bytes, ShelfError> {
         let in_file = self.pending.front().is_none_or(|first| limit <= first.offset);
         let read = || self.step_reads.read(&*self.file, offset, len, limit, wait);
@@ -165,7 +165,7 @@ impl Shelf {
         replay_log::read(|| self.index.contains(oid))
     }
 
-    fn offset_of(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
+    fn offset_of(&self, oid: Oid, wait: MayWaitForDisk) -> Result<Option<u64>, ShelfError> {
         match replay_log::read(|| self.index.get(oid)) {
             Some(offset) => Ok(Some(offset)),
             None => self.offset_on_disk(oid, wait),
@@ -173,13 +173,13 @@ impl Shelf {
     }
 
     /// The offset of the object's record according to the saved index, or else to the base's offset map.
-    fn offset_on_disk(&self, oid: Oid, wait: Wait) -> Result<Option<u64>, ShelfError> {
+    fn offset_on_disk(&self, oid: Oid, wait: MayWaitForDisk) -> Result<Option<u64>, ShelfError> {
         let prefetched = self.step_reads.place(oid);
         let saved =
             || replay_log::read(|| Some(self.index.saved_with(oid)?.get(oid, wait).map(Some)));
         let place = prefetched.or_else(saved).unwrap_or_else(|| match wait {
-            Wait::Yes => self.map.get(oid),
-            Wait::No => self.map.get_cached(oid),
+            MayWaitForDisk::Yes => self.map.get(oid),
+            MayWaitForDisk::No => self.map.get_cached(oid),
         });
         Ok(self.doubts.noted(self.noting_lost_page(place))?)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Shelf;
 use crate::mutants::{self, Mutant};
 use crate::replay_log;
-use crate::shelf::{IndexSummary, OidMap, is_lost_page};
+use crate::shelf::{NewlySavedIndex, OidMap, is_lost_page};
 use crate::storage::DiskError;
 use crate::types::Tip;
 
@@ -23,7 +23,7 @@ impl Shelf {
 
     /// Whether `index` may be adopted: no client still reads an older state, whose record offsets `index` does not
     /// have.
-    pub fn may_rely_on(&self, index: &IndexSummary) -> bool {
+    pub fn may_rely_on(&self, index: &NewlySavedIndex) -> bool {
         let seq = index.saved.tip.seq;
         let is_needed = self.before.as_ref().is_some_and(|before| before.reaches_before(seq));
         self.indexed >= seq && (!is_needed || mutants::broken(Mutant::IndexAheadOfReaders))
@@ -31,7 +31,7 @@ impl Shelf {
 
     /// From now on, looks up the offsets that `index` covers on disk. Returns the in-memory map that this frees.
     /// Nothing changes if the file was cut below the end of the index.
-    pub fn rely_on(&mut self, index: IndexSummary) -> Option<OidMap> {
+    pub fn rely_on(&mut self, index: NewlySavedIndex) -> Option<OidMap> {
         let mut freed = None;
         let is_used = self.find(&index.saved.tip).unwrap_or(false)
             && replay_log::read(|| {

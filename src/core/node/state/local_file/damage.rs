@@ -13,7 +13,7 @@ use crate::delays::{
 };
 use crate::durus::ReadError;
 use crate::node::state::{Context, DamageAssessment, Event, local_file};
-use crate::shelf::{DamageInfo, Shelf, ShelfError, blocks_of, is_lost_page};
+use crate::shelf::{DamageReportingError, Shelf, ShelfError, blocks_of, is_lost_page};
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Generation, NodeId, Now, Seq, Tip};
 
@@ -202,13 +202,13 @@ fn has_name(shelf: &Shelf, name: &str) -> bool {
     shelf.name() == name || shelf.file().name() == name
 }
 
-pub fn is_of_current_file(error: &impl DamageInfo, cx: &Context) -> bool {
+pub fn is_of_current_file(error: &impl DamageReportingError, cx: &Context) -> bool {
     error.doubted().is_some_and(|name| has_name(&cx.file.shelf, name))
 }
 
 /// Notes the damaged blocks that a job has found. False if its error has another reason, or if the file is not open
 /// here.
-pub fn doubted(error: &impl DamageInfo, cx: &mut Context) -> bool {
+pub fn doubted(error: &impl DamageReportingError, cx: &mut Context) -> bool {
     let Some(name) = error.doubted() else { return false };
     let Some(shelf) = cx.file.shelves().find(|shelf| has_name(shelf, name)) else { return false };
     let (generation, tip) = (shelf.generation(), shelf.tip());
