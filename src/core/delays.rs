@@ -1,5 +1,5 @@
-//! How long the core waits: its fixed delays, each with its reason, and `RetryTimer`. Delays of sockets are where they are
-//! used, for example in `peers::links`.
+//! How long the core waits: its fixed delays, each with its reason, and `RetryTimer`. Delays of sockets are where they
+//! are used, for example in `peers::links`.
 //!
 //! A wrong delay makes the node slower or noisier, not unsafe, except `FOUND_AFTER_MS`. What an operator may want to
 //! change is not here, but in the node's configuration (`[timing]` and `[limits]`) or a setting of the cluster

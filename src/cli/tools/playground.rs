@@ -83,7 +83,7 @@ pub struct Args {
     #[arg(long, requires = "chaos", value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
     /// json: one line on standard output as soon as the cluster takes commits; with --chaos, one more for each round
-    #[arg(long, value_enum, default_value_t = Output::Human)]
+    #[arg(long, value_enum, default_value_t = PlaygroundOutputFormat::Human)]
     output: PlaygroundOutputFormat,
 }
 

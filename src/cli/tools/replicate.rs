@@ -127,7 +127,7 @@ pub struct Args {
     #[command(flatten)]
     tls: TlsOption,
     /// Format of standard output; json prints one object per line
-    #[arg(long, value_enum, default_value_t = Output::Text)]
+    #[arg(long, value_enum, default_value_t = ReplicateOutputFormat::Text)]
     output: ReplicateOutputFormat,
 }
 

@@ -1,7 +1,8 @@
 //! Determines whether the data is safe, how many failures the cluster survives, and which node would take over.
 //!
 //! Unknown counts as bad: a cluster is healthy only if nothing is wrong. Everything that can be wrong is a
-//! [`DegradedReason`], and both the verdict and the sentence that explains it are made from these, so they always agree.
+//! [`DegradedReason`], and both the verdict and the sentence that explains it are made from these, so they always
+//! agree.
 
 use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 

@@ -91,8 +91,8 @@ macro_rules! settings {
     ($($name:expr, level $level:literal, $kind:expr, $unit:literal, $default:literal, $help:literal
         $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
         /// All settings, in the order in which they are shown.
-        pub const TABLE: [Definition; [$($name),*].len()] =
-            [$(Definition { name: $name, level: $level, kind: $kind, unit: $unit, default: $default, help: $help }),*];
+        pub const TABLE: [SettingDefinition; [$($name),*].len()] =
+            [$(SettingDefinition { name: $name, level: $level, kind: $kind, unit: $unit, default: $default, help: $help }),*];
 
         /// All settings, typed. A field's name has its unit if that is not the unit of the setting.
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -103,7 +103,7 @@ macro_rules! settings {
         impl Settings {
             /// Texts that are missing, or that this version does not understand, count as the default.
             pub fn from_texts(texts: &BTreeMap<String, String>) -> Settings {
-                Settings { $($($field: SettingText { name: $name, texts }.convert($convert),)?)* }
+                Settings { $($($field: SettingLookup { name: $name, texts }.convert($convert),)?)* }
             }
         }
     };

@@ -14,11 +14,11 @@
 //! to a request that was sent after the command arrived. So commands that arrive during a round wait for the next one.
 //! A node has one round at a time. A proxy that is far from the nodes has several, so that no command waits for two.
 //!
-//! **Shares of work.** A session gets a bounded amount of work at a time (`WorkBudgetUsed`). Long bulk loads, many commands
-//! sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of the node.
-//! Meanwhile only little more is read from the client. A session also pauses while more than `UNSENT_BYTES_MAX` of
-//! answers have not reached its client. It counts what it sends, and asks the shell to report when the client has
-//! received all of it ([`SessionAction::Drain`]).
+//! **Shares of work.** A session gets a bounded amount of work at a time (`WorkBudgetUsed`). Long bulk loads, many
+//! commands sent ahead and long lists of invalid oids continue in later shares, after other sessions and the rest of
+//! the node. Meanwhile only little more is read from the client. A session also pauses while more than
+//! `UNSENT_BYTES_MAX` of answers have not reached its client. It counts what it sends, and asks the shell to report
+//! when the client has received all of it ([`SessionAction::Drain`]).
 //!
 //! **Bulk loads** are answered as of one state, however many shares they take: records that are replaced in the
 //! meantime are still in the file. A stock client stops reading at the first answer that is not a record, and would

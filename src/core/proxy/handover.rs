@@ -19,8 +19,8 @@ use crate::durus::{Access, RequestToMaster, SavedReferences, SavedSessions, Save
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the encoding of
-/// postcard 1. Only processes with the same one hand over.
+/// The version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the
+/// encoding of postcard 1. Only processes with the same one hand over.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;

@@ -19,8 +19,8 @@
 //! may change it.
 //!
 //! If the data file cannot be re-created, for example because the disk is full, the handle stays as it is, and
-//! [`FileCheckFindings::nameless`] says why. Until a later check succeeds, the core does not count anything that is written
-//! to the file as durable.
+//! [`FileCheckFindings::nameless`] says why. Until a later check succeeds, the core does not count anything that is
+//! written to the file as durable.
 
 use std::sync::Arc;
 

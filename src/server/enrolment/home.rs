@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! packmaster.toml   the configuration; an administrator has none
-//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `EnrolmentMetadata`, and a node's ledger.json
-//! authority/        on nodes that have the CA key: as `packmaster cert` makes it
-//! removed           marks a node that was removed from its cluster
+//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `EnrolmentMetadata`, and a node's
+//! ledger.json authority/        on nodes that have the CA key: as `packmaster cert` makes it removed           marks a
+//! node that was removed from its cluster
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -175,7 +175,8 @@ impl Home {
         read_json(&self.tls().join(NOTE))
     }
 
-    /// Applies `change` to the `EnrolmentMetadata`, and writes it if it has changed. Calls from several threads are serialised.
+    /// Applies `change` to the `EnrolmentMetadata`, and writes it if it has changed. Calls from several threads are
+    /// serialised.
     pub fn change_note(&self, change: impl FnOnce(&mut EnrolmentMetadata)) -> Result<()> {
         static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _turn = crate::system::lock(&TURN);

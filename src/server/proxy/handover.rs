@@ -46,7 +46,8 @@ use crate::node::clients::durus_listener::InheritedClient;
 const VARIABLE: &str = "PACKMASTER_HANDOVER";
 const TRY: &str = "try";
 const TAKE: &str = "take";
-/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores this variable.
+/// Passes `TrialRunParameters` as JSON to a trial run, which then appends `TAKES_WAITS` to its terms. 0.2.0 ignores
+/// this variable.
 const TRIAL_VARIABLE: &str = "PACKMASTER_TRIAL";
 const TAKES_WAITS: &str = "; takes waiting clients";
 const TRIED_WITHIN: Duration = Duration::from_secs(10);

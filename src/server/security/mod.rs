@@ -1,9 +1,9 @@
 //! Who may connect to the peer port: TLS 1.3 with certificates on both sides.
 //!
 //! A certificate names a cluster, a role and a member or person (`identity`). One CA has signed all certificates
-//! of a cluster, and everybody has the PEM files of [`PemFilePaths`]. `guard` does the handshakes of a node, `records` then
-//! encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces the
-//! certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
+//! of a cluster, and everybody has the PEM files of [`PemFilePaths`]. `guard` does the handshakes of a node, `records`
+//! then encrypts and decrypts between sockets and the core's thread, and `tool` is the side of `ctl`. `in_use` replaces
+//! the certificate of a running node, and checks open connections again. `permissions` says which role a request needs.
 //! `authority` issues and `revoke` revokes certificates, for `packmaster cert` and the playground. `port` is TLS for
 //! Durus listeners and the HTTP port. `entry` is TLS for invited callers, and `issuing` certifies the keys that they
 //! have generated themselves.

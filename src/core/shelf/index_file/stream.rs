@@ -63,8 +63,8 @@ impl ChecksummingWriter {
     }
 }
 
-/// Reads what `ChecksummingWriter` has written. Every method returns None if the file ends too soon or cannot be read. Nothing that
-/// is returned is checked before `finish`.
+/// Reads what `ChecksummingWriter` has written. Every method returns None if the file ends too soon or cannot be read.
+/// Nothing that is returned is checked before `finish`.
 pub(super) struct ChecksummingReader {
     file: Arc<dyn DiskFile>,
     /// Where the checksum begins.

@@ -191,7 +191,8 @@ fn follow(
     Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
 }
 
-/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, under a name `DamagedFileReader` finds.
+/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, under a name
+/// `DamagedFileReader` finds.
 fn put_data_aside(
     disk: &dyn Disk,
     keep: &str,

@@ -54,7 +54,7 @@ pub fn section(page: &StatusPageContent, events: &[Event]) -> Markup {
             div.title { h3 { "Lag" }
                 span.note { "transactions that the slowest node lacks, at most " b { (count(lag)) } } }
             (axis.plot(&format!("Lag over time, at most {lag} transactions"),
-                &[("lag", |point| Some(point.lag as f64))], Scale::count(lag)))
+                &[("lag", |point| Some(point.lag as f64))], VerticalScale::count(lag)))
             (axis.lanes())
         }
     }
@@ -70,7 +70,7 @@ fn rate(axis: &TimeAxis<'_>) -> Markup {
             span.note { "in the whole cluster, now " b { (format!("{newest:.1}")) }
                 ", at most " b { (format!("{most:.1}")) } }
         }
-        (axis.plot(&label, &[("mean", Sample::commits_per_s)], Scale::count(most.ceil() as u64)))
+        (axis.plot(&label, &[("mean", Sample::commits_per_s)], VerticalScale::count(most.ceil() as u64)))
     }
 }
 

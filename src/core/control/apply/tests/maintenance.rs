@@ -69,7 +69,7 @@ fn a_scheduled_promote_is_carried_out_once_and_not_after_it_was_cancelled() {
         let (epoch, reason) = (trace.state.epoch().0 + 1, Reason::Promote.into());
         Kind::Fence(pb::FenceCommand { epoch, reason, target: 2, scheduled, ..Default::default() })
     };
-    trace.no(schedule(&trace, 3), "not meant to be master");
+    trace.no(schedule(&trace, 3), "may not be master");
     trace.no(schedule(&trace, 0), "no promote is scheduled");
     trace.ok(schedule(&trace, 2));
     let cancelled = trace.index;
