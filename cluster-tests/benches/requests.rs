@@ -2,7 +2,8 @@
 //! Options: `--rounds`, `--seconds`, `--old`.
 //!
 //! Stock clients use a stock server, and the master, a slave and a proxy of each build, in turns. The proxy is on the
-//! clients' host. In the part `distant`, relays add a round trip of 1 ms between all other hosts. Printed are the
+//! clients' host. In the part `distant`, relays add a round trip of 1 ms between all other hosts. The part
+//! `recommended` compares the stock server with a proxy of a cluster that `serve` and `join` have made. Printed are the
 //! median time of a request, and the median of its ratio to the stock server in the same round. The last line is JSON.
 
 use std::net::SocketAddr;
@@ -20,9 +21,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::Options;
+use crate::support::invited::InvitedCluster;
 use crate::support::turns::in_turns;
 
-pub const PARTS: &[&str] = &["loopback", "distant"];
+pub const PARTS: &[&str] = &["loopback", "distant", "recommended"];
 
 const ROUNDS: usize = 5;
 const SECONDS: f64 = 0.5;
@@ -42,7 +44,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    pub fn start(options: &Options, one_way: Duration) -> Servers {
+    fn only_stock(one_way: Duration) -> Servers {
         let dir = tempfile::tempdir_in(stock::target_dir()).expect("create a directory");
         let ports = Ports::reserve();
         let stock = stock::Server::start(&dir.path().join("stock.durus"), ports.port(0));
@@ -50,6 +52,11 @@ impl Servers {
         let mut servers =
             Servers { targets, proxies, clusters, one_way, relays, _stock: (stock, ports, dir) };
         servers.add("stock server", address);
+        servers
+    }
+
+    pub fn start(options: &Options, one_way: Duration) -> Servers {
+        let mut servers = Servers::only_stock(one_way);
         let builds = options.builds();
         for (nth, build) in builds.iter().enumerate() {
             servers.add_build(build, nth + 1 == builds.len());
@@ -128,6 +135,14 @@ pub fn run(options: &Options) {
             rows.extend(compare(&servers, part, workload, clients, options));
         }
         servers.finish();
+    }
+    if options.wants("recommended") {
+        let (cluster, mut servers) = (InvitedCluster::start(), Servers::only_stock(Duration::ZERO));
+        servers.add("proxy", cluster.proxy);
+        for (workload, clients) in [("read", 1), ("read", 8), ("write", 1), ("write", 8)] {
+            drive(&cluster.proxy.to_string(), workload, 1, MOVED_S);
+            rows.extend(compare(&servers, "recommended", workload, clients, options));
+        }
     }
     println!("{}", json!({ "benchmark": "requests", "rows": rows }));
 }
