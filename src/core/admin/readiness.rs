@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::model::{NodeStatus, Status};
 use super::view::ClusterView;
 use super::words::NodeRole;
+use crate::control::DecisionKind;
 use crate::delays::{CUT_OFF_MS, SWITCH_MS};
 use crate::mutants::{self, Mutant};
 use crate::types::NodeId;
@@ -89,7 +90,19 @@ pub(super) fn readiness(view: &ClusterView) -> ReadinessInputs {
         let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
         current.cut_seq > 0 && clocks.into_iter().flatten().any(is_recent)
     });
-    ReadinessInputs { isolation: isolation(view), switching: is_built || is_new }
+    ReadinessInputs {
+        isolation: isolation(view),
+        switching: is_built || is_new || is_opening(view),
+    }
+}
+
+/// Whether the present epoch has begun a packed generation, and its master does not serve yet. This needs no clock.
+fn is_opening(view: &ClusterView) -> bool {
+    let state = &view.state;
+    let mut of_epoch = state.history.iter().rev().take_while(|entry| entry.epoch == state.epoch);
+    !state.opened
+        && state.generations.last().is_some_and(|current| current.cut_seq > 0)
+        && of_epoch.any(|entry| DecisionKind::of(&entry.what) == DecisionKind::Generation)
 }
 
 /// The present time by the clock of the Raft leader, if that is another node and has reported it.
