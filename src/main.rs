@@ -86,8 +86,8 @@ enum Command {
 /// value.
 fn parse(mut words: Vec<OsString>) -> Result<Command, clap::Error> {
     let attempt = |words: &[OsString]| {
-        let matches =
-            tools::manual::fitted_in_groups(Cli::command(), &GROUPS).try_get_matches_from(words)?;
+        let matches = tools::manual::fitted_in_groups(Cli::command(), &GROUPS, &ctl::GROUPS)
+            .try_get_matches_from(words)?;
         Cli::from_arg_matches(&matches).map(|cli| cli.command)
     };
     let is_unknown = |error: &clap::Error, option: &str| {

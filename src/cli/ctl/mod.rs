@@ -93,7 +93,8 @@ impl From<InviteArgs> for Args {
 }
 
 /// The commands as `--help` lists them.
-pub(crate) const GROUPS: [(&str, &[&str]); 6] = [
+#[doc(hidden)]
+pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Look at the cluster", &["status", "history", "top", "log", "generations", "probe"]),
     (
         "Maintenance",

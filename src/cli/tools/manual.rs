@@ -77,10 +77,10 @@ pub fn fitted(command: clap::Command) -> clap::Command {
     }
 }
 
-/// Like [`fitted`], for the whole program: its commands are listed in `groups`, and those of `ctl` in theirs.
+/// Like [`fitted`], for the whole program: its commands are listed in `groups`, and those of `ctl` in `ctl_groups`.
 #[doc(hidden)]
-pub fn fitted_in_groups(program: Command, groups: &[Group]) -> Command {
-    let program = program.mut_subcommand("ctl", |ctl| grouped(ctl, &crate::ctl::GROUPS, WIDTH));
+pub fn fitted_in_groups(program: Command, groups: &[Group], ctl_groups: &[Group]) -> Command {
+    let program = program.mut_subcommand("ctl", |ctl| grouped(ctl, ctl_groups, WIDTH));
     fitted(grouped(program, groups, WIDTH))
 }
 

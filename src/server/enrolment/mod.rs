@@ -32,9 +32,6 @@ use crate::security::SecurityError;
 /// A unit of `packmaster service` sets this variable to the path of its environment file.
 pub const ENVIRONMENT_FILE: &str = "PACKMASTER_ENVIRONMENT_FILE";
 
-/// The prefix of the status that a node reports to systemd while the members refuse to admit it.
-pub const CANNOT_JOIN: &str = "cannot join yet";
-
 /// Why an invitation or a certificate cannot be obtained. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolmentError {

@@ -70,13 +70,15 @@ pub enum StatusKind {
 
 const RUNNING_WORD: &str = "running";
 const CANNOT_START: &str = "cannot start";
+/// How the status text of a node begins while the members do not admit it.
+pub const CANNOT_JOIN: &str = "cannot join yet";
 
 impl StatusKind {
     pub fn of(text: &str) -> StatusKind {
         let kinds = [
             (RUNNING_WORD, StatusKind::Running),
             (CANNOT_START, StatusKind::CannotStart),
-            (crate::enrolment::CANNOT_JOIN, StatusKind::CannotJoin),
+            (CANNOT_JOIN, StatusKind::CannotJoin),
         ];
         kinds
             .into_iter()

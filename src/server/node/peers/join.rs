@@ -29,7 +29,6 @@ use super::address_book;
 use super::hello::{HelloError, OwnIdentity};
 use crate::config::{Config, Member};
 use crate::disk::posix::PosixDisk;
-use crate::enrolment::CANNOT_JOIN;
 use crate::enrolment::home::Home;
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameReader, HELLO_BYTES_MAX};
@@ -38,6 +37,7 @@ use crate::node::datadir::identity;
 use crate::node::datadir::identity::IdentityError;
 use crate::node::datadir::prepare::{PrepareError, make_private};
 use crate::runtime::startup;
+use crate::runtime::systemd::CANNOT_JOIN;
 use crate::security::{HandshakeError, SecurityError, TransportSecurity, explain};
 
 /// The name of the file with the uuid (16 bytes) under which a node without an identity asks to join, followed by the
