@@ -182,9 +182,12 @@ fn the_same_damage_everywhere_is_kept_and_named_and_a_backup_repairs_it() {
 fn verify_does_not_wait_for_a_repair_that_no_node_can_supply() {
     let (cluster, _) = packed();
     cluster.nodes.iter().for_each(|node| spoil(&node.file(), data_of(&node.file(), 16)));
-    let verified = cluster.type_line("timeout 100 packmaster ctl verify --wait --timeout 3s");
-    assert_eq!(verified.code, Some(1), "{}", verified.stderr);
-    assert_eq!(verified.stdout.matches("damaged").count().min(3), 3, "{}", verified.stdout);
+    // The first run finds the damage. The second one cannot begin before the repair.
+    for _ in 0..2 {
+        let verified = cluster.type_line("timeout 100 packmaster ctl verify --wait --timeout 3s");
+        assert_eq!(verified.code, Some(1), "{}", verified.stderr);
+        assert_eq!(verified.stdout.lines().count(), 3, "{}", verified.stdout);
+    }
 }
 
 /// The note of what is synced is a second behind, so the kill leaves acknowledged commits after it.

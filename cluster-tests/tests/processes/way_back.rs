@@ -108,7 +108,7 @@ fn that_state_yields_to_a_pack_and_to_commits_that_need_its_space() {
     leave_free(56);
     let plan = restore(&cluster, &["--at-seq", &early]);
     assert!(
-        plan["warnings"][0].as_str().unwrap().contains("releases it at the next pack"),
+        plan["warnings"][0].as_str().unwrap().contains("deletes that state at the next pack"),
         "{plan}"
     );
     cluster.wait_for("the pack", 60, |cluster| {

@@ -77,7 +77,7 @@ mod tests {
         let why = check(&beat(300 << 20, 0)).unwrap_err().to_string();
         assert_eq!(
             why,
-            "has 300.0 MiB free and needs 516.0 MiB for a pack: free space on its disk"
+            "has 300.0 MiB free and needs 516.0 MiB for a pack: free up space on its disk"
         );
     }
 }

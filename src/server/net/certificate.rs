@@ -215,7 +215,7 @@ mod tests {
             CertificateChange::Unusable,
             "the certificate of another node"
         );
-        assert!(watch.report().unused.contains("but this is node n1"), "{}", watch.unused);
+        assert!(watch.report().unused.contains("but this process is node n1"), "{}", watch.unused);
         assert_eq!(keys.get().days_left(), 200, "the former certificate is still in use");
 
         fs::write(&files.key, key).unwrap();

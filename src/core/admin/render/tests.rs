@@ -10,7 +10,7 @@ fn status(told: &Status) -> String {
 
 fn node(name: &str) -> NodeStatus {
     let json = serde_json::json!({
-        "name": name, "role": "slave", "state": "in sync", "epoch": 7, "generation": 3,
+        "name": name, "role": "slave", "state": "in step", "epoch": 7, "generation": 3,
         "seq": 12, "offset": 99, "chain": "", "durable_seq": 12, "committed_seq": 12,
         "lag": {"transactions": 0, "bytes": 0, "seconds": 0.0}, "verified": null,
         "eligible": true, "why_not": null, "raft": "follower", "clients": 2,

@@ -114,11 +114,11 @@ fn all_in_step_is_healthy() {
     let row = status.node("n1").unwrap();
     assert_eq!(
         (row.role.as_str(), row.state.as_str(), row.raft.as_str()),
-        ("master", "serving", "follower")
+        ("master", "open", "follower")
     );
     assert_eq!(row.chain, "ab".repeat(20));
     assert_eq!(status.node("n2").unwrap().raft, "leader");
-    assert_eq!(status.node("n3").unwrap().state, "in sync");
+    assert_eq!(status.node("n3").unwrap().state, "in step");
     let generation = status.generation.unwrap();
     assert_eq!(generation.since.as_deref(), Some("2023-11-14T22:13:20Z"));
 }

@@ -66,7 +66,7 @@ fn changes_that_would_do_harm_are_refused() {
     );
     let taken = pb::MemberChange { peer: Some("elsewhere:1".into()), ..change() };
     trace.ok(set(&trace, 1, pb::MemberChange { peer: Some("new:1".into()), ..change() }));
-    trace.no(set(&trace, 1, taken), "n2 has the address");
+    trace.no(set(&trace, 1, taken), "n2 already has the address");
     let late = set(&trace, 1, never());
     trace.ok(set(&trace, 2, never()));
     trace.late(&late, "changed by another request");

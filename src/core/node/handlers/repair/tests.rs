@@ -424,7 +424,7 @@ fn a_node_alone_disconnects_only_the_client_that_needs_the_damaged_block() {
     let out = fixture.load(CLIENT, 20);
     let closed = closed(&out);
     let [(CLIENT, why)] = &closed[..] else { panic!("{closed:?}") };
-    assert!(why.contains("alone") && why.contains("backup"), "{why}");
+    assert!(why.contains("the only node") && why.contains("backup"), "{why}");
     assert!(sent_to(&fixture.load(OTHER, 3), OTHER).len() > 1000);
     let report = local_file::rot_report(&fixture.core.cx).unwrap();
     assert!(report.bad[0].why.contains("backup"), "{}", report.bad[0].why);
