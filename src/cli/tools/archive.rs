@@ -42,7 +42,7 @@ pub struct Args {
     #[command(flatten)]
     identity: IdentityOption,
     /// Format of standard output
-    #[arg(long, value_enum, default_value_t = Output::Text)]
+    #[arg(long, value_enum, default_value_t = ReplicateOutputFormat::Text)]
     output: ReplicateOutputFormat,
 }
 

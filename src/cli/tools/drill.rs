@@ -64,7 +64,7 @@ pub struct Args {
     #[arg(long, default_value_t = 7972, value_parser = clap::value_parser!(u16).range(1024..=65500))]
     port_base: u16,
     /// Format of the output
-    #[arg(long, value_enum, default_value_t = Output::Human)]
+    #[arg(long, value_enum, default_value_t = PlaygroundOutputFormat::Human)]
     output: PlaygroundOutputFormat,
 }
 
