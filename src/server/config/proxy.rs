@@ -122,7 +122,8 @@ impl RawProxy {
         }
         self.limits.clients_max.get_or_insert(CLIENTS_MAX);
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
-        let durus = check_durus_list(&self.listen.durus.map_or(Vec::new(), |it| it.0))?;
+        let durus =
+            check_durus_list(&self.listen.durus.map_or(Vec::new(), |addresses| addresses.0))?;
         let allow = Allow::check(self.listen.allow.unwrap_or_default())?;
         self.listen.http.iter().try_for_each(|address| check_address("listen.http", address))?;
         Ok(ProxyConfig {
@@ -130,8 +131,8 @@ impl RawProxy {
             members_file: self.members_file,
             cluster: self.cluster,
             name: self.name,
-            cache_bytes_max: self.cache.map_or(CACHE_BYTES, |it| it.0),
-            drain: self.drain.map_or(DRAIN, |it| it.0),
+            cache_bytes_max: self.cache.map_or(CACHE_BYTES, |size| size.0),
+            drain: self.drain.map_or(DRAIN, |duration| duration.0),
             max_staleness,
             busy_poll_us: check_busy_poll("busy_poll_us", self.busy_poll_us)?,
             listeners: ports::check_listeners(self.listener, &durus, &allow, &limits.clients)?,

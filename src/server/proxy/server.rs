@@ -277,8 +277,10 @@ fn guard(
 ) -> Result<(TransportSecurity, String, Option<CertificateWatch>), ProxyError> {
     let ProxyConfig { cluster, listeners, http, tls, .. } = config;
     let Some(files) = tls else {
-        let mut ports =
-            listeners.iter().flat_map(|it| &it.tls).chain(http.iter().flat_map(|it| &it.1.tls));
+        let mut ports = listeners
+            .iter()
+            .flat_map(|listener| &listener.tls)
+            .chain(http.iter().flat_map(|(_, rules)| &rules.tls));
         if cluster.is_none() && ports.any(|files| files.ca.is_some()) {
             return Err(ProxyError::NoCluster);
         }

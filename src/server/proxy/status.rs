@@ -36,7 +36,9 @@ pub fn run(address: Option<&str>, output: Output) -> ExitCode {
     // The reader may have closed the pipe.
     let _ = EscapingWriter(io::stdout()).write_all(text.as_bytes());
     errors.iter().for_each(|why| errln!("packmaster proxy status: {why}"));
-    ExitCode::from(u8::from(!errors.is_empty() || reports.iter().any(|it| !it.status.ready)))
+    ExitCode::from(u8::from(
+        !errors.is_empty() || reports.iter().any(|report| !report.status.ready),
+    ))
 }
 
 /// A proxy that runs on this host.
@@ -65,11 +67,11 @@ pub fn reload(address: Option<&str>) -> ExitCode {
             continue;
         }
         match reload_one(pid, status.ready, stream) {
-            Ok(it) => errln!(
+            Ok(report) => errln!(
                 "process {pid} is reloaded: version {}, {}{}",
-                printable(&it.version),
-                clients(it.status.clients),
-                if it.status.ready {
+                printable(&report.version),
+                clients(report.status.clients),
+                if report.status.ready {
                     ""
                 } else {
                     ". It is still not ready: see `packmaster proxy status`"
@@ -116,7 +118,7 @@ fn sockets() -> impl Iterator<Item = UnixStream> {
     let names = all
         .lines()
         .filter_map(|line| Some(line.rsplit_once(" @")?.1))
-        .filter(|it| it.starts_with(SOCKET_PREFIX));
+        .filter(|name| name.starts_with(SOCKET_PREFIX));
     // A proxy may have ended since the list was read.
     BTreeSet::from_iter(names.map(str::to_owned))
         .into_iter()
@@ -133,20 +135,24 @@ fn find(address: Option<&str>) -> (Vec<(Report, UnixStream)>, Vec<String>) {
         }
     }
     if let Some(address) = address {
-        found.retain(|(it, _)| {
-            it.listeners.iter().any(|own| own == address || own.ends_with(&format!("({address})")))
+        found.retain(|(report, _)| {
+            report
+                .listeners
+                .iter()
+                .any(|own| own == address || own.ends_with(&format!("({address})")))
         });
         errors.retain(|_| found.is_empty());
     }
     if found.is_empty() && errors.is_empty() {
-        let place = address
-            .map_or("runs on this host".to_owned(), |it| format!("of this host listens on {it}"));
+        let place = address.map_or("runs on this host".to_owned(), |address| {
+            format!("of this host listens on {address}")
+        });
         errors.push(format!(
             "no proxy {place}. A proxy with a systemd socket starts when its first client connects. To start a proxy, \
              see: packmaster proxy --help"
         ));
     }
-    found.sort_by_key(|(it, _)| it.pid);
+    found.sort_by_key(|(report, _)| report.pid);
     (found, errors)
 }
 
@@ -165,10 +171,10 @@ fn ask(stream: &UnixStream) -> Result<Report, String> {
 
 fn text(report: &Report) -> String {
     let Report { pid, version, listeners, certificate_days_left, status, syncs } = report;
-    let followed = status.nodes.iter().find(|it| it.followed);
-    let spare = status.nodes.iter().filter(|it| !it.followed && it.state == "ready").count();
+    let followed = status.nodes.iter().find(|node| node.followed);
+    let spare = status.nodes.iter().filter(|node| !node.followed && node.state == "ready").count();
     let clients = clients(status.clients);
-    let mut lines = vec![match followed.and_then(|it| it.name.as_ref()) {
+    let mut lines = vec![match followed.and_then(|node| node.name.as_ref()) {
         _ if status.draining => {
             format!("Draining: accepts no new clients, and still has {clients}.")
         }
@@ -194,7 +200,7 @@ fn text(report: &Report) -> String {
             None => format!("next    packmaster ctl status --node {}", quoted(&node.address)),
         });
     }
-    if status.other_cluster || status.nodes.iter().any(|it| it.state == "in another cluster") {
+    if status.other_cluster || status.nodes.iter().any(|node| node.state == "in another cluster") {
         lines.push(
             "next    correct the list of nodes, or restart the proxy if the cluster was replaced"
                 .to_owned(),
@@ -216,23 +222,23 @@ fn text(report: &Report) -> String {
     wrap::labelled(&lines.iter().map(|line| printable(line) + "\n").collect::<String>(), 80)
 }
 
-fn node(it: &NodeStatus) -> String {
-    let name = it.name.as_ref().map_or(String::new(), |name| format!("{name} at "));
-    let mut facts = vec![it.error.clone().unwrap_or_else(|| it.state.clone())];
-    facts.extend(it.master.then(|| "master".to_owned()));
-    facts.extend(it.round_trip_us.map(|us| format!("round trip {:.2} ms", us as f64 / 1000.0)));
-    facts.extend(it.learned.then(|| "learned".to_owned()));
-    facts.extend(it.followed.then(|| "followed".to_owned()));
-    format!("node    {name}{}: {}", it.address, facts.join(", "))
+fn node(node: &NodeStatus) -> String {
+    let name = node.name.as_ref().map_or(String::new(), |name| format!("{name} at "));
+    let mut facts = vec![node.error.clone().unwrap_or_else(|| node.state.clone())];
+    facts.extend(node.master.then(|| "master".to_owned()));
+    facts.extend(node.round_trip_us.map(|us| format!("round trip {:.2} ms", us as f64 / 1000.0)));
+    facts.extend(node.learned.then(|| "learned".to_owned()));
+    facts.extend(node.followed.then(|| "followed".to_owned()));
+    format!("node    {name}{}: {}", node.address, facts.join(", "))
 }
 
-fn cache(it: &CacheStatus) -> String {
-    let loads = it.hits.saturating_add(it.misses);
-    let percent = 100.0 * it.hits as f64 / loads.max(1) as f64;
+fn cache(cache: &CacheStatus) -> String {
+    let loads = cache.hits.saturating_add(cache.misses);
+    let percent = 100.0 * cache.hits as f64 / loads.max(1) as f64;
     format!(
         "cache   objects: {}; {} of {}; {percent:.0} % of {loads} loads",
-        it.objects,
-        bytes(it.bytes),
-        bytes(it.bytes_max)
+        cache.objects,
+        bytes(cache.bytes),
+        bytes(cache.bytes_max)
     )
 }

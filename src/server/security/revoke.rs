@@ -177,7 +177,7 @@ impl Authority {
                  issuer to {LISTS} beside the nodes' ca.pem",
                 all.first().map_or_else(
                     || Ok("nobody".into()),
-                    |it| parse(it).map(|it| it.issuer().to_string())
+                    |first| parse(first).map(|parsed| parsed.issuer().to_string())
                 )?,
                 self.directory.display()
             )))

@@ -83,7 +83,8 @@ pub async fn complete(
     let is_rescued = exists && rescue::decided(&disk)?.is_some();
     let state = if exists { rescue::known_state(&disk)? } else { None };
     let knows = exists && has_votes(&disk)? && (state.is_some() || disk.exists(promise::NAME)?);
-    let listed: Vec<_> = state.iter().flat_map(|it| it.members()).map(|it| it.message()).collect();
+    let listed: Vec<_> =
+        state.iter().flat_map(|state| state.members()).map(|member| member.message()).collect();
     if own_id.is_none() && !knows && !is_rescued {
         make_private(&config.data)
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
@@ -102,8 +103,12 @@ pub async fn complete(
     let mut members: Vec<Member> = members.into_iter().map(address_book::of_message).collect();
     let mut me = config.me().clone();
     // A different name at the same address is a rename. At another address, this may be a copied data directory.
-    let was_named =
-        |id| state.as_ref().and_then(|it| it.member(id)).is_some_and(|it| it.answers_to(&me.name));
+    let was_named = |id| {
+        state
+            .as_ref()
+            .and_then(|state| state.member(id))
+            .is_some_and(|member| member.answers_to(&me.name))
+    };
     let is_another =
         |member: &Member| member.name != me.name && member.peer != me.peer && !was_named(member.id);
     if let Some(owner) =

@@ -86,7 +86,7 @@ fn latency(axis: &TimeAxis<'_>) -> Markup {
     let least = axis.points.iter().filter_map(|point| mean(point.latency)).reduce(f64::min);
     let scale = VerticalScale::milliseconds(least.unwrap_or(1.0), slowest(all).unwrap_or(1.0));
     let curves: [Curve; 2] =
-        [("slowest", |it| slowest(it.latency)), ("mean", |it| mean(it.latency))];
+        [("slowest", |point| slowest(point.latency)), ("mean", |point| mean(point.latency))];
     html! {
         div.title {
             h3 { "Commit latency" }
