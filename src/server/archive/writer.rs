@@ -138,11 +138,19 @@ pub struct Writer {
     has_failed: bool,
     /// The file of the last update, and its base.
     base: Option<(Arc<dyn DiskFile>, Base)>,
-    /// The last piece of the archive that a file of the replica contained, with the number of that copy.
-    archived: Option<(u64, FolderName, Piece)>,
+    /// The last piece of the archive that a file of the replica contained.
+    archived: Option<ArchivedPiece>,
     /// `archived` refers to the file of the last update, which need not be compared again up to that piece.
     is_compared: bool,
     remarks: Vec<String>,
+}
+
+/// A piece of the archive that a file of the replica contained.
+struct ArchivedPiece {
+    /// The number of the replica's copy.
+    copy: u64,
+    folder: FolderName,
+    piece: Piece,
 }
 
 impl Writer {
@@ -171,12 +179,12 @@ impl Writer {
 
     /// The number of the replica's copy and the name of its last archived piece, for `Replica::note_archived`.
     pub fn archived(&self) -> Option<(u64, String)> {
-        self.archived.as_ref().map(|(copy, folder, piece)| (*copy, format!("{folder}/{piece}")))
+        self.archived.as_ref().map(|last| (last.copy, format!("{}/{}", last.folder, last.piece)))
     }
 
     /// The folder that was written last, and the length of its file.
     pub fn position(&self) -> Option<(String, u64)> {
-        self.archived.as_ref().map(|(_, folder, piece)| (folder.to_string(), piece.to))
+        self.archived.as_ref().map(|last| (last.folder.to_string(), last.piece.to))
     }
 
     /// The number of objects before the newest folder at the last listing; None if a new listing is due.
@@ -304,7 +312,9 @@ impl Writer {
             let name = FolderName::new(1, 1, base.clone(), file.database());
             return self.begin(survey, name, update);
         };
-        if let Some((_, folder, piece)) = self.archived.as_ref().filter(|_| self.is_compared) {
+        if let Some(ArchivedPiece { folder, piece, .. }) =
+            self.archived.as_ref().filter(|_| self.is_compared)
+        {
             let is_there = *folder == newest.name && newest.row().binary_search(piece).is_ok();
             file.compared = if is_there { piece.to } else { 0 };
         }
@@ -577,8 +587,12 @@ impl Writer {
         }
         let newest = survey.folders.last().expect("a folder was written");
         let last = *newest.row().last().expect("a file is not empty");
-        (self.archived, self.is_compared) =
-            (Some((update.held.copy, newest.name.clone(), last)), true);
+        self.archived = Some(ArchivedPiece {
+            copy: update.held.copy,
+            folder: newest.name.clone(),
+            piece: last,
+        });
+        self.is_compared = true;
         self.survey = Some(survey);
         Ok(())
     }

@@ -69,8 +69,8 @@ impl DamagedFileReader {
         } else {
             None
         };
-        let (name, own_name) =
-            aside.map_or((current.as_str(), current.as_str()), |(_, name, own)| (name, own));
+        let (name, own_name) = aside
+            .map_or((current.as_str(), current.as_str()), |file| (file.name, file.former_name));
         let mut source = DamagedFileReader::file(disk, name)?;
         source.is_aside = aside.is_some();
         let mut synced = match generation_of(own_name) {
@@ -249,10 +249,18 @@ impl FileSegment {
     }
 }
 
-/// Parses the name of a file that was set aside whole. Returns the time, this name, and the file's former name.
-fn kept_whole(name: &str) -> Option<(u64, &str, &str)> {
-    let (own, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
-    Some((time.parse().ok()?, name, own))
+/// The parsed name of a file that was set aside whole. The newest is the greatest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SetAsideName<'a> {
+    time: u64,
+    name: &'a str,
+    former_name: &'a str,
+}
+
+/// Parses the name of a file that was set aside whole.
+fn kept_whole(name: &str) -> Option<SetAsideName<'_>> {
+    let (former_name, time) = name.strip_prefix("orphans/")?.split_once("-damaged-")?;
+    Some(SetAsideName { time: time.parse().ok()?, name, former_name })
 }
 
 /// A `DamagedFileReader` as a read-only file.

@@ -156,12 +156,20 @@ pub struct EarlierImport {
     pub is_unchanged: bool,
 }
 
-/// The marker files in a directory: the path of each, the imported file that it refers to, and its text.
-fn marks_in(directory: &Path) -> impl Iterator<Item = (PathBuf, PathBuf, String)> {
+struct MarkerFile {
+    path: PathBuf,
+    /// The imported file that it refers to.
+    imported: PathBuf,
+    text: String,
+}
+
+/// The marker files in a directory.
+fn marks_in(directory: &Path) -> impl Iterator<Item = MarkerFile> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| {
-        let (mark, name) = (entry.path(), entry.file_name().into_string().ok()?);
+        let (path, name) = (entry.path(), entry.file_name().into_string().ok()?);
         let (file, _) = name.rsplit_once(SUFFIX).filter(|(_, hash)| hash.len() == 8)?;
-        Some((mark.clone(), mark.with_file_name(file), fs::read_to_string(mark).ok()?))
+        let text = fs::read_to_string(&path).ok()?;
+        Some(MarkerFile { imported: path.with_file_name(file), path, text })
     })
 }
 
@@ -171,7 +179,7 @@ fn marked_directory(text: &str) -> Option<PathBuf> {
 
 /// The data directories that files of this directory were imported into.
 pub fn directories_marked_in(directory: &Path) -> Vec<PathBuf> {
-    marks_in(directory).filter_map(|(_, _, text)| marked_directory(&text)).collect()
+    marks_in(directory).filter_map(|marker| marked_directory(&marker.text)).collect()
 }
 
 /// The imports of this file into any directory, also through a link, or before the file was renamed.
@@ -183,14 +191,15 @@ pub fn earlier_imports(file: &Path) -> Vec<EarlierImport> {
     names.dedup();
     let mut found = Vec::new();
     for name in names {
-        for (mark, marked, text) in name.parent().into_iter().flat_map(marks_in) {
+        for MarkerFile { path, imported, text } in name.parent().into_iter().flat_map(marks_in) {
             let is_same_version = text.lines().any(|line| Some(line) == version.as_deref());
-            let Some(data) = marked_directory(&text).filter(|_| marked == name || is_same_version)
+            let Some(data) =
+                marked_directory(&text).filter(|_| imported == name || is_same_version)
             else {
                 continue;
             };
             let is_unchanged = is_same_version || version.is_none();
-            found.push(EarlierImport { mark, file: marked, data, is_unchanged });
+            found.push(EarlierImport { mark: path, file: imported, data, is_unchanged });
         }
     }
     found

@@ -20,8 +20,15 @@ pub(super) struct CommitTracer {
     /// On the master: commits that are not acknowledged yet, in the order of the file.
     open: VecDeque<CommitTrace>,
     /// On a slave: commits that are not durable yet, but only those that are logged or traced.
-    copies: VecDeque<(CommitId, Seq, Now)>,
+    copies: VecDeque<CopyTrace>,
     pub is_master: bool,
+}
+
+/// A commit that a slave has appended, and when it did so.
+struct CopyTrace {
+    id: CommitId,
+    seq: Seq,
+    appended: Now,
 }
 
 /// The times at which one commit has reached each phase on the master.
@@ -58,7 +65,9 @@ impl CommitTracer {
             Some(arrived) => {
                 push(&mut self.open, CommitTrace { id, seq, arrived, appended: now, durable: None })
             }
-            None if is_wanted() && id != CommitId::NONE => push(&mut self.copies, (id, seq, now)),
+            None if is_wanted() && id != CommitId::NONE => {
+                push(&mut self.copies, CopyTrace { id, seq, appended: now })
+            }
             None => {}
         }
     }
@@ -68,7 +77,9 @@ impl CommitTracer {
         for open in self.open.range_mut(from..).take_while(|open| open.seq <= upto) {
             open.durable = Some(now);
         }
-        while let Some((id, seq, appended)) = self.copies.pop_front_if(|(_, seq, _)| *seq <= upto) {
+        while let Some(CopyTrace { id, seq, appended }) =
+            self.copies.pop_front_if(|copy| copy.seq <= upto)
+        {
             debug!(to.log, "commit: copied"; "trace" => %id, "seq" => seq.0, "disk_us" => micros(appended, now));
             span(id, Some(seq), "copy", (appended, now), to);
         }
