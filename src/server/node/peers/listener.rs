@@ -5,35 +5,29 @@
 //! messages (`reactor`), so a peer that sends faster than the core can process waits in its own queue. An error ends
 //! only its own connection, with one line in the log that names the origin and the reason.
 
-use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
 use packmaster_core::admin::shell::{printable, quoted};
 use packmaster_core::node::io::Input;
-use packmaster_core::types::NodeId;
 use packmaster_core::versions;
-use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
-use packmaster_proto::control::{Hello, Lane, OddityKind};
+use packmaster_proto::control::{Hello, Lane};
 use slog::{Logger, debug, info, warn};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+pub(in crate::node) use self::admin_requests::answer_admin;
+pub(in crate::node) use self::authentication::identify;
+use self::authentication::{host_user, turned_away};
+pub use self::latest_connections::LatestConnections;
 use self::read_half::{MessageSource, take_messages};
 use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
-use super::host_socket::identify_on_loopback;
 use super::links::InboundPeerNotifier;
-use super::relay;
-use crate::config::host_and_port;
 pub use crate::net::ACCEPT_PAUSE;
 use crate::net::admission::{IpAllowlistFilter, Port};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
@@ -43,17 +37,16 @@ use crate::net::strangers::{Place, StrangerSlots};
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::enrolment::Move;
-use crate::node::clients::durus_listener::serve_administrator;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
-use crate::security::{HandshakeError, Identity, Principal, Role, Socket, TransportSecurity};
-use crate::system::lock;
+use crate::security::{HandshakeError, Principal, Role, Socket, TransportSecurity};
 use crate::telemetry::log::LogThrottle;
 
+mod admin_requests;
+mod authentication;
+mod latest_connections;
 mod read_half;
-
-const TOOL_IDLE: Duration = Duration::from_secs(120);
 
 /// The state that all connections on the peer port share.
 pub struct PeerPort {
@@ -107,40 +100,6 @@ impl RefusalLogThrottles {
             ProtocolError::Handshake(_) => 5,
             ProtocolError::WrongCertificate(_) => 6,
         }]
-    }
-}
-
-/// The newest connection of each peer and lane. It replaces the previous one, whose other end is gone.
-#[derive(Default)]
-pub struct LatestConnections {
-    next: AtomicU64,
-    of: Mutex<ConnectionTable>,
-}
-
-/// By node and lane: the connection's number, and the signal that it was replaced.
-type ConnectionTable = HashMap<(NodeId, i32), (u64, Arc<Notify>)>;
-
-impl LatestConnections {
-    /// Registers a connection. Returns its number, and the signal that a newer one has replaced it.
-    fn enter(&self, node: NodeId, lane: Lane) -> (u64, Arc<Notify>) {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let replaced = Arc::new(Notify::new());
-        let older = lock(&self.of).insert((node, lane.into()), (number, replaced.clone()));
-        if let Some((_, older)) = older {
-            older.notify_one();
-        }
-        (number, replaced)
-    }
-
-    /// Unregisters a connection. Returns false, and changes nothing, unless it is the newest one of its peer and lane.
-    fn leave(&self, node: NodeId, lane: Lane, number: u64) -> bool {
-        let mut of = lock(&self.of);
-        let key = (node, lane.into());
-        let newest = of.get(&key).is_some_and(|(newest, _)| *newest == number);
-        if newest {
-            of.remove(&key);
-        }
-        newest
     }
 }
 
@@ -377,24 +336,6 @@ async fn converse(
     }
 }
 
-/// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
-/// same form as that of `identify`.
-async fn host_user(
-    port: &PeerPort,
-    hello: &Hello,
-    shown: Option<&Identity>,
-    ends: (SocketAddr, SocketAddr),
-) -> Result<Option<Principal>, (String, bool)> {
-    match (shown, port.gateway.enrolment()) {
-        (Some(shown), _) => Ok(relay::relayed_user(port, hello, shown)),
-        (None, Some(enrolment)) => {
-            let user = identify_on_loopback(hello, ends, &enrolment.host_users, &port.me.cluster);
-            user.await.map(Some).map_err(|why| (why, false))
-        }
-        (None, None) => Ok(None),
-    }
-}
-
 async fn serve_proxy(
     port: &PeerPort,
     mut frames: FrameReader<Socket>,
@@ -428,118 +369,6 @@ async fn greet(
             .is_ok_and(|shown| shown.is_some_and(|shown| shown.role == Role::Node));
     let first = frames.next(if is_long { ADMIN_BYTES_MAX } else { HELLO_BYTES_MAX }).await?;
     Ok((frames, first))
-}
-
-/// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
-/// refused, and whether that is for the lack of TLS.
-pub(in crate::node) fn identify(
-    guard: &TransportSecurity,
-    cluster: &str,
-    socket: &Socket,
-) -> Result<Option<Identity>, (String, bool)> {
-    match socket.identity() {
-        Ok(None) if guard.is_strict() => Err((
-            "this node accepts only connections with TLS and a certificate: for ctl, name the certificate's directory \
-             with --tls DIR or in PACKMASTER_TLS. In a cluster created with `serve`, `packmaster invite --role \
-             operator` gives you a certificate"
-                .to_owned(),
-            true,
-        )),
-        Ok(Some(shown)) if shown.role == Role::Client || shown.cluster != cluster => {
-            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster \
-                {cluster}"), false))
-        }
-        Ok(shown) => Ok(shown),
-        Err(why) => Err((why.to_string(), false)),
-    }
-}
-
-/// The reason to refuse a connection in a member's name. None if its tokens show that it comes from the process at the
-/// member's address, or if the address book has no such member.
-fn turned_away(
-    port: &PeerPort,
-    (node, disk): (NodeId, [u8; 16]),
-    hello: &Hello,
-    from: SocketAddr,
-    certified: bool,
-) -> Option<String> {
-    let judged = port.me.tokens.check_hello(node, hello, Instant::now());
-    if judged.news {
-        port.bells.heard(node);
-    }
-    if judged.proved {
-        return None;
-    }
-    let member = port.book.find(node)?;
-    let (name, address) = (&member.name, &member.peer);
-    let moved = hello.member.as_ref().filter(|claimed| {
-        hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
-    });
-    if judged.stranger
-        && let Some(said) = moved
-    {
-        port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
-    } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
-        let what = format!(
-            "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
-             node of another cluster with the same name, or a node configured with another address",
-            from.ip()
-        );
-        port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
-    }
-    let me = &port.me.name;
-    if let Some(said) = moved {
-        return Some(format!(
-            "{me} knows {name} at {address}. If it has moved: packmaster ctl member set {} --peer {}",
-            quoted(name),
-            quoted(&said.peer)
-        ));
-    }
-    Some(format!(
-        "{me} accepts connections of {name} only from the process that answers at {address}, and this process has not \
-         proved that it answers at that address"
-    ))
-}
-
-/// Answers one request at a time. A tool must wait for each answer.
-pub(in crate::node) async fn answer_admin(
-    port: &PeerPort,
-    mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
-    shown: Principal,
-) -> Result<(), ProtocolError> {
-    // A tool that sends no request for this long is gone, or will connect again.
-    while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
-        && let Some(frame) = frame?
-    {
-        let mut request: AdminRequest = frame::decode("admin request", frame)?;
-        request.asked_by = shown.asked_by(&request.asked_by);
-        make_printable(&mut request);
-        let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
-            None if let (AdminHandlerKind::Session, Some(durus)) =
-                (handler_of(&request), port.gateway.durus()) =>
-            {
-                info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
-                frame::send(
-                    frames.stream(),
-                    &AdminReply { id: request.id, ..AdminReply::default() },
-                )
-                .await
-                .map_err(FrameError::Io)?;
-                return Ok(serve_administrator(durus, frames.into_parts().0, request.asked_by)
-                    .await
-                    .map_err(FrameError::Io)?);
-            }
-            None => port.gateway.ask(request).await,
-            Some(message) => {
-                info!(port.log, "refused a request for lack of permission";
-                    "asked_by" => request.asked_by, "why" => &message);
-                let (id, outcome) = (request.id, Outcome::Refused.into());
-                AdminReply { id, outcome, message, ..AdminReply::default() }
-            }
-        };
-        frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
-    }
-    Ok(())
 }
 
 // The name under which 0.3.0 exported it.

@@ -1,0 +1,57 @@
+//! Serves the connection of an administrator after its hello.
+
+use std::time::Duration;
+
+use packmaster_core::admin::dispatch::{AdminHandlerKind, handler_of, make_printable};
+use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
+use slog::info;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::timeout;
+
+use super::{PeerPort, ProtocolError};
+use crate::net::frame::{self, ADMIN_BYTES_MAX, FrameError, FrameReader};
+use crate::node::clients::durus_listener::serve_administrator;
+use crate::security::Principal;
+
+const TOOL_IDLE: Duration = Duration::from_secs(120);
+
+/// Answers one request at a time. A tool must wait for each answer.
+pub(in crate::node) async fn answer_admin(
+    port: &PeerPort,
+    mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,
+    shown: Principal,
+) -> Result<(), ProtocolError> {
+    // A tool that sends no request for this long is gone, or will connect again.
+    while let Ok(frame) = timeout(TOOL_IDLE, frames.next(ADMIN_BYTES_MAX)).await
+        && let Some(frame) = frame?
+    {
+        let mut request: AdminRequest = frame::decode("admin request", frame)?;
+        request.asked_by = shown.asked_by(&request.asked_by);
+        make_printable(&mut request);
+        let reply = match shown.refuse_in(&request, port.gateway.enrolment().is_some()) {
+            None if let (AdminHandlerKind::Session, Some(durus)) =
+                (handler_of(&request), port.gateway.durus()) =>
+            {
+                info!(port.log, "an administrator opens a session"; "asked_by" => &request.asked_by);
+                frame::send(
+                    frames.stream(),
+                    &AdminReply { id: request.id, ..AdminReply::default() },
+                )
+                .await
+                .map_err(FrameError::Io)?;
+                return Ok(serve_administrator(durus, frames.into_parts().0, request.asked_by)
+                    .await
+                    .map_err(FrameError::Io)?);
+            }
+            None => port.gateway.ask(request).await,
+            Some(message) => {
+                info!(port.log, "refused a request for lack of permission";
+                    "asked_by" => request.asked_by, "why" => &message);
+                let (id, outcome) = (request.id, Outcome::Refused.into());
+                AdminReply { id, outcome, message, ..AdminReply::default() }
+            }
+        };
+        frame::send(frames.stream(), &reply).await.map_err(FrameError::Io)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! Checks who is behind a connection: by its certificate, by its user on the host, or by a member's tokens.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use packmaster_core::admin::shell::quoted;
+use packmaster_core::node::io::Input;
+use packmaster_core::types::NodeId;
+use packmaster_proto::control::{Hello, OddityKind};
+
+use super::PeerPort;
+use crate::config::host_and_port;
+use crate::node::peers::host_socket::identify_on_loopback;
+use crate::node::peers::relay;
+use crate::security::{Identity, Principal, Role, Socket, TransportSecurity};
+
+/// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
+/// refused, and whether that is for the lack of TLS.
+pub(in crate::node) fn identify(
+    guard: &TransportSecurity,
+    cluster: &str,
+    socket: &Socket,
+) -> Result<Option<Identity>, (String, bool)> {
+    match socket.identity() {
+        Ok(None) if guard.is_strict() => Err((
+            "this node accepts only connections with TLS and a certificate: for ctl, name the certificate's directory \
+             with --tls DIR or in PACKMASTER_TLS. In a cluster created with `serve`, `packmaster invite --role \
+             operator` gives you a certificate"
+                .to_owned(),
+            true,
+        )),
+        Ok(Some(shown)) if shown.role == Role::Client || shown.cluster != cluster => {
+            Err((format!("this certificate is that of {shown}, not of a node or an administrator of cluster \
+                {cluster}"), false))
+        }
+        Ok(shown) => Ok(shown),
+        Err(why) => Err((why.to_string(), false)),
+    }
+}
+
+/// The user of a member's host who is behind a connection, on a node created by `serve` or `join`. The error has the
+/// same form as that of `identify`.
+pub(super) async fn host_user(
+    port: &PeerPort,
+    hello: &Hello,
+    shown: Option<&Identity>,
+    ends: (SocketAddr, SocketAddr),
+) -> Result<Option<Principal>, (String, bool)> {
+    match (shown, port.gateway.enrolment()) {
+        (Some(shown), _) => Ok(relay::relayed_user(port, hello, shown)),
+        (None, Some(enrolment)) => {
+            let user = identify_on_loopback(hello, ends, &enrolment.host_users, &port.me.cluster);
+            user.await.map(Some).map_err(|why| (why, false))
+        }
+        (None, None) => Ok(None),
+    }
+}
+
+/// The reason to refuse a connection in a member's name. None if its tokens show that it comes from the process at the
+/// member's address, or if the address book has no such member.
+pub(super) fn turned_away(
+    port: &PeerPort,
+    (node, disk): (NodeId, [u8; 16]),
+    hello: &Hello,
+    from: SocketAddr,
+    certified: bool,
+) -> Option<String> {
+    let judged = port.me.tokens.check_hello(node, hello, Instant::now());
+    if judged.news {
+        port.bells.heard(node);
+    }
+    if judged.proved {
+        return None;
+    }
+    let member = port.book.find(node)?;
+    let (name, address) = (&member.name, &member.peer);
+    let moved = hello.member.as_ref().filter(|claimed| {
+        hello.moved && claimed.id == node.0 && host_and_port(&claimed.peer).is_some()
+    });
+    if judged.stranger
+        && let Some(said) = moved
+    {
+        port.to_core.put(Input::Moved { node, disk, peer: said.peer.clone(), certified });
+    } else if judged.stranger && !hello.moved && !port.me.tokens.may_wait_for_dns(node, address) {
+        let what = format!(
+            "from {}, which does not answer at {name}'s address {address}: it may be a copy of the node's directory, a \
+             node of another cluster with the same name, or a node configured with another address",
+            from.ip()
+        );
+        port.to_core.put(Input::PeerOdd { peer: node, kind: OddityKind::Stranger, what });
+    }
+    let me = &port.me.name;
+    if let Some(said) = moved {
+        return Some(format!(
+            "{me} knows {name} at {address}. If it has moved: packmaster ctl member set {} --peer {}",
+            quoted(name),
+            quoted(&said.peer)
+        ));
+    }
+    Some(format!(
+        "{me} accepts connections of {name} only from the process that answers at {address}, and this process has not \
+         proved that it answers at that address"
+    ))
+}
