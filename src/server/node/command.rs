@@ -7,19 +7,14 @@ use std::process::{self, ExitCode};
 use std::sync::Arc;
 
 use packmaster_core::admin::shell::quoted;
-use packmaster_core::delays::{FOUND_AFTER_MS, INDEX_EVERY_MS};
-use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES};
-use packmaster_core::node::io::{Input, SMALL_COMMIT_BYTES_MAX};
-use packmaster_core::node::{
-    Core, FETCH_BYTES_MAX, FOLLOW_BYTES, REMOVED, Setup, StartError, start_with, untouched_file,
-};
+use packmaster_core::node::io::Input;
+use packmaster_core::node::{REMOVED, StartError, untouched_file};
 use packmaster_core::raft::{RaftLog, RaftLogError};
 use packmaster_core::recorder::recorded;
-use packmaster_core::replication::transfer::Pacing;
-use packmaster_core::shelf::{INDEX_BYTES_MIN, Shelf, ShelfError};
+use packmaster_core::shelf::Shelf;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::storage::{Disk, DiskError, synced};
-use packmaster_core::types::{BootId, Generation, NodeId};
+use packmaster_core::types::Generation;
 use packmaster_proto::control;
 use packmaster_proto::control::{OddityKind, RaftRecord};
 use slog::{Logger, error, info, warn};
@@ -27,26 +22,26 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
+use self::core_setup::StartedNode;
+pub(super) use self::core_setup::{FormationRule, begin};
 use super::admin::archiver;
 use super::admin::enrolment::{EnrolmentService, ask_for_admission, run_background};
 use super::admin::restore::RestoreHandler;
 use super::clients::limits;
 use super::clients::limits::LimitHitCounters;
 use super::datadir::identity;
-use super::datadir::identity::{IdentityError, mark_born, new_boot};
-use super::datadir::prepare::{PrepareError, Prepared, lock, prepare_locked};
-use super::datadir::salvage::{ChecksumFileBackup, SalvageHandler};
+use super::datadir::identity::IdentityError;
+use super::datadir::prepare::{PrepareError, Prepared};
+use super::datadir::salvage::SalvageHandler;
 use super::disk_space::{MaybeDiskFullError, when_there_is_space};
-use super::peers::agreed::timing;
 use super::peers::hello::OwnIdentity;
-use super::peers::{address_book, join};
+use super::peers::join;
 use super::server::{
     CoreInputChannel, Exit, NodeResources, mind_signals, runtime, serve, stop_on_signals,
     stop_with_stdin,
 };
 use super::starting::StartupServer;
 use crate::config::{Config, ConfigError, Finding, HostSystemFiles, Tls};
-use crate::disk::HashBehind;
 use crate::enrolment::EnrolmentError;
 use crate::enrolment::home::Home;
 use crate::enrolment::issuer::Issuer;
@@ -56,7 +51,6 @@ use crate::net::admission::IpAllowlistFilter;
 use crate::net::certificate::CertificateWatch;
 use crate::net::sockets::{Stop, StopSeen};
 use crate::net::{ServeError, activation, bind};
-use crate::node::recording;
 use crate::node::recording::{RecordedCore, end_on_panic};
 use crate::runtime::first_process::Pid1StartupSignals;
 use crate::runtime::last_signals::StopSignalsBeforeExec;
@@ -70,9 +64,7 @@ use crate::telemetry::monitor::Monitor;
 use crate::telemetry::{self, Logging, TelemetryError};
 use futures_util::FutureExt;
 
-/// Greatest size of a commit that is resent in full, in bytes. For a longer commit the node first asks for the outcome
-/// by id, on the same lane.
-const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
+mod core_setup;
 
 /// Exit status: 0 stopped as requested; 1 could not start, or failed, with the reason.
 #[derive(Debug, clap::Args)]
@@ -206,66 +198,6 @@ impl MaybeDiskFullError for NodeError {
             NodeError::Start(error) => error.space_needed(),
             _ => None,
         }
-    }
-}
-
-/// A node whose disk has been read and repaired.
-pub(super) struct StartedNode {
-    prepared: Prepared,
-    boot: BootId,
-    pub(super) core: Core,
-    raft_log: RaftLog,
-}
-
-/// Decides whether and when a node with an empty data directory forms a new cluster.
-#[derive(Clone, Copy)]
-pub(super) enum FormationRule {
-    /// The node forms the cluster at once, because an administrator has run `packmaster cluster init`.
-    Now,
-    /// The node first listens for an existing cluster, and forms one only if all members in its list are new as well.
-    WithAllListed,
-    Never,
-}
-
-/// Prepares the data directory and starts a core. `forming` and the uuid `new_disk` apply to an empty data directory.
-/// `kept` comes from an earlier core of this process.
-pub(super) fn begin(
-    config: &Config,
-    process: &control::Process,
-    (forming, new_disk): (FormationRule, [u8; 16]),
-    kept: Option<(Prepared, Shelf)>,
-    on_locked: &dyn Fn(),
-    clock: Clock,
-    log: &Logger,
-) -> Result<StartedNode, NodeError> {
-    let (before, verified) = kept.unzip();
-    let (locked, imported) = match before {
-        Some(Prepared { disk, lock, imported, .. }) => ((disk, lock), imported),
-        None => (lock(config)?, None),
-    };
-    on_locked();
-    let mut prepared = prepare_locked(locked, config, new_disk, log)?;
-    prepared.imported = imported.or(prepared.imported);
-    let boot = new_boot()?;
-    let setup = setup(config, process, &prepared, boot, forming, log);
-    let checksums = ChecksumFileBackup::read(&*prepared.disk);
-    let (core, raft_log) = start_with(setup, verified, HashBehind::start(), clock.now())
-        .map_err(|error| with_remedy(error, &config.data))?;
-    if let Some(checksums) = checksums {
-        checksums.keep(&*prepared.disk, log);
-    }
-    mark_born(&*prepared.disk, &config.cluster, config.node, prepared.known)?;
-    join::forget_announced(&*prepared.disk).map_err(IdentityError::from)?;
-    Ok(StartedNode { prepared, boot, core, raft_log })
-}
-
-fn with_remedy(error: StartError, data: &Path) -> NodeError {
-    match error.in_directory(data) {
-        error @ StartError::Shelf {
-            error: ShelfError::Corrupt { .. } | ShelfError::NotShelf { .. },
-            ..
-        } => NodeError::Damaged { error, dir: quoted(&data.to_string_lossy()) },
-        other => other.into(),
     }
 }
 
@@ -535,61 +467,6 @@ fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
     }
 }
 
-fn setup(
-    config: &Config,
-    process: &control::Process,
-    Prepared { disk, known, founders, imported, .. }: &Prepared,
-    boot: BootId,
-    forming: FormationRule,
-    log: &Logger,
-) -> Setup {
-    // The configuration may list other members by now. Its details of the founders matter only until they have started.
-    let member = |id: &NodeId| match config.members.iter().find(|member| member.id == *id) {
-        Some(member) => address_book::message(member),
-        None => control::Member {
-            id: id.0,
-            name: format!("node {id}"),
-            role: "voter".into(),
-            ..control::Member::default()
-        },
-    };
-    Setup {
-        id: config.node,
-        boot,
-        disk_uuid: known.disk_uuid,
-        born: known.born,
-        cluster: config.cluster.clone(),
-        version: env!("CARGO_PKG_VERSION").into(),
-        command_level: packmaster_core::control::COMMAND_LEVEL,
-        process: control::Process { imported: imported.clone(), ..process.clone() },
-        members: founders.iter().map(member).collect(),
-        me: address_book::message(config.me()),
-        timing: timing(&config.timing),
-        limits: config.limits.clients.clone(),
-        found_after_ms: match forming {
-            FormationRule::Now => 0,
-            FormationRule::WithAllListed => FOUND_AFTER_MS,
-            FormationRule::Never => u64::MAX,
-        },
-        keep_generations: config.keep_generations,
-        block_bytes: packmaster_core::pack::BLOCK_BYTES,
-        fetch_bytes: FETCH_BYTES_MAX,
-        sent_again_bytes_max: SENT_AGAIN_BYTES_MAX,
-        follow_bytes: FOLLOW_BYTES,
-        index_bytes_min: INDEX_BYTES_MIN,
-        index_every_ms: INDEX_EVERY_MS,
-        record_cache_bytes: config.limits.record_cache_bytes_max,
-        invalidations_at_once: INVALIDATIONS_AT_ONCE,
-        large_commit_bytes: LARGE_COMMIT_BYTES,
-        fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
-        pacing: Pacing::default(),
-        // `mark_born` writes this before the node runs.
-        kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
-        disk: recorded(disk.clone()),
-        log: recording::watched(log),
-    }
-}
-
 impl RaftStore for RaftLog {
     fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError> {
         RaftLog::append(self, record).map_err(raft_log_error)
@@ -604,40 +481,5 @@ fn raft_log_error(error: RaftLogError) -> DiskError {
     match error {
         RaftLogError::Disk(error) => error,
         other => disk_error("append to", "the Raft log", io::Error::other(other)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use packmaster_core::node::Timing;
-
-    use super::*;
-    use crate::config::EXAMPLE;
-
-    #[test]
-    fn the_example_shows_the_core_s_own_timing() {
-        let uncommented: String = EXAMPLE
-            .lines()
-            .map(|line| format!("{}\n", shown_default(line).unwrap_or(line)))
-            .collect();
-        let config = Config::parse(&uncommented, "example", &[]).unwrap();
-        assert!(config.timing.beat_ms.is_some());
-        assert_eq!(config.timing.busy_poll_us, Some(super::super::server::BUSY_POLL_US));
-        // Limits that are given do not adapt.
-        let fixed = Timing { silence_adapts_after_ms: None, ..Timing::default() };
-        assert_eq!(format!("{:?}", timing(&config.timing)), format!("{fixed:?}"));
-    }
-
-    fn shown_default(line: &str) -> Option<&str> {
-        let keys = [
-            "beat_ms",
-            "silence_ms",
-            "raft_tick_ms",
-            "raft_election_ticks",
-            "open_timeout_ms",
-            "busy_poll_us",
-        ];
-        let shown = line.strip_prefix("# ")?;
-        keys.iter().any(|key| shown.starts_with(&format!("{key} = "))).then_some(shown)
     }
 }
