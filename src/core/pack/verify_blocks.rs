@@ -18,7 +18,7 @@ use sha1::{Digest, Sha1};
 use super::blocks::BaseBlockHashes;
 use super::{JobError, JobOutcome, STEP_BYTES, Step};
 use crate::shelf::{Span, blocks_of};
-use crate::storage::block_repair::read_unchecked;
+use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::Chain;
 
@@ -262,14 +262,7 @@ impl BlockVerifier {
             }
             Err(_) => self.find_rot(from, from + len, &mut bytes, file)?,
         }
-        let first = from - from % CHECK_BLOCK;
-        for (offset, patch) in self.patches.range(first..from + len) {
-            let (begin, end) = (from.max(*offset), (from + len).min(offset + patch.len() as u64));
-            if begin < end {
-                let there = &patch[(begin - offset) as usize..(end - offset) as usize];
-                bytes[(begin - from) as usize..(end - from) as usize].copy_from_slice(there);
-            }
-        }
+        apply_patches(&self.patches, from, &mut bytes);
         Ok(bytes)
     }
 

@@ -18,7 +18,7 @@ use super::scan::{Scan, ScanItem, ScanResumePoint};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
 use super::{End, ShelfError, Torn, blocks_of};
-use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, read_unchecked};
+use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, apply_patch, read_unchecked};
 use crate::storage::task::{DiskTask, TaskDone, perform};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -280,8 +280,7 @@ fn mixed(
     let mut bytes = piece(file, from, to)?;
     for block in chosen.range(from - from % CHECK_BLOCK..to) {
         let (start, end) = (from.max(*block), to.min(block + CHECK_BLOCK));
-        let right = piece(copy, start, end)?;
-        bytes[(start - from) as usize..(end - from) as usize].copy_from_slice(&right);
+        apply_patch(start, &piece(copy, start, end)?, from, &mut bytes);
     }
     Ok(bytes)
 }
@@ -370,9 +369,7 @@ fn write(
         for block in blocks_of(*offset, end) {
             let len = file.len()?.max(end).min(block + CHECK_BLOCK) - block;
             let mut there = read_unchecked(&**file, block, len as usize)?;
-            let (from, to) = (block.max(*offset), end.min(block + CHECK_BLOCK));
-            there[(from - block) as usize..(to - block) as usize]
-                .copy_from_slice(&bytes[(from - offset) as usize..(to - offset) as usize]);
+            apply_patch(*offset, bytes, block, &mut there);
             blocks.push((block, there.into()));
         }
     }

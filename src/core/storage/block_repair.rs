@@ -5,6 +5,7 @@
 //! block is as before, repaired, or incomplete. The checksum or the chain detects damaged ones, and the repair begins
 //! again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -126,6 +127,22 @@ pub fn read_unchecked(file: &dyn DiskFile, offset: u64, len: usize) -> Result<Ve
         file.read_unchecked(offset, &mut bytes[..there])?;
     }
     Ok(bytes)
+}
+
+/// Applies `patches` to `bytes`, which are at `offset` of their file. No patch may reach into the next block.
+pub(crate) fn apply_patches(patches: &BTreeMap<u64, Bytes>, offset: u64, bytes: &mut [u8]) {
+    for (at, patch) in patches.range(offset - offset % CHECK_BLOCK..offset + bytes.len() as u64) {
+        apply_patch(*at, patch, offset, bytes);
+    }
+}
+
+/// Copies the part of `patch` that overlaps `bytes`. In their file, `patch` is at `at` and `bytes` are at `offset`.
+pub(crate) fn apply_patch(at: u64, patch: &[u8], offset: u64, bytes: &mut [u8]) {
+    let (from, to) = (offset.max(at), (offset + bytes.len() as u64).min(at + patch.len() as u64));
+    if from < to {
+        bytes[(from - offset) as usize..(to - offset) as usize]
+            .copy_from_slice(&patch[(from - at) as usize..(to - at) as usize]);
+    }
 }
 
 // The names under which 0.3.0 exported these.

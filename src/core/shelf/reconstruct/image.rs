@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Patches, ReconstructTarget};
-use crate::storage::block_repair::read_unchecked;
+use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::set_aside::Piece;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
@@ -58,18 +58,6 @@ pub(super) fn patched(
 /// The block at `offset`; the last one of a file is shorter.
 pub(super) fn block(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskError> {
     read_unchecked(file, offset, file.len()?.saturating_sub(offset).min(CHECK_BLOCK) as usize)
-}
-
-/// Applies the patches to `bytes`, which are at `offset` of their file.
-pub(super) fn apply(patches: &Patches, offset: u64, bytes: &mut [u8]) {
-    let end = offset + bytes.len() as u64;
-    for (at, patch) in patches.range(offset - offset % CHECK_BLOCK..end) {
-        let (from, to) = (offset.max(*at), end.min(at + patch.len() as u64));
-        if from < to {
-            bytes[(from - offset) as usize..(to - offset) as usize]
-                .copy_from_slice(&patch[(from - at) as usize..(to - at) as usize]);
-        }
-    }
 }
 
 /// A file that provides the bytes `from..to` of a `LayeredFile`.
@@ -130,7 +118,7 @@ impl View for PatchedFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
         self.file.read_at(offset, buf)?;
         let skipped = self.from.saturating_sub(offset).min(buf.len() as u64);
-        apply(&self.patches, offset + skipped, &mut buf[skipped as usize..]);
+        apply_patches(&self.patches, offset + skipped, &mut buf[skipped as usize..]);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::mixtures::{self, MixtureStrategy};
 use super::{FilePatches, MergeOutcome, Patches, ReconstructTarget, image};
 use crate::shelf::{End, Kind, Progress, Scan, ScanItem, ScanResumePoint, ShelfError};
-use crate::storage::block_repair::read_unchecked;
+use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
 
@@ -217,7 +217,7 @@ impl Merge {
             let before = image::block(&*self.file(), offset)?;
             let mut block = before.clone();
             let (from, to) = (at.max(offset), unit.end.min(offset + CHECK_BLOCK));
-            image::apply(
+            apply_patches(
                 mixture,
                 from,
                 &mut block[(from - offset) as usize..(to - offset) as usize],

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Patches, image};
 use crate::shelf::{CHAIN_RECORD_LEN, find_flipped_bit, parse_chain_record, u64_at, verify};
-use crate::storage::block_repair::read_unchecked;
+use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Chain;
 
@@ -64,7 +64,7 @@ fn versions(
         let skipped = (at.saturating_sub(offset) as usize).min(ours.len());
         let version = |copy: &Arc<Patches>| {
             let mut block = ours.clone();
-            image::apply(copy, offset + skipped as u64, &mut block[skipped..]);
+            apply_patches(copy, offset + skipped as u64, &mut block[skipped..]);
             block
         };
         let theirs = copies.iter().map(version).collect();
