@@ -1,6 +1,7 @@
 //! A blocking client for administrative requests: both sides send a `Hello` (`greeting`), then come a request and its
-//! reply (`frame`).
+//! reply (`frame`). `durus` is a client for the Durus protocol.
 
+pub(crate) mod durus;
 mod failure;
 #[cfg(test)]
 pub(crate) mod fake_node;

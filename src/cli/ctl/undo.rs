@@ -1,20 +1,20 @@
 //! `ctl undo`: reverts one transaction with a new one, which stores the earlier versions of its objects.
 //!
-//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`session`),
+//! `search` finds those versions in a node's files. The new transaction is that of an ordinary client (`commit`),
 //! which has loaded the objects first. So a commit or a pack in between is a conflict, as for any client.
 
 mod btree;
 mod search;
-mod session;
 
 use packmaster_core::admin::rfc3339;
 use packmaster_core::types::{Oid, Seq};
 use packmaster_server::errln;
+use packmaster_server::security::Stream;
 use search::{ObjectBeforeAndAfter, UndoAnalysis};
 use serde_json::json;
-use session::{DurusClientSession, LoadOutcome};
 
 use super::CtlOutput;
+use crate::client::durus::{Answer, CommitAnswer, DurusClient, commit_data};
 use crate::client::{Client, Failure, refused};
 use crate::tools::error_text;
 
@@ -44,7 +44,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
     let mut undo = search::search(client, Seq(seq)).map_err(|error| refused(error_text(&error)))?;
     let unanswered =
         |error| refused(format!("nothing was changed, since the node did not answer: {error}"));
-    let mut session = DurusClientSession::begin(client.open_session()?).map_err(unanswered)?;
+    let mut session = DurusClient::on_session(client.open_session()?).map_err(unanswered)?;
     if undo.obstacles.is_empty() {
         compare(&mut undo, &mut session).map_err(unanswered)?;
     }
@@ -60,9 +60,6 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
             "nothing was changed, since a pack has finished meanwhile: repeat the command",
         ));
     }
-    let records = Vec::from_iter(
-        undo.objects.iter().filter_map(|(oid, object)| Some((*oid, object.before.as_deref()?))),
-    );
     let later = undo.later.len();
     if later > 0 {
         errln!(
@@ -72,9 +69,7 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
         );
     }
     if !dry_run {
-        session.commit(&records, |oid| {
-            undo.objects.contains_key(&oid) || undo.relied_on.contains_key(&oid)
-        })?;
+        commit(&undo, &mut session)?;
     }
     let (time, done) = (rfc3339(undo.time_us), if dry_run { "would be" } else { "is" });
     let line = |(oid, object): (&Oid, &ObjectBeforeAndAfter)| {
@@ -98,17 +93,17 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
 }
 
 /// Loads the objects, and adds obstacles for changes that happened after the files were read.
-fn compare(undo: &mut UndoAnalysis, session: &mut DurusClientSession) -> std::io::Result<()> {
+fn compare(undo: &mut UndoAnalysis, session: &mut DurusClient<Stream>) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
-        let why = match session.load(*oid)? {
-            LoadOutcome::Record(record) if record == object.after => continue,
-            LoadOutcome::Missing => "was removed by a pack",
-            LoadOutcome::Record(_) | LoadOutcome::Changed => "has just been changed",
+        let why = match session.load(oid.0)? {
+            Answer::Record(record) if record == object.after => continue,
+            Answer::Missing => "was removed by a pack",
+            Answer::Record(_) | Answer::Invalid => "has just been changed",
         };
         undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
     }
     for (oid, record) in &undo.relied_on {
-        if !matches!(session.load(*oid)?, LoadOutcome::Record(loaded) if loaded == *record) {
+        if session.load(oid.0)? != Answer::Record(record) {
             undo.obstacles.insert(
                 *oid,
                 format!(
@@ -118,11 +113,40 @@ fn compare(undo: &mut UndoAnalysis, session: &mut DurusClientSession) -> std::io
         }
     }
     for (oid, from) in &undo.referred {
-        if session.load(*oid)? == LoadOutcome::Missing {
+        if session.load(oid.0)? == Answer::Missing {
             undo.obstacles.insert(*oid, search::packed_away(*oid, *from));
         }
     }
     Ok(())
+}
+
+/// Stores the earlier versions, unless another client has changed an object that the undo depends on.
+fn commit(undo: &UndoAnalysis, session: &mut DurusClient<Stream>) -> Result<(), Failure> {
+    let conflict = || {
+        refused(
+            "nothing was changed: a client or a pack has just changed one of the objects, or is about to remove \
+             it. Repeat the command to see which object",
+        )
+    };
+    let changed =
+        session.begin_commit().map_err(|error| refused(format!("nothing was changed: {error}")))?;
+    let matters = |oid| undo.objects.contains_key(&oid) || undo.relied_on.contains_key(&oid);
+    if changed.into_iter().map(Oid).any(matters) {
+        return Err(conflict());
+    }
+    let records = Vec::from_iter(
+        undo.objects.iter().filter_map(|(oid, object)| Some((oid.0, object.before.as_deref()?))),
+    );
+    let data = commit_data(&records)
+        .map_err(|_| refused("the earlier versions are too large for one transaction"))?;
+    match session.finish_commit(&data) {
+        Ok(CommitAnswer::Yes) => Ok(()),
+        Ok(CommitAnswer::Conflict) => Err(conflict()),
+        Err(error) => Err(Failure::Unknown(format!(
+            "{error}\nIt is unknown whether the transaction was taken back. Repeat the command: if it was, its \
+             objects are reported as changed."
+        ))),
+    }
 }
 
 fn listed(lines: impl ExactSizeIterator<Item = String>) -> String {

@@ -17,14 +17,13 @@ use packmaster_server::config::{DURUS_PORT, split_list, with_port};
 use packmaster_server::{errln, outln};
 use serde_json::json;
 
-pub(crate) mod client;
 mod drive;
 
-use client::{Client, CommitAnswer, Socket, record, root};
 use drive::{Outcome, Request};
 use packmaster_server::config::Output;
 
 use super::{error_text, style, word_of};
+use crate::client::durus::{CommitAnswer, DurusClient, Socket, record, root};
 
 /// Number of objects in one commit while they are created.
 const MAKE_BATCH: usize = 500;
@@ -123,7 +122,7 @@ fn bench(args: &Args) -> Result<()> {
         bail!("--objects {} is less than --clients {}", args.objects, args.clients);
     }
     let connect = |address: &String| {
-        Client::connect(address).with_context(|| format!("connect to {address}"))
+        DurusClient::connect(address).with_context(|| format!("connect to {address}"))
     };
     let first = args.address.first().context("no address was given")?;
     // A separate client, since the one that created the objects has them in its cache and would conflict with all
@@ -140,10 +139,10 @@ fn bench(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn make_objects(args: &Args, client: &mut Client) -> Result<Vec<u64>> {
+fn make_objects(args: &Args, client: &mut DurusClient) -> Result<Vec<u64>> {
     let bar = ProgressBar::new(u64::from(args.objects))
         .with_style(style("creating objects {bar:40} {pos}/{len}"));
-    if client.load(0)?.is_none() {
+    if client.load(0)?.record().is_none() {
         // The database is new: the root must be created first, as a stock Connection does.
         if client.new_oids(1)? != [0] {
             bail!(
@@ -169,7 +168,7 @@ fn make_objects(args: &Args, client: &mut Client) -> Result<Vec<u64>> {
     Ok(oids)
 }
 
-fn store(client: &mut Client, records: &[(u64, Vec<u8>)]) -> Result<()> {
+fn store(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
     match client.commit(records)? {
         CommitAnswer::Yes => Ok(()),
         CommitAnswer::Conflict => bail!("the objects could not be stored: a conflict"),

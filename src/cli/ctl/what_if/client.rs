@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::tools::bench::client::commit_data;
+use crate::client::durus::commit_data;
 
 /// A commit that has been pending for longer than this at the end of the simulation is reported as waiting.
 const WAITING_US: u64 = 3_000_000;

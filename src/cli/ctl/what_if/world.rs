@@ -24,7 +24,7 @@ use packmaster_server::telemetry::parse_status;
 
 use super::SECOND_US;
 use super::client::{Client, ClientObservations, record};
-use crate::tools::bench::client::commit_data;
+use crate::client::durus::commit_data;
 
 const CONN: ConnId = ConnId(1);
 /// Time from a node's answer to the next bytes of its client.

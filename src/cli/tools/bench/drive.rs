@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 
-use super::client::{ANSWER_WITHIN, RECORD_BYTES_MAX, Socket, broken, commit_data};
+use crate::client::durus::{ANSWER_WITHIN, RECORD_BYTES_MAX, Socket, broken, commit_data};
 
 /// How often `stop` is checked while no answers arrive.
 const POLL_EVERY: Duration = Duration::from_millis(100);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use packmaster_server::system::lock;
 use serde::Serialize;
 
-use crate::tools::bench::client::{Answer, Client, CommitAnswer, broken, whole};
+use crate::client::durus::{Answer, CommitAnswer, DurusClient, broken, whole};
 
 /// Pause between two commits of a writer, and before it connects again.
 const PACE: Duration = Duration::from_millis(20);
@@ -53,7 +53,7 @@ pub struct CommitAuditCounts {
 impl Writers {
     /// Starts one writer for each address. The database must be empty.
     pub fn start(addresses: Vec<String>) -> io::Result<Writers> {
-        let heads = create_lists(&mut Client::connect(&addresses[0])?, addresses.len())?;
+        let heads = create_lists(&mut DurusClient::connect(&addresses[0])?, addresses.len())?;
         let numbers = vec![Vec::new(); heads.len()];
         let told =
             Acknowledgements { numbers, last: Instant::now(), longest_pause: Duration::ZERO };
@@ -76,7 +76,7 @@ impl Writers {
     /// Checks which of the commits acknowledged so far the node at `address` has.
     pub fn count_at(&self, address: &str) -> io::Result<CommitAuditCounts> {
         let acknowledged = lock(&self.0.told).numbers.clone();
-        let mut client = Client::connect(address)?;
+        let mut client = DurusClient::connect(address)?;
         let mut tally = CommitAuditCounts::default();
         for (head, acknowledged) in self.0.heads.iter().zip(acknowledged) {
             let mut stored = HashSet::new();
@@ -122,7 +122,7 @@ impl SharedWriterState {
     }
 
     fn write_at(&self, address: &str, writer: usize, number: &mut u64) -> io::Result<()> {
-        let mut client = Client::connect(address)?;
+        let mut client = DurusClient::connect(address)?;
         for _ in (0..COMMITS_PER_CONNECTION).take_while(|_| !self.ended.load(Ordering::Relaxed)) {
             *number += 1;
             if append(&mut client, self.heads[writer], *number)? == CommitAnswer::Yes {
@@ -137,7 +137,7 @@ impl SharedWriterState {
     }
 }
 
-fn create_lists(client: &mut Client, count: usize) -> io::Result<Vec<u64>> {
+fn create_lists(client: &mut DurusClient, count: usize) -> io::Result<Vec<u64>> {
     // The first oid of an empty database is that of the root.
     let is_first = client.new_oids(1)? == [0];
     let heads = client.new_oids(count as u8)?;
@@ -152,7 +152,7 @@ fn create_lists(client: &mut Client, count: usize) -> io::Result<Vec<u64>> {
     }
 }
 
-fn append(client: &mut Client, head: u64, number: u64) -> io::Result<CommitAnswer> {
+fn append(client: &mut DurusClient, head: u64, number: u64) -> io::Result<CommitAnswer> {
     client.sync()?;
     let (mut page, mut records) = (load(client, head)?, Vec::new());
     if page.numbers.len() >= NUMBERS_PER_PAGE {
@@ -166,20 +166,12 @@ fn append(client: &mut Client, head: u64, number: u64) -> io::Result<CommitAnswe
 }
 
 /// Loads a page. An object that is missing, or is no longer a page, counts as an empty page.
-fn load(client: &mut Client, oid: u64) -> io::Result<NumberListPage> {
+fn load(client: &mut DurusClient, oid: u64) -> io::Result<NumberListPage> {
     loop {
-        let mut page = None;
-        client.load_all(&[oid], |_, answer, record| {
-            page = match answer {
-                Answer::Record => Some(NumberListPage::parse(record).unwrap_or_default()),
-                Answer::Missing => Some(NumberListPage::default()),
-                Answer::Invalid => None,
-            };
-            Ok(())
-        })?;
-        match page {
-            Some(page) => return Ok(page),
-            None => drop(client.sync()?),
+        match client.load(oid)? {
+            Answer::Record(record) => return Ok(NumberListPage::parse(record).unwrap_or_default()),
+            Answer::Missing => return Ok(NumberListPage::default()),
+            Answer::Invalid => drop(client.sync()?),
         }
     }
 }

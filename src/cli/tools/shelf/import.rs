@@ -23,7 +23,7 @@ use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
 use super::export::{finish, part};
-use crate::tools::bench::client::{Answer, Client};
+use crate::client::durus::{Answer, DurusClient};
 use crate::tools::destination::check_new_file;
 use crate::tools::place;
 
@@ -80,7 +80,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
     let create = || ImportFile::create(disk, name);
     if is_server || (!path.exists() && host_and_port(source).is_some()) {
         let mut loose = create()?;
-        from_server(&mut Client::connect(source)?, &mut loose)?;
+        from_server(&mut DurusClient::connect(source)?, &mut loose)?;
         return loose.finish();
     }
     let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
@@ -102,7 +102,7 @@ fn gather(source: &str, disk: &dyn Disk, name: &str) -> Result<()> {
 
 /// Loads every object that the root reaches, all as of one point in time: the last sync after which no load was
 /// refused.
-fn from_server(client: &mut Client, to: &mut ImportFile) -> Result<()> {
+fn from_server(client: &mut DurusClient, to: &mut ImportFile) -> Result<()> {
     let (mut seen, mut todo) = (RoaringTreemap::new(), BTreeSet::from([Oid::ROOT.0]));
     seen.insert(Oid::ROOT.0);
     // Objects that do not exist even after a sync. Stock Durus can store references to such objects.
@@ -111,12 +111,12 @@ fn from_server(client: &mut Client, to: &mut ImportFile) -> Result<()> {
         let (mut is_changed, mut gone) = (false, BTreeSet::new());
         while !todo.is_empty() {
             let batch: Vec<u64> = std::iter::from_fn(|| todo.pop_first()).take(BATCH).collect();
-            client.load_all(&batch, |oid, answer, record| {
+            client.load_all(&batch, |oid, answer| {
                 match answer {
                     Answer::Invalid => is_changed = true,
                     // The object may have been packed away. Then the objects that referred to it have changed.
                     Answer::Missing => _ = gone.insert(oid),
-                    Answer::Record => {
+                    Answer::Record(record) => {
                         to.put(oid, record).map_err(io::Error::other)?;
                         let refs = refs(record).map_err(io::Error::other)?;
                         todo.extend(refs.map(|oid| oid.0).filter(|oid| seen.insert(*oid)));

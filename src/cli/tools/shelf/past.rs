@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn classes_are_named_with_their_module() {
-        let root = crate::tools::bench::client::root();
+        let root = crate::client::durus::root();
         assert_eq!(class_of(&root).unwrap(), "durus.persistent_dict.PersistentDict");
         assert_eq!(class_of(&root[..12]).unwrap(), "?");
     }

@@ -159,7 +159,7 @@ mod tests {
     use packmaster_core::types::Seq;
 
     use super::*;
-    use crate::tools::bench::client::{Client, CommitAnswer, record};
+    use crate::client::durus::{CommitAnswer, DurusClient, record};
 
     #[test]
     fn clients_read_an_earlier_state_and_cannot_change_it() {
@@ -172,12 +172,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || accept(&listener, objects));
-        let mut client = Client::connect(&address).unwrap();
-        assert_eq!(client.load(1).unwrap(), Some(12 + 9));
-        assert_eq!(client.load(2).unwrap(), None);
+        let mut client = DurusClient::connect(&address).unwrap();
+        assert_eq!(client.load(1).unwrap().record().map(<[u8]>::len), Some(12 + 9));
+        assert_eq!(client.load(2).unwrap().record(), None);
         assert_eq!(client.new_oids(2).unwrap(), [2, 3]);
         assert_eq!(client.commit(&[(1, record(1, 3, &[]))]).unwrap(), CommitAnswer::Conflict);
-        assert_eq!(client.load(1).unwrap(), Some(12 + 9));
+        assert_eq!(client.load(1).unwrap().record().map(<[u8]>::len), Some(12 + 9));
         assert!(client.sync().unwrap().is_empty());
     }
 }

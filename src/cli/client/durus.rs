@@ -1,13 +1,14 @@
 //! A small blocking Durus client: one request, one answer.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::Duration;
 
+use packmaster_server::security::Stream;
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 
 const PROTOCOL: [u8; 4] = [0, 0, 0, 1];
@@ -21,20 +22,29 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub type Socket = File;
 
 /// A blocking connection to a Durus server.
-pub struct Client {
-    read: BufReader<Socket>,
-    write: BufWriter<Socket>,
-    scratch: Vec<u8>,
+pub struct DurusClient<S = Socket> {
+    stream: BufReader<S>,
+    /// The record that was loaded last.
+    record: Vec<u8>,
+    /// Whether the server is known to be a node. Then records may have any length, and an unknown status counts as
+    /// a conflict instead of an error.
+    is_node: bool,
 }
 
 /// The answer to a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Record,
+pub enum Answer<'a> {
+    Record(&'a [u8]),
     /// The object does not exist.
     Missing,
     /// Another client has changed the object since the last sync.
     Invalid,
+}
+
+impl<'a> Answer<'a> {
+    pub fn record(self) -> Option<&'a [u8]> {
+        if let Answer::Record(record) = self { Some(record) } else { None }
+    }
 }
 
 /// The answer to a commit.
@@ -44,9 +54,9 @@ pub enum CommitAnswer {
     Conflict,
 }
 
-impl Client {
+impl DurusClient {
     /// `address` is HOST:PORT, the path of a Unix socket, or @ and the name of an abstract one.
-    pub fn connect(address: &str) -> io::Result<Client> {
+    pub fn connect(address: &str) -> io::Result<DurusClient> {
         let socket: OwnedFd = if let Some(name) = address.strip_prefix('@') {
             UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?.into()
         } else if address.starts_with(['/', '.']) {
@@ -58,15 +68,11 @@ impl Client {
         };
         set_socket_timeout(&socket, Timeout::Recv, Some(ANSWER_WITHIN))?;
         set_socket_timeout(&socket, Timeout::Send, Some(ANSWER_WITHIN))?;
-        let stream = Socket::from(socket);
-        let mut client = Client {
-            read: BufReader::with_capacity(BUFFER_BYTES, stream.try_clone()?),
-            write: BufWriter::with_capacity(BUFFER_BYTES, stream),
-            scratch: Vec::new(),
-        };
+        let stream = BufReader::with_capacity(BUFFER_BYTES, Socket::from(socket));
+        let mut client = DurusClient { stream, record: Vec::new(), is_node: false };
         // The server takes a client that waits for the answer to its greeting for a stock client, which stops reading a
         // bulk load at the first missing object. So the first command is sent together with the greeting.
-        client.ask(&[b"V", &PROTOCOL[..], b"S"])?;
+        client.send(&[b"V", &PROTOCOL[..], b"S"].concat())?;
         match client.receive::<4>()? {
             PROTOCOL => {}
             theirs => return Err(broken(format!("the server uses protocol version {theirs:?}"))),
@@ -77,21 +83,31 @@ impl Client {
 
     /// Turns the client into a non-blocking connection. No request may be open.
     pub fn into_socket(self) -> io::Result<Socket> {
-        let stream = self.write.into_inner().map_err(|error| error.into_error())?;
+        let stream = self.stream.into_inner();
         rustix::io::ioctl_fionbio(&stream, true)?;
         Ok(stream)
     }
+}
 
-    fn ask(&mut self, parts: &[&[u8]]) -> io::Result<()> {
-        for part in parts {
-            self.write.write_all(part)?;
-        }
-        self.write.flush()
+impl DurusClient<Stream> {
+    /// Begins a transaction on an administrator's connection from `Client::open_session`.
+    pub fn on_session(stream: Stream) -> io::Result<Self> {
+        let mut client =
+            DurusClient { stream: BufReader::new(stream), record: Vec::new(), is_node: true };
+        client.sync()?;
+        Ok(client)
+    }
+}
+
+impl<S: Read + Write> DurusClient<S> {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.get_mut().write_all(bytes)?;
+        self.stream.get_mut().flush()
     }
 
     fn receive<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
-        self.read.read_exact(&mut bytes)?;
+        self.stream.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -100,55 +116,52 @@ impl Client {
     }
 
     pub fn new_oids(&mut self, count: u8) -> io::Result<Vec<u64>> {
-        self.ask(&[&[b'M', count]])?;
+        self.send(&[b'M', count])?;
         (0..count).map(|_| Ok(u64::from_be_bytes(self.receive()?))).collect()
     }
 
-    /// Length of the record in bytes; None if the object is gone or another client has changed it.
-    pub fn load(&mut self, oid: u64) -> io::Result<Option<u64>> {
-        self.ask(&[b"L", &oid.to_be_bytes()])?;
-        Ok((self.answer()? == Answer::Record).then_some(self.scratch.len() as u64))
+    pub fn load(&mut self, oid: u64) -> io::Result<Answer<'_>> {
+        self.send_loads(&[oid])?;
+        self.answer()
     }
 
-    /// Reads the answer to one load. A record is put into `scratch`.
-    fn answer(&mut self) -> io::Result<Answer> {
+    fn send_loads(&mut self, oids: &[u64]) -> io::Result<()> {
+        let request = |oid: &u64| b"L".iter().copied().chain(oid.to_be_bytes());
+        self.send(&Vec::from_iter(oids.iter().flat_map(request)))
+    }
+
+    /// Reads the answer to one load.
+    fn answer(&mut self) -> io::Result<Answer<'_>> {
         match self.receive::<1>()? {
             [b'O'] => {
                 let len = self.number()?;
-                if len > RECORD_BYTES_MAX {
+                if len > RECORD_BYTES_MAX && !self.is_node {
                     return Err(broken(format!("the server announced a record of {len} bytes")));
                 }
-                self.scratch.resize(len as usize, 0);
-                self.read.read_exact(&mut self.scratch)?;
-                Ok(Answer::Record)
+                self.record.resize(len as usize, 0);
+                self.stream.read_exact(&mut self.record)?;
+                Ok(Answer::Record(&self.record))
             }
             [b'K'] => Ok(Answer::Missing),
             [b'I'] => Ok(Answer::Invalid),
+            _ if self.is_node => Ok(Answer::Invalid),
             [other] => Err(broken(format!("the answer to a load was {other:#04x}"))),
         }
     }
 
-    /// Loads many objects with all requests sent in advance. `take` gets the record of each existing object.
+    /// Loads many objects with all requests sent in advance. `take` gets the answer for each object.
     pub fn load_all(
         &mut self,
         oids: &[u64],
-        mut take: impl FnMut(u64, Answer, &[u8]) -> io::Result<()>,
+        mut take: impl FnMut(u64, Answer<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
-        for oid in oids {
-            self.write.write_all(b"L")?;
-            self.write.write_all(&oid.to_be_bytes())?;
-        }
-        self.write.flush()?;
-        for oid in oids {
-            let answer = self.answer()?;
-            take(*oid, answer, &self.scratch)?;
-        }
-        Ok(())
+        self.send_loads(oids)?;
+        oids.iter().try_for_each(|oid| take(*oid, self.answer()?))
     }
 
     /// Returns the objects that have become invalid.
     pub fn sync(&mut self) -> io::Result<Vec<u64>> {
-        self.ask(&[b"S"])?;
+        self.send(b"S")?;
         self.invalid()
     }
 
@@ -168,24 +181,36 @@ impl Client {
         records: &[(u64, Vec<u8>)],
         read: &[u64],
     ) -> io::Result<CommitAnswer> {
-        self.ask(&[b"C"])?;
-        if self.invalid()?.iter().any(|oid| read.contains(oid)) {
-            self.ask(&[&[0; 4]])?;
+        if self.begin_commit()?.iter().any(|oid| read.contains(oid)) {
+            self.send(&[0; 4])?;
             return Ok(CommitAnswer::Conflict);
         }
-        self.ask(&[&commit_data(records)?])?;
+        self.finish_commit(&commit_data(records)?)
+    }
+
+    /// The first part of a commit. Returns the objects that have become invalid.
+    pub fn begin_commit(&mut self) -> io::Result<Vec<u64>> {
+        self.send(b"C")?;
+        self.invalid()
+    }
+
+    /// The second part of a commit. `data` comes from `commit_data`.
+    pub fn finish_commit(&mut self, data: &[u8]) -> io::Result<CommitAnswer> {
+        self.send(data)?;
         match self.receive::<1>()? {
             [b'O'] => Ok(CommitAnswer::Yes),
             [b'I'] => Ok(CommitAnswer::Conflict),
+            _ if self.is_node => Ok(CommitAnswer::Conflict),
             [other] => Err(broken(format!("the answer to a commit was {other:#04x}"))),
         }
     }
 }
 
 /// Encodes the second part of a commit, which is sent after the invalidations have arrived.
-pub fn commit_data(records: &[(u64, Vec<u8>)]) -> io::Result<Vec<u8>> {
+pub fn commit_data(records: &[(u64, impl AsRef<[u8]>)]) -> io::Result<Vec<u8>> {
     let mut data = vec![0; 4];
     for (oid, record) in records {
+        let record = record.as_ref();
         let len = u32::try_from(8 + record.len()).map_err(|_| broken("too long".into()))?;
         data.extend_from_slice(&len.to_be_bytes());
         data.extend_from_slice(&oid.to_be_bytes());
