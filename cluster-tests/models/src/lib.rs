@@ -33,6 +33,16 @@ use stateright::{Checker, HasDiscoveries, Model};
 /// Threads of one search.
 const THREADS: usize = 2;
 
+/// The set that contains only this number. A set of nodes, epochs or terms has one bit for each.
+fn bit(number: u8) -> u8 {
+    1 << number
+}
+
+/// Whether the set `nodes` contains a majority of the set `voters`.
+fn is_majority(nodes: u8, voters: u8) -> bool {
+    (nodes & voters).count_ones() > voters.count_ones() / 2
+}
+
 /// A model: how far its search goes, which of its rules are off, and which points of interest the search has reached.
 #[derive(Clone)]
 pub struct Protocol<Scope, Rule, Point = ()> {

@@ -9,6 +9,7 @@
 use stateright::{Model, Property};
 
 use super::{Checked, Protocol};
+use crate::is_majority;
 
 const NODES: usize = 4;
 const EPOCHS: usize = 3;
@@ -128,10 +129,6 @@ impl State {
         (self.promised[master.node] == epoch && self.doubts[master.node].is_none())
             .then_some(master)
     }
-}
-
-fn is_majority(nodes: u8, voters: u8) -> bool {
-    2 * (nodes & voters).count_ones() > voters.count_ones()
 }
 
 pub type Syncs = Protocol<Scope, Rule, Point>;

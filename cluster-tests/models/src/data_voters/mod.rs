@@ -46,12 +46,12 @@ mod steps;
 pub use rules::{Point, Rule, Scope};
 pub use state::{Broken, Disk, EPOCHS_MAX, NODES_MAX, Node, Step, World};
 use stateright::{Model, Property};
-use steps::bit;
 pub use steps::{read_quorum, write_quorum};
 
 use super::election::Name;
 use super::log::Log;
 use super::{Checked, Protocol};
+use crate::bit;
 
 pub type DataVoters = Protocol<Scope, Rule, Point>;
 

@@ -3,10 +3,7 @@
 use super::super::log::Log;
 use super::state::{Broken, Disk, Step, World};
 use super::{DataVoters, Point, Rule};
-
-pub fn bit(number: u8) -> u8 {
-    1 << number
-}
+use crate::bit;
 
 /// How many of `size` voters must acknowledge a commit.
 pub fn write_quorum(size: u32) -> u32 {

@@ -54,9 +54,9 @@ mod steps;
 pub use rules::{Point, Rule, Scope};
 pub use state::{Broken, EPOCHS_MAX, Lost, NODES_MAX, Name, Node, Step, World};
 use stateright::{Model, Property};
-use steps::bit;
 
 use super::{Checked, Protocol};
+use crate::bit;
 
 pub type Election = Protocol<Scope, Rule, Point>;
 

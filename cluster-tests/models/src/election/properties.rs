@@ -5,7 +5,7 @@ use stateright::Property;
 use super::super::log::Log;
 use super::Election;
 use super::state::{Broken, Lost, Node, World};
-use super::steps::bit;
+use crate::bit;
 
 pub(super) fn all() -> Vec<Property<Election>> {
     vec![

@@ -3,10 +3,7 @@
 use super::super::log::Log;
 use super::state::{Broken, Lost, Step, World};
 use super::{Election, Point, Rule};
-
-pub fn bit(number: u8) -> u8 {
-    1 << number
-}
+use crate::bit;
 
 /// Turns (epoch, seq) into (seq, epoch): the order used when `Rule::GreatestByEpoch` is off.
 fn by_seq(order: u8) -> u8 {

@@ -50,9 +50,9 @@ mod steps;
 
 pub use state::{Broken, Entry, Log, NODES_MAX, Node, Role, Sent, Step, TERMS_MAX, World};
 use stateright::{Model, Property};
-use steps::bit;
 
 use super::{Checked, Protocol};
+use crate::bit;
 
 /// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,10 +2,7 @@
 
 use super::state::{Broken, Entry, Log, NODES_MAX, Node, Role, Sent, Step, TERMS_MAX, World};
 use super::{Point, RaftRejoin, Rule};
-
-pub fn bit(number: u8) -> u8 {
-    1 << number
-}
+use crate::bit;
 
 impl RaftRejoin {
     pub(super) fn perform(&self, w: &mut World, step: Step) {

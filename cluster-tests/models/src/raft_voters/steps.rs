@@ -2,15 +2,7 @@
 
 use super::state::{Broken, Entry, Kind, Log, Node, Role, Step, TERMS_MAX, World};
 use super::{RaftVoters, Rule};
-
-pub fn bit(number: u8) -> u8 {
-    1 << number
-}
-
-/// Whether `some` are a majority of `voters`.
-fn is_majority(some: u8, voters: u8) -> bool {
-    (some & voters).count_ones() > voters.count_ones() / 2
-}
+use crate::{bit, is_majority};
 
 impl RaftVoters {
     pub(super) fn perform(&self, w: &mut World, step: Step) {

@@ -26,10 +26,11 @@ mod steps;
 
 pub use state::{Base, Broken, EPOCHS_MAX, NODES, Node, Pack, Step, World};
 use stateright::{Model, Property};
-use steps::{bit, relinks};
+use steps::relinks;
 
 use super::election::Name;
 use super::{Checked, Protocol};
+use crate::bit;
 
 /// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,10 +3,7 @@
 use super::super::log::Log;
 use super::state::{Base, Broken, Node, Pack, RELINKS, Sent, Step, World};
 use super::{Point, Rule, Switch};
-
-pub fn bit(number: u8) -> u8 {
-    1 << number
-}
+use crate::bit;
 
 /// Whether any transaction from seq `from` on refers to the object.
 pub fn relinks(log: Log, from: u8) -> bool {
