@@ -168,6 +168,13 @@ impl Client {
             [other] => Err(broken(format!("unexpected answer to a commit: {other:#04x}"))),
         }
     }
+
+    /// Commits one object without references. Panics unless the server accepts it.
+    #[track_caller]
+    pub fn store(&mut self, oid: u64, data: &[u8]) {
+        let committed = self.commit(&[(oid, record(oid, data, &[]))]).expect("commit");
+        assert_eq!(committed, Committed::Yes);
+    }
 }
 
 /// Threads that repeat an action until they are told to stop or the test ends.

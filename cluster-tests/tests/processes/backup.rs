@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use cluster_tests::binary::{RELEASE_0_2, packmaster, release};
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster, Ctl};
 use cluster_tests::fixture::print;
 use cluster_tests::ports::Ports;
@@ -21,7 +21,7 @@ pub fn commit(cluster: &Cluster, count: usize, len: usize) {
         assert_eq!(client.new_oids(1).unwrap(), [0]);
     }
     for _ in 0..count {
-        assert_eq!(client.commit(&[(0, record(0, &vec![7; len], &[]))]).unwrap(), Committed::Yes);
+        client.store(0, &vec![7; len]);
     }
 }
 

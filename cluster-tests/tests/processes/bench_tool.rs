@@ -1,7 +1,6 @@
 //! `packmaster bench` against a cluster and a stock server. The figures that it prints must match the data on the
 //! server.
 
-use std::path::Path;
 use std::process::Command;
 
 use cluster_tests::binary::packmaster;
@@ -12,6 +11,8 @@ use cluster_tests::ports::Ports;
 use cluster_tests::stock;
 use packmaster_sim::chaincheck;
 use serde_json::Value;
+
+use crate::common::file_len;
 
 const SECONDS: f64 = 0.6;
 const SIZE: u64 = 100;
@@ -102,11 +103,11 @@ fn counted_requests_match_the_data_of_cluster_and_stock_server() {
     let Loaded::Record(bytes) = client.load(1).expect("load") else { panic!("no object 1") };
     assert_eq!(bytes.len() as u64, AROUND + SIZE);
     let (before, commits) =
-        (len(&file), bench(&theirs.address.to_string(), &["--workload", "commit"]));
+        (file_len(&file), bench(&theirs.address.to_string(), &["--workload", "commit"]));
     // The sizes are those of FORMAT.md. One transaction first creates the 60 objects.
     let object = 16 + AROUND + SIZE;
     let wanted = number(&commits, "requests") as u64 * (8 + object) + 8 + 60 * object;
-    assert_eq!(len(&file) - before, wanted, "{commits}");
+    assert_eq!(file_len(&file) - before, wanted, "{commits}");
 }
 
 /// Nothing refers to the objects of the bench, so a pack removes them. The bench must read every answer of a bulk load
@@ -135,8 +136,4 @@ fn long_run_bulk_loads_continue_after_a_pack_has_removed_the_objects() {
     };
     assert!(["1s", "4s", "16s"].into_iter().any(has_missed), "nothing was missing");
     cluster.finish();
-}
-
-fn len(file: &Path) -> u64 {
-    std::fs::metadata(file).expect("read the length of the stock file").len()
 }

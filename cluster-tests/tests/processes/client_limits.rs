@@ -4,13 +4,15 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
 use cluster_tests::ports::allow_connections;
+
+use crate::common::connect;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -39,10 +41,6 @@ fn is_said_and_counted(cluster: &Cluster, limit: &str, from: &str) {
         );
         (metric(cluster, "packmaster_limit_hits_total", limit) == 1.0).then_some(())
     });
-}
-
-fn connect(to: SocketAddr) -> Client {
-    Client::connect(to).expect("connect")
 }
 
 /// Stores the root and objects 1 to `last`, each with `bytes` bytes of data.

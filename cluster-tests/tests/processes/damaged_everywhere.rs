@@ -8,6 +8,8 @@ use cluster_tests::client::{Client, Committed, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, flip, offset_map, tail};
 
+use crate::common::file_len;
+
 const OBJECTS: u8 = 12;
 const SIZE: usize = 3000;
 
@@ -54,10 +56,6 @@ fn packed() -> (Cluster, Vec<u64>) {
 fn data_of(file: &Path, fill: u8) -> u64 {
     let bytes = fs::read(file).expect("read a data file");
     bytes.windows(SIZE).position(|data| data == [fill; SIZE]).expect("the object is there") as u64
-}
-
-fn len(file: &Path) -> u64 {
-    fs::metadata(file).expect("the length of a file").len()
 }
 
 /// Flips all bits of a byte, so that only another copy can show its right value.
@@ -114,7 +112,7 @@ fn transactions_lengths_and_ends_are_restored_after_a_kill() {
         &mut cluster,
         true,
         [
-            &|file| vec![data_of(file, 14), len(file) - 3],
+            &|file| vec![data_of(file, 14), file_len(file) - 3],
             &|file| vec![tail(file) + 5, data_of(file, 20)],
             &|file| vec![data_of(file, 14) + 1, data_of(file, 24)],
         ],
@@ -196,7 +194,7 @@ fn a_single_node_keeps_its_last_commits_if_a_bit_of_them_flips() {
     let mut cluster = Builder::default().nodes(1).start();
     let mut oids = Vec::new();
     for in_length in [false, true] {
-        let before = len(&cluster.nodes[0].file());
+        let before = file_len(&cluster.nodes[0].file());
         oids = store(&cluster, &oids, oids.len() as u8 + 1);
         cluster.kill(0);
         let file = cluster.nodes[0].file();

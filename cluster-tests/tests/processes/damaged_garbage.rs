@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage;
 
@@ -11,7 +11,7 @@ static LARGE: [u8; 50_000] = [0xa7; 50_000];
 
 fn store(cluster: &Cluster, oid: u64, data: &[u8]) {
     let mut client = Client::connect(cluster.nodes[cluster.master()].durus).unwrap();
-    assert_eq!(client.commit(&[(oid, record(oid, data, &[]))]).unwrap(), Committed::Yes);
+    client.store(oid, data);
 }
 
 /// Stores the root, and an object with a small version and then the large one. Returns its oid.

@@ -188,7 +188,7 @@ fn long_run_elections_do_not_waste_oids() {
     let cluster = Cluster::start();
     let mut idle = Client::connect(cluster.nodes[0].durus).expect("connect");
     let root = idle.new_oids(10).expect("oids")[0];
-    assert_eq!(idle.commit(&[(root, record(root, b"root", &[]))]).expect("commit"), Committed::Yes);
+    idle.store(root, b"root");
     let mut highest = 0;
     for round in 0..24 {
         // The idle client knows the objects that this pack removes, so their oids cannot be used again yet.

@@ -2,7 +2,6 @@
 //! client may complete only a limited number. The test counts requests, not time. Another test checks that a large
 //! commit in progress causes no series of conflicts.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,6 +9,8 @@ use cluster_tests::client::{Busy, Client, Committed, Loaded, record};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::permit;
 use cluster_tests::python;
+
+use crate::common::connect;
 
 /// Numbers of clients that load and commit. With the small client there are sixteen.
 const LOADERS: usize = 8;
@@ -36,10 +37,6 @@ fn own_objects(client: &mut Client, data: &[u8], count: u64) -> Vec<u64> {
 fn store(client: &mut Client, oids: &[u64], data: &[u8]) {
     let records: Vec<_> = oids.iter().map(|oid| (*oid, record(*oid, data, &[]))).collect();
     assert_eq!(client.commit(&records).expect("store"), Committed::Yes);
-}
-
-fn connect(to: SocketAddr) -> Client {
-    Client::connect(to).expect("connect")
 }
 
 #[test]

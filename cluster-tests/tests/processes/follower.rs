@@ -11,7 +11,7 @@ use cluster_tests::stock;
 use packmaster_sim::chaincheck::check_file;
 use rustix::process::Signal;
 
-use crate::replicate::python;
+use crate::common::python;
 use crate::standby::{Standby, flip, put, signal};
 
 fn pack(cluster: &Cluster, n: u32) {

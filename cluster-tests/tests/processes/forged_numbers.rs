@@ -14,14 +14,10 @@ use packmaster::proto::control::peer_message::Kind;
 use packmaster::proto::control::{Beat, FenceRequest, Hello, PeerMessage, PeerView, RaftMessage};
 use prost::Message;
 
+use crate::common::frame;
+
 const PATIENCE: Duration = Duration::from_secs(30);
 const LOGS: [&str; 2] = ["raft-a.log", "raft-b.log"];
-
-fn frame(message: &impl Message) -> Vec<u8> {
-    let bytes = message.encode_to_vec();
-    let len = u32::try_from(bytes.len()).expect("the message is small");
-    [&len.to_be_bytes()[..], &bytes].concat()
-}
 
 fn connect(cluster: &Cluster, to: usize) -> TcpStream {
     let stream = TcpStream::connect(cluster.nodes[to].peer).expect("connect to a node");

@@ -11,9 +11,10 @@ use cluster_tests::clock::monotonic;
 use cluster_tests::cluster::{Builder, Cluster, Node};
 use cluster_tests::load::Load;
 use packmaster::proto::control::{Hello, Lane, PeerMessage};
-use prost::Message;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
+
+use crate::common::frame;
 
 /// Invalid input is answered by closing at once. This time is for a busy machine.
 const CLOSED: Duration = Duration::from_secs(8);
@@ -82,11 +83,6 @@ fn for_durus(seed: u64) -> Vec<Nonsense> {
         cut_off("half a commit", *b"C\0\0\x10\0\0\0\0\x20"),
         stalled("half a load, then silence", *b"L\0\0\0"),
     ]
-}
-
-fn frame(message: &impl Message) -> Vec<u8> {
-    let bytes = message.encode_to_vec();
-    [&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()
 }
 
 fn hello() -> Hello {

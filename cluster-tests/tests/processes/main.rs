@@ -15,6 +15,7 @@ mod backup_rotation;
 mod bench_tool;
 mod client_limits;
 mod cold_reads;
+mod common;
 mod compat;
 mod computed;
 mod contention;

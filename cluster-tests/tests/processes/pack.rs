@@ -11,6 +11,8 @@ use cluster_tests::status::Status;
 use packmaster_sim::chaincheck::{Kind, check_file};
 use serde_json::Value;
 
+use crate::common::generation;
+
 /// Makes files of about 14 MB, of which a pack keeps 1 MB.
 const GARBAGE: &[&str] = &["--objects", "50", "--size", "20000", "--rounds", "9"];
 /// Enough for such a pack on a busy machine.
@@ -24,10 +26,6 @@ fn garbage(cluster: &Cluster, node: usize, args: &[&str]) -> Value {
 /// Every object that the root reaches, with its record's hash, as this node serves it.
 fn dump(cluster: &Cluster, node: usize) -> Value {
     python::run("dump.py", &["--port", &cluster.durus_ports(&[node])], 60)
-}
-
-fn generation(status: &Status) -> u64 {
-    status.generation.as_ref().map_or(0, |generation| generation.number)
 }
 
 /// Waits until every node has this generation and the same last transaction.

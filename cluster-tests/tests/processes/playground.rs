@@ -14,10 +14,11 @@ use cluster_tests::permit;
 use cluster_tests::ports::is_free;
 use cluster_tests::python::{self, Workload};
 use cluster_tests::status::Status;
-use cluster_tests::stock;
 use packmaster_sim::chaincheck::check_file;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+
+use crate::common::python;
 
 /// Bases to try. A playground takes three ports each at the base, 1000 above it and 2000 above it.
 const BASES: std::ops::Range<u16> = 8000..8900;
@@ -231,9 +232,7 @@ fn run_python(code: &str) -> String {
          from durus.file_storage import FileStorage\n\
          from durus.connection import Connection\n{code}"
     );
-    let output = Command::new(stock::python()).args(["-c", &script]).output().expect("run Python");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    python(&script)
 }
 
 #[test]

@@ -18,15 +18,9 @@ use packmaster::security::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::common::connect;
+
 const SOON: Duration = Duration::from_secs(20);
-
-fn connect(to: SocketAddr) -> Client {
-    Client::connect(to).unwrap()
-}
-
-fn store(client: &mut Client, oid: u64, data: &[u8]) {
-    assert_eq!(client.commit(&[(oid, record(oid, data, &[]))]).unwrap(), Committed::Yes);
-}
 
 /// Creates the objects 0 to 9. The root refers to all but the last one.
 fn fill(to: SocketAddr) -> Client {
@@ -83,9 +77,9 @@ fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
     });
     // The node dies without having passed these changes on.
     cluster.stop(victim);
-    [1, 4].into_iter().for_each(|oid| store(&mut writer, oid, b"new"));
+    [1, 4].into_iter().for_each(|oid| writer.store(oid, b"new"));
     cluster.kill(victim);
-    store(&mut writer, 2, b"new");
+    writer.store(2, b"new");
     connect(proxy.address).sync().unwrap();
 
     let [proxied, direct] = both.each_mut().map(|client| {
@@ -95,7 +89,7 @@ fn answers_across_a_kill_equal_those_of_a_node_that_lived() {
     });
     assert_eq!(proxied, direct);
     assert_eq!((&direct.0[0], &direct.1[..]), (&Loaded::Invalid, &[1, 2, 4][..]));
-    store(&mut both[0], oids[0], b"its oid is still its own");
+    both[0].store(oids[0], b"its oid is still its own");
     cluster.finish();
 }
 
@@ -118,7 +112,7 @@ fn clients_stay_through_a_restart_of_all_nodes_and_through_packs_that_the_proxy_
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.launch(node));
     cluster.wait_healthy();
-    store(&mut connect(cluster.nodes[0].durus), 1, b"new");
+    connect(cluster.nodes[0].durus).store(1, b"new");
     for _ in 0..2 {
         cluster.ctl(&["pack", "--wait"]).done();
         cluster.wait_level();
@@ -227,7 +221,7 @@ fn only_the_certificate_of_a_proxy_is_let_in_and_it_allows_nothing_else() {
     let proxy = Proxy::start(&cluster, &["--tls", own.to_str().unwrap()]);
     let (mut client, large) =
         (fill(proxy.address), Vec::from_iter((0..20_000_000u32).map(|it| (it % 251) as u8)));
-    store(&mut client, 1, &large);
+    client.store(1, &large);
     cluster.kill(proxy.followed(&cluster));
     assert!(client.load_all(&[1, 1]).unwrap() == [(); 2].map(|()| record(1, &large, &[])));
 
@@ -253,7 +247,7 @@ fn a_draining_proxy_frees_its_address_keeps_its_clients_and_then_leaves_the_clus
     wait_until(&cluster, "the address to be free", || TcpStream::connect(old.address).is_err());
     let mut new =
         Proxy::start(&cluster, &["--listen", &old.address.to_string(), "--set", "drain=0s"]);
-    store(&mut stays, 1, b"still served");
+    stays.store(1, b"still served");
     drop(stays);
     assert!(
         cluster.wait_for("the old proxy to end", 20, |_| old.child.try_wait().unwrap()).success()
@@ -287,7 +281,7 @@ fn a_reload_changes_program_and_configuration_and_keeps_every_session() {
     let mut writer = fill(to);
     let mut readers = Vec::from_iter((0..300).map(|_| connect(to)));
     readers.iter_mut().for_each(|it| _ = it.load_all(&[1]).unwrap());
-    store(&mut writer, 1, b"new");
+    writer.store(1, b"new");
     let visitors = Busy::start([move || _ = connect(to).load_all(&[2]).unwrap()]);
 
     for (text, why) in [
@@ -345,7 +339,7 @@ fn signals_during_a_reload_do_not_end_the_proxy() {
     }]);
     for _ in 0..5 {
         cluster.type_line(&format!("packmaster proxy reload {}", proxy.socket)).done();
-        store(&mut client, 1, b"still served");
+        client.store(1, b"still served");
     }
     hangups.finish();
     drop(client);
@@ -364,7 +358,7 @@ fn top_names_the_proxy_and_the_object_of_its_conflicts() {
     let busy = Busy::start([move || {
         reader.sync().unwrap();
         reader.load_all(&[7]).unwrap();
-        store(&mut writer, 7, b"hot");
+        writer.store(7, b"hot");
         assert_eq!(reader.load(7).unwrap(), Loaded::Invalid);
     }]);
     let top = cluster.ctl(&["top"]).json();

@@ -12,15 +12,9 @@ use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::proxy::Proxy;
 use rustix::process::Signal;
 
+use crate::common::connect;
+
 const SOON: Duration = Duration::from_secs(30);
-
-fn connect(to: SocketAddr) -> Client {
-    Client::connect(to).unwrap()
-}
-
-fn store(client: &mut Client, oid: u64, data: &[u8]) {
-    assert_eq!(client.commit(&[(oid, record(oid, data, &[]))]).unwrap(), Committed::Yes);
-}
 
 fn holds(oid: u64, data: &[u8]) -> Loaded {
     Loaded::Record(record(oid, data, &[]))
@@ -63,7 +57,7 @@ fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)
     restart_all(&mut cluster, SNAPSHOT);
     // The lost history has later epochs than the new one will have at first.
     (0..2).for_each(|_| restart_all(&mut cluster, "true"));
-    store(&mut client, 1, b"lost");
+    client.store(1, b"lost");
     assert_eq!(client.load(1).unwrap(), holds(1, b"lost"));
     client.send(b"C").unwrap();
     assert_eq!(client.receive().unwrap(), [0; 4]);
@@ -80,7 +74,7 @@ fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)
     proxy.followed(&cluster);
     let mut later = connect(proxy.address);
     assert_eq!(later.load(1).unwrap(), holds(1, b"old"));
-    store(&mut later, 1, b"new");
+    later.store(1, b"new");
     cluster.finish();
 }
 
@@ -88,7 +82,7 @@ fn put_back_under_a_proxy(mut cluster: Cluster, meanwhile: impl Fn(&mut Cluster)
 fn grow(cluster: &mut Cluster) {
     (0..4).for_each(|_| restart_all(cluster, "true"));
     let mut direct = connect(cluster.nodes[0].durus);
-    (0..20).for_each(|_| store(&mut direct, 2, b"grown"));
+    (0..20).for_each(|_| direct.store(2, b"grown"));
 }
 
 #[test]
@@ -116,7 +110,7 @@ fn a_reloaded_proxy_still_notices_a_lost_history() {
     let proxy = Proxy::start(&cluster, &[]);
     let mut client = fill(proxy.address);
     restart_all(&mut cluster, SNAPSHOT);
-    store(&mut client, 1, b"lost");
+    client.store(1, b"lost");
     cluster.kill(0);
     wait_until(&cluster, "a proxy without a node", || proxy.status()["ready"] == false);
     cluster.type_line(&format!("packmaster proxy reload {}", proxy.socket)).done();
@@ -146,7 +140,7 @@ fn oids_of_a_lost_history_are_not_used_although_the_position_is_proved() {
     restart_all(&mut cluster, PUT_BACK);
     let mut direct = connect(cluster.nodes[0].durus);
     while !direct.new_oids(255).unwrap().contains(&held) {}
-    store(&mut direct, held, b"of the new history");
+    direct.store(held, b"of the new history");
     // The limit of the oids passes all that the proxy has.
     (0..100).for_each(|_| _ = direct.new_oids(255).unwrap());
     drop(direct);
@@ -178,11 +172,11 @@ fn a_proxy_outlives_every_node_of_its_list_also_through_a_reload_and_a_restart()
     });
     cluster.ctl(&["member", "remove", "n1", "--force", "--reason", "test", "--wait"]).done();
     cluster.wait_ended(0, SOON.as_secs());
-    store(&mut client, 1, b"without its list");
+    client.store(1, b"without its list");
 
     fs::rename(&file, file.with_extension("aside")).unwrap();
     cluster.type_line(&format!("packmaster proxy reload {}", proxy.socket)).done();
-    store(&mut client, 1, b"reloaded");
+    client.store(1, b"reloaded");
     wait_until(&cluster, "the file again", || file.exists());
     drop(proxy);
     let proxy = proxy_of_first(&mut cluster, &["--set", &setting]);
@@ -230,7 +224,7 @@ fn a_reload_passes_on_commands_that_wait_for_a_node() {
         assert_eq!(client.load(1).unwrap(), holds(1, b"waited"));
     }
     let oid = u64::from_be_bytes(taker.receive().unwrap());
-    store(&mut taker, oid, b"its own");
+    taker.store(oid, b"its own");
     cluster.finish();
 }
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use cluster_tests::binary::packmaster;
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Loaded};
 use cluster_tests::cluster::Cluster;
 use cluster_tests::proxy::Proxy;
 
@@ -13,15 +13,11 @@ fn count(proxy: &Proxy, kind: &str) -> u64 {
     proxy.status()["syncs"][kind].as_u64().unwrap()
 }
 
-fn store_root(client: &mut Client, data: &[u8]) {
-    assert_eq!(client.commit(&[(0, record(0, data, &[]))]).unwrap(), Committed::Yes);
-}
-
 /// A client of the master, which has created the root.
 fn writer(cluster: &Cluster) -> Client {
     let mut writer = Client::connect(cluster.nodes[cluster.master()].durus).unwrap();
     writer.new_oids(1).unwrap();
-    store_root(&mut writer, b"first");
+    writer.store(0, b"first");
     writer
 }
 
@@ -36,7 +32,7 @@ fn every_sync_sees_the_last_commit_whichever_slave_is_frozen() {
         cluster.stop(frozen);
         let before = count(&proxy, "direct");
         cluster.wait_for("ten syncs that the other two nodes confirm", SOON_S, |_| {
-            store_root(&mut writer, b"next");
+            writer.store(0, b"next");
             assert_eq!(reader.sync().unwrap(), [0]);
             (count(&proxy, "direct") >= before + 10).then_some(())
         });
@@ -55,7 +51,7 @@ fn a_proxy_moves_to_the_master_when_its_clients_write() {
     cluster.wait_for("a slave", SOON_S, |cluster| {
         (proxy.followed(cluster) != cluster.master()).then_some(())
     });
-    store_root(&mut Client::connect(proxy.address).unwrap(), b"through the proxy");
+    Client::connect(proxy.address).unwrap().store(0, b"through the proxy");
     cluster.wait_for("the master", SOON_S, |cluster| {
         (proxy.followed(cluster) == cluster.master()).then_some(())
     });
@@ -76,7 +72,7 @@ fn with_max_staleness_only_the_first_sync_and_that_after_a_conflict_ask_the_clus
         |reader: &mut Client| reader.sync().map(|_| count(&proxy, "local")).unwrap();
     assert_eq!([(); 3].map(|()| local_after_sync(&mut reader)), [0, 1, 2]);
 
-    store_root(&mut writer, b"next");
+    writer.store(0, b"next");
     cluster.wait_for("the conflict", SOON_S, |_| {
         (reader.load(0).unwrap() == Loaded::Invalid).then_some(())
     });

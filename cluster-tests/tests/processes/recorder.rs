@@ -8,6 +8,8 @@ use cluster_tests::damage;
 use cluster_tests::ports::Ports;
 use serde_json::Value;
 
+use crate::common::typed;
+
 const SECRET: &str = "4111-1111-1111-1111 ";
 
 /// Each has 4,000 bytes.
@@ -18,10 +20,6 @@ fn commit(cluster: &Cluster, node: usize, times: usize) {
         client.commit(&[(0, record.clone())]).unwrap();
         client.load(0).unwrap();
     }
-}
-
-fn typed(cluster: &Cluster, line: &str) -> String {
-    cluster.type_line(&format!("cd {} && {line}", cluster.dir().display())).done().stdout
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use cluster_tests::cluster::{Builder, Cluster};
-use cluster_tests::stock;
+
+use crate::common::python;
 
 /// Adds 1 to a number in the root with stock Durus, and returns it. `storage` is an expression of Python.
 fn count_in(storage: &str) -> u64 {
@@ -18,9 +18,7 @@ fn count_in(storage: &str) -> u64 {
          connection.commit()\n\
          print(root['n'])"
     );
-    let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number")
+    python(&script).parse().expect("a number")
 }
 
 fn count(cluster: &Cluster) -> u64 {

@@ -19,14 +19,9 @@ use packmaster_sim::chaincheck;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+use crate::common::python;
 
-pub fn python(script: &str) -> String {
-    let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
-    let talk = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "stock Durus failed:\n{talk}\nin\n{script}");
-    String::from_utf8(output.stdout).expect("text").trim().to_owned()
-}
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Stores `count` entries, removes a third of them again, and returns the oids of eight objects that no test reads.
 fn fill(storage: &str, count: usize) -> Vec<u64> {

@@ -3,13 +3,13 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Certificates, Cluster};
-use cluster_tests::stock;
 use packmaster::security::Role;
 use serde_json::Value;
+
+use crate::common::python;
 
 const SOON_S: u64 = 20;
 
@@ -25,9 +25,7 @@ fn add(at: SocketAddr, number: usize) -> String {
          print(*root['numbers'])",
         at.port()
     );
-    let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).expect("text").trim().to_owned()
+    python(&script)
 }
 
 fn show(cluster: &Cluster, places: &[&Path]) -> Value {

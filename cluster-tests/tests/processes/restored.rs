@@ -8,17 +8,11 @@ use std::process::Command;
 
 use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
-use cluster_tests::stock;
 use tempfile::TempDir;
 
-const GENERATIONS: usize = 10;
+use crate::common::python;
 
-fn python(script: &str) -> String {
-    let output = Command::new(stock::python()).arg("-c").arg(script).output().expect("run Python");
-    let talk = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "stock Durus failed:\n{talk}\nin\n{script}");
-    String::from_utf8(output.stdout).expect("text").trim().to_owned()
-}
+const GENERATIONS: usize = 10;
 
 /// Adds `number` to the list in the root with stock Durus, and returns the numbers that were there before.
 fn add(storage: &str, number: usize) -> String {

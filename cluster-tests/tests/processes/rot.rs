@@ -9,7 +9,7 @@ use std::io::Read;
 use std::iter;
 use std::path::{Path, PathBuf};
 
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::{BLOCK, Damage, flip, offset_map, tail};
 use cluster_tests::fixture::{Fixture, Place, print};
@@ -162,11 +162,6 @@ fn heals(name: &str, seed: u64, what: &[Damage]) {
     fixture.finish();
 }
 
-fn commit(client: &mut Client, oid: u64, data: &[u8]) {
-    let committed = client.commit(&[(oid, record(oid, data, &[]))]).expect("commit");
-    assert_eq!(committed, Committed::Yes);
-}
-
 /// The offset of the first record in the base that begins at or after `from`.
 fn record_at(file: &Path, from: usize) -> u64 {
     let bytes = bytes(file);
@@ -193,7 +188,7 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
         oids.iter().map(|oid| (*oid, record(*oid, &[*oid as u8; SIZE], &[]))).collect();
     client.commit(&[&[(0, record(0, b"root", &oids))], &all[..]].concat()).expect("commit");
     cluster.ctl(&["pack", "--wait"]).done();
-    commit(&mut client, oids[0], &[1; SIZE]);
+    client.store(oids[0], &[1; SIZE]);
     cluster.wait_level();
     let base = tail(&cluster.nodes[master].file());
     cluster.wait_for("the tables to be saved", 15, |cluster| {
@@ -206,7 +201,7 @@ fn two_damaged_bases_are_repaired_with_an_outdated_third_file() {
     });
     cluster.kill(old);
     for nth in 0..3 {
-        commit(&mut client, oids[1], &[nth; SIZE]);
+        client.store(oids[1], &[nth; SIZE]);
     }
     cluster.wait_for("the slave to have the last commit", 15, |cluster| {
         let status = cluster.try_status_of(master).ok()?;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use cluster_tests::client::{Client, Committed, Loaded, record};
+use cluster_tests::client::{Client, Loaded, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::damage::flip;
 use packmaster::shelf::testing::plain_file;
@@ -62,7 +62,7 @@ fn a_killed_node_reads_little_and_repairs_what_was_damaged_meanwhile() {
     let mut client = Client::connect(cluster.nodes[master].durus).expect("connect");
     client.sync().expect("sync");
     let new = client.new_oids(1).expect("an oid")[0];
-    assert_eq!(client.commit(&[(new, record(new, b"new", &[]))]).expect("commit"), Committed::Yes);
+    client.store(new, b"new");
     cluster.wait_level();
 
     cluster.kill(slave);

@@ -13,7 +13,8 @@ use cluster_tests::ports::Ports;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::replicate::{Follower, python};
+use crate::common::python;
+use crate::replicate::Follower;
 use crate::s3::S3;
 
 const IMPORTS: &str = "from durus.connection import Connection\n\

@@ -177,7 +177,7 @@ fn d1_a_commit_to_a_read_only_file_is_stored_in_the_copy() {
     let cluster = Builder::default().import(&file).start();
     let mut ours = client(&cluster);
     goes_on(&mut ours);
-    assert_eq!(ours.commit(&[(3, record(3, b"changed", &[]))]).expect("store"), Committed::Yes);
+    ours.store(3, b"changed");
     assert_eq!(std::fs::read(&file).expect("read the file"), before, "it was changed");
     let mode = |path: &Path| std::fs::metadata(path).expect("mode").permissions().mode() & 0o777;
     assert_eq!(mode(&file), 0o444);

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_tests::client::{Client, Committed, Loaded, commit_data, record};
+use cluster_tests::client::{Client, Loaded, commit_data, record};
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::ports::Ports;
 use serde_json::Value;
@@ -20,12 +20,8 @@ fn log(cluster: &Cluster, words: &str) -> Vec<Value> {
 fn writer(cluster: &Cluster, i: usize) -> (Client, u64) {
     let mut client = Client::connect(cluster.nodes[i].durus).unwrap();
     let oid = client.new_oids(1).unwrap()[0];
-    store(&mut client, oid);
+    client.store(oid, b"x");
     (client, oid)
-}
-
-fn store(client: &mut Client, oid: u64) {
-    assert_eq!(client.commit(&[(oid, record(oid, b"x", &[]))]).unwrap(), Committed::Yes);
 }
 
 /// The URL of a collector, and the spans that it has received.
@@ -103,7 +99,7 @@ fn one_id_follows_a_commit_and_an_election_through_logs_and_traces() {
         raised.stdout,
         raised.stderr
     );
-    store(&mut client, oid);
+    client.store(oid, b"x");
     let line = cluster.wait_for("a line of the commit", 30, |cluster| {
         log(cluster, &format!("{name} --room commits")).pop()
     });
@@ -150,7 +146,7 @@ fn what_clients_do_is_counted_exactly_while_the_collector_is_down() {
         bob.load_all(&[anns, bobs]).unwrap();
         bob.send(b"C").unwrap();
         assert_eq!(bob.receive().unwrap(), [0; 4]);
-        store(&mut ann, anns);
+        ann.store(anns, b"x");
         bob.send(&commit_data(&Vec::from_iter(written.map(|oid| (oid, record(oid, b"y", &[]))))))
             .unwrap();
         if written.is_some() {

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::fixture::{Fixture, Place};
-use cluster_tests::status::Status;
+
+use crate::common::generation;
 
 const PACKS: u64 = 10;
 /// Slow enough that kills hit every phase of a pack: a file of 1 MB takes a second or two. The limit ends with the
@@ -55,10 +56,6 @@ fn places() -> [Place; 6] {
         place(1, &[1, 2, 0]),
         place(2, &[2, 0, 1]),
     ]
-}
-
-fn generation(status: &Status) -> u64 {
-    status.generation.as_ref().map_or(0, |generation| generation.number)
 }
 
 fn find(fixture: &mut Fixture, whom: Whom) -> Option<usize> {

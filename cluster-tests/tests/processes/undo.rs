@@ -4,7 +4,7 @@ use cluster_tests::binary::packmaster;
 use cluster_tests::cluster::{Builder, Cluster};
 use cluster_tests::permit;
 
-use crate::replicate::python;
+use crate::common::python;
 use crate::standby::Standby;
 
 /// Runs the lines in one transaction of a stock client. Returns what they print, and the newest seq.

@@ -7,9 +7,9 @@ use std::process::Stdio;
 use cluster_tests::cluster::{Builder, Cluster};
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::common::python;
 use crate::own_archive::{archived, set};
 use crate::real_faults::small_disks;
-use crate::replicate::python;
 use crate::restore::{restore, seq};
 use crate::standby::{Standby, flip, put};
 use crate::stock_client::StockClient;

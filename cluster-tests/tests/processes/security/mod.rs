@@ -23,6 +23,8 @@ use prost::Message;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::common::typed;
+
 /// Somebody at the peer port, what it says first, and what it has to hear.
 struct Attack {
     what: &'static str,
@@ -273,12 +275,6 @@ fn long_run_a_running_cluster_changes_to_tls_node_by_node() {
     assert_eq!(cluster.ctl(&["status"]).code, Some(1), "all nodes require TLS now");
     cluster.certificate = Some(admin);
     cluster.finish();
-}
-
-/// Types a command where the directory `certs` is.
-#[track_caller]
-fn typed(cluster: &Cluster, line: &str) -> String {
-    cluster.type_line(&format!("cd {} && {line}", cluster.dir().display())).done().stdout
 }
 
 /// How often nodes have lost a control connection.
