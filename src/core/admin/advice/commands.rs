@@ -1,4 +1,4 @@
-//! The commands that start, stop and check the process of a node.
+//! The commands that start, stop and check the process of a node, and that examine its directory.
 
 use std::fmt;
 
@@ -40,6 +40,37 @@ impl NodeLocation {
     pub(super) fn data_dir(&self) -> Option<String> {
         let dir = self.process.as_ref().map(|process| quoted(&process.data_dir));
         dir.filter(|dir| dir != "''")
+    }
+
+    pub(super) fn data_dir_or_current(&self) -> String {
+        self.data_dir().unwrap_or_else(|| ".".to_owned())
+    }
+
+    pub(super) fn show_free_space(&self) -> String {
+        self.data_dir().map_or_else(|| "df -h".to_owned(), |dir| format!("df -h {dir}"))
+    }
+
+    pub(super) fn list_directory(&self) -> String {
+        let dir = self.data_dir_or_current();
+        format!("ls -la {dir}; df -h {dir}")
+    }
+
+    pub(super) fn verify_file(&self) -> String {
+        match self.data_dir() {
+            Some(dir) => format!("packmaster shelf verify {dir}/current.durus"),
+            None => format!("packmaster ctl verify {} --wait", quoted(&self.name)),
+        }
+    }
+
+    /// The end of a sentence that names the options with which the node joins again.
+    pub(super) fn join_options(&self) -> String {
+        match (&self.process, self.data_dir()) {
+            (Some(process), Some(dir)) if !process.unit.is_empty() => {
+                format!(" with --data {dir} --service")
+            }
+            (_, Some(dir)) => format!(" with --data {dir}, after you have stopped the node"),
+            _ => ", with --service if the node is a service".to_owned(),
+        }
     }
 
     /// The command that checks the node's configuration and the files named there.
