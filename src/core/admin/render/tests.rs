@@ -1,5 +1,10 @@
 use super::*;
-use crate::admin::model::{GenerationStatus, IfMasterDied, Loser, OddityStatus, PackNode, Phase};
+use crate::admin::glance;
+use crate::admin::history::{Decision, History};
+use crate::admin::model::{
+    GenerationStatus, IfMasterDied, Loser, NodeStatus, OddityStatus, PackNode, PackStatus, Phase,
+    Status, Verdict,
+};
 
 /// The status with its broken lines joined. Each of them must fit.
 fn status(told: &Status) -> String {

@@ -1,0 +1,408 @@
+//! The output of `ctl status` and `ctl member list`, and the progress of a pack.
+
+use comfy_table::{Attribute, Cell, Color, ColumnConstraint, Table, TableComponent};
+use packmaster_proto::control::OddityKind;
+
+use super::{WIDTH, bytes, plain_table, seconds, shorten};
+use crate::admin::certificate::expiry_text;
+use crate::admin::model::{NodeStatus, PackNode, PackStatus, Status, Verdict};
+use crate::admin::shell::printable;
+use crate::admin::summary::after_headline;
+use crate::admin::words::NodeRole;
+use crate::admin::{glance, wrap};
+use crate::replication::quorum::Durability;
+
+/// Longest phase in the table of a pack, in characters, since failures have long reasons.
+const PHASE_CHARS_MAX: usize = 60;
+
+/// The output of `ctl status --all`: several lines that end in a newline. Colours only on a terminal.
+pub fn status(status: &Status) -> String {
+    format!("{}{}\n\n{}", verdict(status), nodes(status).trim_fmt(), details(status, WIDTH))
+}
+
+/// The output of `ctl status`. Of a healthy cluster it shows only what is unusual, and one line of facts.
+pub fn short_status(status: &Status) -> String {
+    let (Verdict::Healthy, Some(master)) =
+        (status.verdict, status.master.as_deref().and_then(|name| status.node(name)))
+    else {
+        return self::status(status);
+    };
+    let Status { cluster, epoch, .. } = status;
+    let facts = format!(
+        "cluster {cluster} · epoch {epoch} · generation {} · {}, about {} % garbage{}\n",
+        master.generation,
+        bytes(master.disk.file_bytes),
+        master.disk.garbage_percent(),
+        if status.backups.is_empty() { " · no backup" } else { "" }
+    );
+    let mut table = nodes(status);
+    table
+        .remove_style(TableComponent::HeaderLines)
+        .remove_style(TableComponent::MiddleHeaderIntersections);
+    format!("{}{}\n{}", verdict(status), table.trim_fmt(), below_nodes(status, Some(facts), WIDTH))
+}
+
+/// The headline and the summary. The summary of a healthy cluster is short enough to be its headline.
+fn verdict(status: &Status) -> String {
+    if status.verdict == Verdict::Healthy {
+        wrap::paragraph(&status.summary, WIDTH)
+    } else {
+        let summary = wrap::paragraph(&after_headline(&status.summary), WIDTH);
+        format!("{}\n{summary}\n", glance::headline(status, WIDTH))
+    }
+}
+
+/// What follows the table of nodes, the suggested commands first.
+pub fn details(status: &Status, width: usize) -> String {
+    below_nodes(status, None, width)
+}
+
+/// The text below the table of nodes. If `short_facts` is given, it replaces the routine details.
+fn below_nodes(status: &Status, short_facts: Option<String>, width: usize) -> String {
+    let is_full = short_facts.is_none();
+    let mut out = status.maintenance.lines(status.paused, status.master.as_deref());
+    out.extend(status.restoring.iter().map(|what| format!("restore of {what}, by this pack:\n")));
+    if let Some(pack) = &status.pack {
+        out.push_str(&format!(
+            "{}{}\n",
+            pack_line(pack),
+            pack_nodes(pack).set_width(width as u16).trim_fmt()
+        ));
+    } else if let Some(who) = &status.pack_again {
+        out.push_str(&format!(
+            "pack    cancelled by an election; starts again automatically (asked for by: {who})\n"
+        ));
+    }
+    if is_full || status.if_master_died.winner.is_none() {
+        out.push_str(&if_master_died(status));
+    }
+    out.push_str(&status.durability_now.lines(&status.durability));
+    out.push_str(&short_facts.unwrap_or_else(|| facts(status)));
+    if is_full || !status.backups.is_empty() {
+        out.extend(
+            status
+                .backups
+                .rows()
+                .iter()
+                .map(|(label, text)| format!("{label:8}{}\n", printable(text))),
+        );
+    }
+    out.push_str(&versions(status));
+    out.push_str(&status.proxies.lines(is_full));
+    out.push_str(&held_back(status));
+    out.push_str(&scrubs(status, is_full));
+    out.push_str(&open_ports(status));
+    out.push_str(&certificates(status));
+    let next: String = status.next.iter().map(|line| wrap::advice(line, width)).collect();
+    next + &wrap::labelled(&out, width)
+}
+
+/// The status in one line without a newline, for output that is refreshed in place.
+pub fn line(status: &Status) -> String {
+    let master = status.master.as_deref().unwrap_or("none");
+    let generation = status.generation.as_ref().map_or(0, |generation| generation.number);
+    let seq = status.nodes.iter().map(|node| node.committed_seq).max().unwrap_or(0);
+    let mut line = format!(
+        "{} · master {master} · epoch {} · generation {generation} · seq {seq}",
+        status.verdict.as_str(),
+        status.epoch
+    );
+    for node in &status.nodes {
+        let sign = match (node.answering, node.in_step) {
+            (false, _) => "down".to_owned(),
+            (true, true) => "ok".to_owned(),
+            (true, false) if node.lag.transactions == 0 => "not in sync".to_owned(),
+            (true, false) => format!("{} tx behind", node.lag.transactions),
+        };
+        line.push_str(&format!(" · {} {sign}", node.name));
+    }
+    if status.paused {
+        line.push_str(" · PAUSED");
+    }
+    if !status.has_durability(Durability::Majority) {
+        line.push_str(&format!(" · durability {}", status.durability));
+        match &status.durability_now {
+            now if !now.waits_for.is_empty() => {
+                line.push_str(&format!(", commits wait for {}", now.awaited()));
+            }
+            now if status.has_durability(Durability::Local) => {
+                line.push_str(&format!(", {} transactions only on the master", now.only_on_master));
+            }
+            _ => {}
+        }
+    }
+    if let Some(pack) = &status.pack {
+        line.push_str(&format!(" · packing ({})", pack.phase));
+    }
+    line
+}
+
+fn facts(status: &Status) -> String {
+    let master = status.master.as_deref().unwrap_or("NONE");
+    let leader = status.raft_leader.as_deref().unwrap_or("NONE");
+    let generation = match &status.generation {
+        Some(generation) => {
+            let hash = generation.base_hash.get(..8).unwrap_or("-");
+            format!("{} ({hash}, cut at {})", generation.number, generation.cut_seq)
+        }
+        None => "none yet".to_owned(),
+    };
+    let garbage = status.master.as_deref().and_then(|name| status.node(name));
+    let garbage = garbage.filter(|node| node.disk.file_bytes != 0);
+    let garbage = garbage.map_or(String::new(), |node| {
+        format!(" · garbage about {} %", node.disk.garbage_percent())
+    });
+    let Status { cluster, epoch, durability, answered_by, .. } = status;
+    let mut out = format!(
+        "cluster {cluster}, as {answered_by} sees it · master {master} · epoch {epoch} · raft leader {leader}\n\
+         data    generation {generation}{garbage}\n        durability {durability}\n"
+    );
+    let mut label = "hosts";
+    for node in status.nodes.iter().filter(|node| !node.is(NodeRole::Witness)) {
+        out += &format!(
+            "{:8}{} {}",
+            std::mem::take(&mut label),
+            node.name,
+            node.addresses.for_people()
+        );
+        if node.seen_ms_ago.is_some() {
+            out += &format!(
+                " · file {} · free {}",
+                bytes(node.disk.file_bytes),
+                bytes(node.disk.free_bytes)
+            );
+        }
+        out.push('\n');
+    }
+    out
+}
+
+/// A line if the nodes run different versions, as during an upgrade.
+fn versions(status: &Status) -> String {
+    let known = || status.nodes.iter().filter(|node| !node.version.is_empty());
+    if known().all(|node| known().all(|other| other.version == node.version)) {
+        return String::new();
+    }
+    let each = known().map(|node| format!("{} {}", node.name, printable(&node.version)));
+    format!("mixed   versions: {}\n", each.collect::<Vec<_>>().join(", "))
+}
+
+fn nodes(status: &Status) -> Table {
+    let mut table = plain_table();
+    table.set_width(WIDTH as u16).set_header(glance::COLUMNS);
+    for node in &status.nodes {
+        let [name, figures @ .., state] = glance::row(node, 0).map(Cell::new);
+        let cells = [name.add_attribute(Attribute::Bold)].into_iter().chain(figures);
+        table.add_row(cells.chain([state.fg(colour(node))]));
+    }
+    // Only texts may be broken.
+    for figures in table.column_iter_mut().skip(2).take(5) {
+        figures.set_constraint(ColumnConstraint::ContentWidth);
+    }
+    table
+}
+
+/// The output of `ctl member list`.
+pub fn members(status: &Status) -> Table {
+    let mut table = plain_table();
+    table.set_header(["node", "id", "disk", "role", "priority", "peer", "durus", "state"]);
+    for node in &status.nodes {
+        let (NodeStatus { name, role, addresses, .. }, state) = (node, node.state_in_words());
+        let disk = node.disk_id.as_deref().and_then(|id| id.get(..8)).unwrap_or("-");
+        let priority = if node.may_be_master { node.priority.to_string() } else { "never".into() };
+        let id = node.id.to_string();
+        table.add_row(
+            [name.as_str(), &id, disk, role, &priority, &addresses.peer, &addresses.durus, state]
+                .map(printable),
+        );
+    }
+    table
+}
+
+fn colour(node: &NodeStatus) -> Color {
+    match node {
+        NodeStatus { in_step: true, .. } => Color::Green,
+        NodeStatus { answering: true, quarantined: None, failing: None, .. } => Color::Yellow,
+        _ => Color::Red,
+    }
+}
+
+fn held_back(status: &Status) -> String {
+    let Some(held) = &status.held_back else { return String::new() };
+    format!(
+        "kept    older generations for {}, which may need them: {} files, {}\n",
+        held.by.join(" and "),
+        held.generations,
+        bytes(held.bytes)
+    )
+}
+
+fn open_ports(status: &Status) -> String {
+    let is_open = |node: &&NodeStatus| {
+        node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::Unprotected))
+    };
+    let open: Vec<&str> =
+        status.nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
+    if open.is_empty() {
+        return String::new();
+    }
+    format!(
+        "open    peer ports of {}: anyone who can connect to them can destroy this cluster; allow only members and \
+         administrators\n",
+        open.join(", ")
+    )
+}
+
+/// A line about certificates that expire soon. Other certificate problems are in the first line of the status.
+fn certificates(status: &Status) -> String {
+    let soon = status.nodes.iter().filter_map(|node| {
+        let certificate = node
+            .certificate
+            .as_ref()
+            .filter(|certificate| certificate.wrong.is_none() && certificate.expires_soon())?;
+        Some(format!(
+            "{}'s {}",
+            node.name,
+            expiry_text(certificate.days_left, certificate.limited_by.as_deref())
+        ))
+    });
+    let soon: Vec<String> = soon.collect();
+    if soon.is_empty() { String::new() } else { format!("certs   {}\n", soon.join(" · ")) }
+}
+
+/// The pack as a whole, as one line that ends in a newline.
+pub fn pack_line(pack: &PackStatus) -> String {
+    let dead = pack.dead_objects.map_or(String::new(), |dead| format!(", {dead} objects dropped"));
+    format!(
+        "pack    to generation {}, {}{dead} (asked for by: {})\n",
+        pack.generation, pack.phase, pack.asked_by
+    )
+}
+
+/// Up to where each file was verified, what was repaired, and what was found.
+fn scrubs(status: &Status, with_usual: bool) -> String {
+    let known = status.nodes.iter().filter(|node| node.answering && !node.is(NodeRole::Witness));
+    let proved: Vec<String> = known
+        .clone()
+        .filter_map(|node| {
+            let under_way = node.scrub.as_ref().filter(|scrub| scrub.running);
+            let under_way =
+                under_way.map(|scrub| format!(", running again: {:.0} %", scrub.percent));
+            let verified = node.verified.as_ref()?;
+            let ago = seconds((verified.seconds_ago * 1000.0) as u64);
+            let under_way = under_way.unwrap_or_default();
+            Some(format!("{} to seq {}, {ago} ago{under_way}", node.name, verified.seq))
+        })
+        .collect();
+    let mut out = if proved.is_empty() || !with_usual {
+        String::new()
+    } else {
+        format!("checked {}\n", proved.join(" · "))
+    };
+    let repaired = known.clone().filter_map(|node| {
+        let files = counted(node.files.restored, "file recreated", "files recreated");
+        let blocks = node.rot.repaired_blocks;
+        let blocks = counted(blocks, "damaged block repaired", "damaged blocks repaired");
+        let both: Vec<String> = [files, blocks].into_iter().flatten().collect();
+        (!both.is_empty()).then(|| format!("{}: {}", node.name, both.join(", ")))
+    });
+    let repaired: Vec<String> = repaired.collect();
+    if !repaired.is_empty() {
+        out.push_str(&format!("repaired {}\n", repaired.join(" · ")));
+    }
+    // The advice describes unrepaired blocks.
+    for node in known.filter(|node| node.rot.unrepaired.is_empty()) {
+        if let Some(found) = node.scrub.as_ref().and_then(|scrub| scrub.found.as_deref()) {
+            out.push_str(&format!("!!      {}: {found}\n", node.name));
+        }
+    }
+    out
+}
+
+/// The count with its noun in singular or plural; `None` if the count is 0.
+fn counted(count: u64, one: &str, many: &str) -> Option<String> {
+    match count {
+        0 => None,
+        1 => Some(format!("1 {one}")),
+        _ => Some(format!("{count} {many}")),
+    }
+}
+
+/// A row for each node with phase, progress, rate and remaining time.
+pub fn pack_nodes(pack: &PackStatus) -> Table {
+    let mut table = plain_table();
+    table.set_header(["        node", "phase", "done", "of", "share", "rate", "left"]);
+    for node in &pack.nodes {
+        let at_work = node.total_bytes.is_some();
+        let when = |text: String| if at_work { text } else { "-".to_owned() };
+        table.add_row([
+            format!("        {}", node.name),
+            shorten(&node.phase, PHASE_CHARS_MAX),
+            when(bytes(node.done_bytes)),
+            node.total_bytes.map_or("-".to_owned(), bytes),
+            when(format!("{:.0}%", node.percent)),
+            when(rate(node.bytes_per_s)),
+            node.seconds_left.map_or("-".to_owned(), |left| seconds((left * 1000.0) as u64)),
+        ]);
+    }
+    table
+}
+
+/// The progress of all nodes in one line, for logs.
+pub fn pack_nodes_line(pack: &PackStatus) -> String {
+    let node = |node: &PackNode| match (node.total_bytes, node.seconds_left) {
+        (Some(_), Some(left)) => format!(
+            "{} {} {:.0}% at {}, {} left",
+            node.name,
+            node.phase,
+            node.percent,
+            rate(node.bytes_per_s),
+            seconds((left * 1000.0) as u64)
+        ),
+        (Some(_), None) => format!("{} {} {:.0}%", node.name, node.phase, node.percent),
+        _ => format!("{} {}", node.name, node.phase),
+    };
+    pack.nodes.iter().map(node).collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a rate, such as "12.3 MiB/s".
+fn rate(bytes_per_s: u64) -> String {
+    format!("{}/s", bytes(bytes_per_s))
+}
+
+fn if_master_died(status: &Status) -> String {
+    let fate = &status.if_master_died;
+    let Some(master) = &status.master else { return String::new() };
+    if status.nodes.len() == 1 {
+        return String::new();
+    }
+    let mut line = match &fate.winner {
+        Some(winner) => format!("if {master} died, {winner} would take over"),
+        None => format!("if {master} died, NO node could take over"),
+    };
+    match fate.transactions_at_risk {
+        0 if status.nodes.iter().all(|node| !node.is(NodeRole::Slave)) => {
+            line.push_str(", and commits would be LOST with its disk")
+        }
+        0 => line.push_str(", and no acknowledged commit would be lost"),
+        n => line.push_str(&format!(", and {n} ACKNOWLEDGED COMMITS would be LOST")),
+    }
+    for other in &fate.others {
+        line.push_str(&format!("\n        {}: {}", other.name, other.why));
+    }
+    if status.paused {
+        line.push_str(
+            "\n        automatic elections are paused: a node takes over only if you promote it",
+        );
+    }
+    format!("safety  {line}\n")
+}
+
+/// The exit status of `ctl status --check`: 0, 1 or 2, as monitoring plugins expect.
+pub fn check_code(verdict: Verdict) -> u8 {
+    match verdict {
+        Verdict::Healthy => 0,
+        Verdict::Degraded => 1,
+        Verdict::Unavailable => 2,
+    }
+}
