@@ -1,47 +1,37 @@
 //! Requests of administrators. Any node answers them, and forwards to the Raft leader what only the leader can decide.
+//!
+//! This file keeps the open requests and forwards them. The answers come from `local_answers` and `leader_answers`.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use packmaster_proto::admin::admin_request::Verb;
-use packmaster_proto::admin::{AdminReply, AdminRequest, ConfigSet, Outcome, PackVerb};
-use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::admin::{AdminReply, AdminRequest, Outcome};
 use packmaster_proto::control::peer_message::Kind;
-use packmaster_proto::control::{
-    AdminForward, AdminForwardReply, Asked, Beat, Command, HookRan, PackCancel, PackStart,
-    PeerView, Seen, Setting,
-};
+use packmaster_proto::control::{AdminForward, AdminForwardReply, Asked, Beat, Command, Seen};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::view::{ClusterView, LastBeat};
-use crate::admin::{
-    config, data_reply, done_reply, generations, history_reply, refusal, status_reply,
-};
-use crate::control::{self, ApplyOutcome, Member, Refusal, settings};
-use crate::delays::{
-    FORWARD_AGAIN_MS, LEADER_WAIT_MS, NEWCOMER_MS, REQUEST_FORGOTTEN_MS, RetryTimer,
-};
-use crate::failover::controller::{PromoteRequest, may_promote, preflight};
-use crate::failover::health::PeerLiveness;
+use crate::admin::{done_reply, refusal};
+use crate::control::{ApplyOutcome, Refusal};
+use crate::delays::{FORWARD_AGAIN_MS, LEADER_WAIT_MS, REQUEST_FORGOTTEN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
-use crate::node::handlers::admin::members::{
-    ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
-};
-use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
-use crate::node::state::{Context, Event, HandlerResult, consensus, time};
-use crate::replication::quorum::Durability;
-use crate::types::{Epoch, NodeId, Now};
+use crate::node::state::members::other_disk;
+use crate::node::state::{Context, HandlerResult};
+use crate::types::{NodeId, Now};
 
 mod forwarded;
+mod leader_answers;
+mod local_answers;
 mod maintenance;
 mod members;
+mod plan;
 mod rejection;
 mod restore;
 
 use forwarded::ForwardedRequests;
-use maintenance::{ask_drain, ask_pause, ask_schedule};
-use members::what_was_set;
+use leader_answers::{answer_as_leader, what_was_done};
+use local_answers::answer_here;
 use rejection::Rejection;
 
 /// Greatest number of requests that wait for the leader or for the log. Further ones are refused.
@@ -156,351 +146,6 @@ fn is_ours(asked: &Asked, cx: &Context) -> bool {
     asked.node == cx.setup.id.0 && asked.boot == cx.setup.boot.0
 }
 
-// Only the state machine compares a request with what was seen: entries that are already in the log may change the
-// state before the request is applied.
-
-fn ask_setting(
-    set: ConfigSet,
-    asked_by: String,
-    seen: &Seen,
-    cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
-    let ConfigSet { name, value } = set;
-    let checked = settings::canonical(&name, &value)?;
-    let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
-    if checked.as_deref() == cx.control.setting(&name) {
-        return Ok(AdminRequestPlan::Already(format!("{name} is {shown:?} already")));
-    }
-    let after = seen.setting_changed;
-    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
-}
-
-fn lag_of(target: NodeId, cx: &Context) -> String {
-    let seq = |id: NodeId| {
-        if id == cx.setup.id {
-            cx.file.durable().seq.0
-        } else {
-            let position = cx.peers.health().beat(id).and_then(|beat| beat.position.as_ref());
-            position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
-        }
-    };
-    let newest = cx.control.members().map(|member| seq(member.id)).max().unwrap_or(0);
-    match newest.saturating_sub(seq(target)) {
-        0 => "it is up to date".into(),
-        behind => format!("it is {behind} transactions behind, which it fetches first"),
-    }
-}
-
-impl Admin {
-    fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
-        let Some(PendingAdminRequest { request, message, .. }) = self.open.remove(&number) else {
-            return;
-        };
-        cx.answer_request(request, rejection::answer(&message, done));
-    }
-
-    /// The Raft leader has answered a request that this node passed on.
-    pub fn on_admin_forward_reply(
-        &mut self,
-        forwarded: AdminForwardReply,
-        cx: &mut Context,
-    ) -> HandlerResult {
-        let AdminForwardReply { asked, reply, term } = forwarded;
-        let asked = asked.ok_or("an answer without a recipient")?;
-        let reply = AdminReply::decode(reply)?;
-        // A late answer of an earlier leader says nothing about what the present one does.
-        let fits =
-            |open: &PendingAdminRequest| open.given == Some(term) && open.message.id == reply.id;
-        if is_ours(&asked, cx)
-            && self.open.get(&asked.number).is_some_and(fits)
-            && let Some(open) = self.open.remove(&asked.number)
-        {
-            cx.answer_request(open.request, reply);
-        }
-        Ok(())
-    }
-
-    /// A command that an administrator has requested was applied. `outdated`: it was decided in an older epoch. If it
-    /// was refused for that reason, the next leader gets the request again.
-    pub fn on_asked_applied(
-        &mut self,
-        command: &Command,
-        outdated: bool,
-        applied: &ApplyOutcome,
-        cx: &mut Context,
-    ) {
-        let (Some(asked), Some(kind)) = (&command.asked, &command.kind) else { return };
-        if !is_ours(asked, cx) {
-            return;
-        }
-        match applied {
-            ApplyOutcome::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
-            ApplyOutcome::Refused(_) if outdated => {
-                if let Some(open) = self.open.get_mut(&asked.number) {
-                    open.given = None;
-                }
-            }
-            ApplyOutcome::Refused(why) => {
-                let Some(open) = self.open.get(&asked.number) else { return };
-                let declined = Rejection::by_state(why.clone(), &open.seen, cx);
-                self.tell(asked.number, Err(declined), cx);
-            }
-        }
-    }
-
-    /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
-    /// part of the log, so this node cannot learn their results.
-    pub fn on_log_skipped(&mut self, cx: &mut Context) {
-        let given = self.open.iter().filter(|(_, open)| open.given.is_some());
-        let numbers: Vec<u64> = given.map(|(number, _)| *number).collect();
-        for number in numbers {
-            let open = self.open.remove(&number).expect("just seen");
-            let message =
-                "this node was too far behind to learn the result: see `packmaster ctl history`";
-            let outcome = Outcome::Unknown.into();
-            let reply = AdminReply { outcome, ..reply(open.message.id, Err(message.into())) };
-            cx.answer_request(open.request, reply);
-        }
-    }
-}
-
-/// Answers requests that every node can answer.
-fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
-    match request.verb.as_ref() {
-        Some(Verb::Status(_)) => {
-            let data = time::cluster_time(cx).unwrap_or_default().encode_to_vec().into();
-            Some(AdminReply { data, ..status_reply(request.id, &cluster_view(own, cx)) })
-        }
-        Some(Verb::History(history)) => {
-            let state = cx.control.message();
-            Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
-        }
-        Some(Verb::ConfigShow(_)) => {
-            let (cluster, keep) = (&cx.setup.cluster, cx.setup.keep_generations);
-            Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
-        }
-        Some(Verb::Generations(_)) => {
-            let told = generations::generations(&cluster_view(own, cx));
-            Some(data_reply(request.id, &told))
-        }
-        Some(_) => None,
-        None => Some(refusal(
-            request.id,
-            "the request contains no known command: is this packmaster newer than the node?",
-        )),
-    }
-}
-
-fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
-    let me = cx.setup.id;
-    let mut heard = BTreeMap::from([(me, LastBeat { beat: own.clone(), age_ms: 0 })]);
-    let mut view = ClusterView {
-        cluster: cx.setup.cluster.clone(),
-        own: me,
-        durability: cx.settings.durability.name().to_string(),
-        state: cx.control.message(),
-        raft_leader: cx.raft.driver().leader(),
-        silence_ms: cx.setup.timing.silence_ms,
-        beat_ms: cx.setup.timing.beat_ms,
-        now_wall_us: cx.now.wall_us,
-        ..ClusterView::default()
-    };
-    for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
-        if let Some((beat, at)) = cx.peers.health().peer(id).and_then(|peer| peer.beat.as_ref()) {
-            heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
-        }
-        if cx.peers.health().peer_status(id, cx.setup.timing.silence_ms, cx.now)
-            == PeerLiveness::Refused
-        {
-            view.refused.insert(id);
-        }
-        if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
-            view.accepting.insert(id);
-        }
-        if believes_to_be_alone(id, cx) {
-            view.believe_to_be_alone.insert(id);
-        }
-    }
-    let with_other_disks = cx
-        .control
-        .members()
-        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
-    view.other_disks = with_other_disks.collect();
-    let is_strange = |known: &PeerView| {
-        known.node == me.0
-            && !known.disk_uuid.is_empty()
-            && known.disk_uuid[..] != cx.setup.disk_uuid
-    };
-    let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
-    view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
-    let asking = cx
-        .members
-        .newcomers()
-        .values()
-        .filter(|newcomer| cx.now.since_ms(newcomer.1) < NEWCOMER_MS);
-    view.newcomers = asking.map(|(member, _)| member.clone()).collect();
-    let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
-    view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
-    view.heard = heard;
-    view
-}
-
-// ---- the leader ----
-
-/// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
-fn answer_as_leader(
-    asked: Asked,
-    request: AdminRequest,
-    seen: &Seen,
-    own: &Beat,
-    cx: &mut Context,
-) -> Option<Result<String, Rejection>> {
-    let asked_by = request.asked_by;
-    let decided = match request.verb {
-        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
-        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
-        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
-        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
-        Some(Verb::Promote(promote)) if !promote.accept_loss => {
-            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Rejection::from));
-        }
-        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
-    };
-    match decided {
-        Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
-        Ok(AdminRequestPlan::For(kind)) => {
-            let done = what_was_done(&kind, cx);
-            let refused =
-                consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
-            let early = mutants::broken(Mutant::SaidBeforeDone);
-            refused.or_else(|| early.then_some(Ok(done)))
-        }
-        Err(why) => Some(Err(why)),
-    }
-}
-
-/// Plans the requests that need a Raft command and do not change the members.
-fn ask_other(
-    verb: Option<Verb>,
-    asked: &Asked,
-    asked_by: String,
-    seen: &Seen,
-    own: &Beat,
-    cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
-    match verb {
-        Some(Verb::Promote(promote)) if promote.accept_loss => {
-            ask_accept_loss(&promote, asked_by, seen, own, cx)
-        }
-        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
-        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
-        Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
-        Some(Verb::NoteHook(hook)) => {
-            let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
-            Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
-        }
-        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
-        Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
-        Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
-        _ => Err(
-            "the Raft leader does not know this command: is this packmaster newer than the node?"
-                .into(),
-        ),
-    }
-}
-
-fn ask_promote(
-    promote: packmaster_proto::admin::Promote,
-    asked_by: String,
-    seen: &Seen,
-    own: &Beat,
-    cx: &mut Context,
-) -> Result<String, Refusal> {
-    let target = member_named(&promote.node, cx)?.id;
-    may_promote(&consensus::view(own, cx), target, promote.force)?;
-    let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
-    if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
-        return Err(format!(
-            "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
-             master, and repeat the request if {} should still take over",
-            promote.node
-        )
-        .into());
-    }
-    let lag = lag_of(target, cx);
-    if promote.dry_run {
-        return Ok(format!(
-            "{} would take over: {lag}; clients of every node would wait for some milliseconds",
-            promote.node
-        ));
-    }
-    let why = if promote.reason.is_empty() {
-        format!("{} was asked for", promote.node)
-    } else {
-        promote.reason
-    };
-    let asked = PromoteRequest { target, asked_by, why };
-    cx.emit(Event::PromoteAsked(asked, epoch));
-    cx.decide_soon();
-    Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
-}
-
-fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> {
-    let names = || cx.control.members().map(|member| member.name.as_str()).collect::<Vec<_>>();
-    let unknown = || format!("there is no member {name:?}; members are {}", names().join(", "));
-    cx.control.member_by_name(name).ok_or_else(|| unknown().into())
-}
-
-/// Answers a dry run: whether the command would be refused, and if not, what it would do.
-fn try_out(kind: CommandKind, what: String, cx: &Context) -> Result<AdminRequestPlan, Refusal> {
-    let mut state = cx.control.clone();
-    let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
-    match state.apply(state.applied() + 1, &command) {
-        ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
-        ApplyOutcome::Refused(why) => Err(why),
-    }
-}
-
-fn ask_pack(
-    verb: PackVerb,
-    asked_by: String,
-    seen: &Seen,
-    own: &Beat,
-    cx: &Context,
-) -> Result<AdminRequestPlan, Refusal> {
-    match verb {
-        PackVerb::Start => {
-            preflight(&consensus::view(own, cx))?;
-            let current = cx.control.generation().ok_or("there is no generation yet")?;
-            let generation = current.number.next().0;
-            let after = seen.packs_changed;
-            Ok(AdminRequestPlan::For(CommandKind::PackStart(PackStart {
-                generation,
-                asked_by,
-                after,
-            })))
-        }
-        PackVerb::Cancel => {
-            if cx.control.cancellable().is_none() {
-                return Err("no pack is in progress".into());
-            }
-            if seen.pack == 0 {
-                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel \
-                    again".into());
-            }
-            let current = cx.control.generation().ok_or("there is no generation yet")?;
-            let (pack, generation) = (seen.pack, current.number.next().0);
-            let why = "asked for".to_string();
-            Ok(AdminRequestPlan::For(CommandKind::PackCancel(PackCancel {
-                pack,
-                generation,
-                why,
-                asked_by,
-            })))
-        }
-    }
-}
-
 impl Admin {
     /// Handles an administrator's request. If this node cannot answer it alone, the request waits for the Raft leader.
     pub fn on_admin(&mut self, request: u64, message: AdminRequest, own: &Beat, cx: &mut Context) {
@@ -602,62 +247,83 @@ impl Admin {
         }
         Ok(())
     }
-}
 
-/// What must be done to fulfil a request.
-enum AdminRequestPlan {
-    /// Nothing, since the state is as requested already.
-    Already(String),
-    For(CommandKind),
+    fn tell(&mut self, number: u64, done: Result<String, Rejection>, cx: &mut Context) {
+        let Some(PendingAdminRequest { request, message, .. }) = self.open.remove(&number) else {
+            return;
+        };
+        cx.answer_request(request, rejection::answer(&message, done));
+    }
+
+    /// The Raft leader has answered a request that this node passed on.
+    pub fn on_admin_forward_reply(
+        &mut self,
+        forwarded: AdminForwardReply,
+        cx: &mut Context,
+    ) -> HandlerResult {
+        let AdminForwardReply { asked, reply, term } = forwarded;
+        let asked = asked.ok_or("an answer without a recipient")?;
+        let reply = AdminReply::decode(reply)?;
+        // A late answer of an earlier leader says nothing about what the present one does.
+        let fits =
+            |open: &PendingAdminRequest| open.given == Some(term) && open.message.id == reply.id;
+        if is_ours(&asked, cx)
+            && self.open.get(&asked.number).is_some_and(fits)
+            && let Some(open) = self.open.remove(&asked.number)
+        {
+            cx.answer_request(open.request, reply);
+        }
+        Ok(())
+    }
+
+    /// A command that an administrator has requested was applied. `outdated`: it was decided in an older epoch. If it
+    /// was refused for that reason, the next leader gets the request again.
+    pub fn on_asked_applied(
+        &mut self,
+        command: &Command,
+        outdated: bool,
+        applied: &ApplyOutcome,
+        cx: &mut Context,
+    ) {
+        let (Some(asked), Some(kind)) = (&command.asked, &command.kind) else { return };
+        if !is_ours(asked, cx) {
+            return;
+        }
+        match applied {
+            ApplyOutcome::Changed => self.tell(asked.number, Ok(what_was_done(kind, cx)), cx),
+            ApplyOutcome::Refused(_) if outdated => {
+                if let Some(open) = self.open.get_mut(&asked.number) {
+                    open.given = None;
+                }
+            }
+            ApplyOutcome::Refused(why) => {
+                let Some(open) = self.open.get(&asked.number) else { return };
+                let declined = Rejection::by_state(why.clone(), &open.seen, cx);
+                self.tell(asked.number, Err(declined), cx);
+            }
+        }
+    }
+
+    /// Answers the requests that were given to leaders with "outcome unknown": the leader's snapshot has replaced a
+    /// part of the log, so this node cannot learn their results.
+    pub fn on_log_skipped(&mut self, cx: &mut Context) {
+        let given = self.open.iter().filter(|(_, open)| open.given.is_some());
+        let numbers: Vec<u64> = given.map(|(number, _)| *number).collect();
+        for number in numbers {
+            let open = self.open.remove(&number).expect("just seen");
+            let message =
+                "this node was too far behind to learn the result: see `packmaster ctl history`";
+            let outcome = Outcome::Unknown.into();
+            let reply = AdminReply { outcome, ..reply(open.message.id, Err(message.into())) };
+            cx.answer_request(open.request, reply);
+        }
+    }
 }
 
 pub fn reply(id: u64, done: Result<String, Refusal>) -> AdminReply {
     match done {
         Ok(message) => done_reply(id, message, Vec::new()),
         Err(why) => refusal(id, why.0),
-    }
-}
-
-/// The answer for the administrator who has requested this command.
-fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
-    match kind {
-        CommandKind::PackStart(start) => format!("packing into generation {}", start.generation),
-        CommandKind::PackCancel(cancel) => {
-            format!("the pack into generation {} is cancelled", cancel.generation)
-        }
-        CommandKind::RestoreStart(restore) =>
-            format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
-        CommandKind::Pause(pause) => maintenance::paused(pause),
-        CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
-        CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
-        CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
-        CommandKind::MemberAdded(added) => format!(
-            "{} is joining. `packmaster ctl member list` shows its progress",
-            added.member.as_ref().map_or("", |member| &member.name)
-        ),
-        CommandKind::MemberLeaves(_) => {
-            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows \
-             its progress".into()
-        }
-        CommandKind::MemberSet(set) => what_was_set(set),
-        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
-            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
-            progress"
-            .into(),
-        CommandKind::Setting(Setting { name, value, .. }) => {
-            let checked = settings::check(name, value).ok().flatten();
-            let shown = checked.as_deref().unwrap_or(settings::DEFAULT);
-            match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
-                Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
-                None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
-                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
-                     are not encrypted again, so keep their key: `packmaster archive list` shows which key each range \
-                     needs"
-                ),
-                None => format!("{name} is {shown:?}"),
-            }
-        }
-        _ => "done".into(),
     }
 }
 

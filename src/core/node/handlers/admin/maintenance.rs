@@ -4,7 +4,7 @@ use packmaster_proto::admin::{Drain, SchedulePromote, SetPause};
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, NodeDrain, NodePause, Pause, PromoteSchedule, Seen};
 
-use super::{AdminRequestPlan, member_named, try_out};
+use super::plan::{AdminRequestPlan, member_named, try_out};
 use crate::admin::maintenance::clock_time;
 use crate::control::Refusal;
 use crate::delays::IDLE_MS;

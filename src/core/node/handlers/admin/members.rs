@@ -8,12 +8,11 @@ use packmaster_proto::control::{
     MemberLeaves, MemberSet, Seen,
 };
 
-use super::AdminRequestPlan;
+use super::plan::{AdminRequestPlan, member_named, try_out};
 use super::rejection::Rejection;
 use crate::control::{Member, PROVISIONAL_ID_MIN, Refusal, Role};
 use crate::delays::NEWCOMER_MS;
 use crate::failover::health::PeerLiveness;
-use crate::node::handlers::admin::{member_named, try_out};
 use crate::node::state::{Context, consensus, members, peers};
 use crate::policy::quorums::{self, VoterCounts};
 use crate::types::{NodeId, Now};

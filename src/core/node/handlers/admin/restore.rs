@@ -4,7 +4,7 @@ use packmaster_proto::admin::Restore;
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{Beat, PackStart, RestoreStart, Seen};
 
-use super::{AdminRequestPlan, try_out};
+use super::plan::{AdminRequestPlan, try_out};
 use crate::control::{self, Refusal};
 use crate::failover::controller::preflight;
 use crate::node::state::{Context, consensus};

@@ -1,0 +1,237 @@
+//! Requests that only the Raft leader can decide.
+//!
+//! Only the state machine compares a request with what was seen: entries that are already in the log may change the
+//! state before the request is applied.
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminRequest, ConfigSet, PackVerb};
+use packmaster_proto::control::command::Kind as CommandKind;
+use packmaster_proto::control::{Asked, Beat, HookRan, PackCancel, PackStart, Seen, Setting};
+
+use super::maintenance::{self, ask_drain, ask_pause, ask_schedule};
+use super::members::{
+    ask_accept_loss, ask_add_member, ask_remove_member, ask_replace_disk, ask_set_member,
+    what_was_set,
+};
+use super::plan::{AdminRequestPlan, member_named};
+use super::rejection::Rejection;
+use super::restore;
+use crate::control::{Refusal, settings};
+use crate::failover::controller::{PromoteRequest, may_promote, preflight};
+use crate::mutants::{self, Mutant};
+use crate::node::state::{Context, Event, consensus};
+use crate::replication::quorum::Durability;
+use crate::types::{Epoch, NodeId};
+
+/// Carries out a request on the leader. None: a command was proposed, and the log will show the result.
+pub(super) fn answer_as_leader(
+    asked: Asked,
+    request: AdminRequest,
+    seen: &Seen,
+    own: &Beat,
+    cx: &mut Context,
+) -> Option<Result<String, Rejection>> {
+    let asked_by = request.asked_by;
+    let decided = match request.verb {
+        Some(Verb::ReplaceDisk(replace)) => ask_replace_disk(&replace, asked_by, seen, own, cx),
+        Some(Verb::AddMember(add)) => ask_add_member(&add, asked_by, seen, cx),
+        Some(Verb::RemoveMember(remove)) => ask_remove_member(&remove, asked_by, seen, own, cx),
+        Some(Verb::SetMember(set)) => ask_set_member(&set, asked_by, seen, own, cx),
+        Some(Verb::Promote(promote)) if !promote.accept_loss => {
+            return Some(ask_promote(promote, asked_by, seen, own, cx).map_err(Rejection::from));
+        }
+        verb => ask_other(verb, &asked, asked_by, seen, own, cx).map_err(Rejection::from),
+    };
+    match decided {
+        Ok(AdminRequestPlan::Already(done)) => Some(Ok(done)),
+        Ok(AdminRequestPlan::For(kind)) => {
+            let done = what_was_done(&kind, cx);
+            let refused =
+                consensus::propose_asked(asked, kind, cx).err().map(Rejection::soon).map(Err);
+            let early = mutants::broken(Mutant::SaidBeforeDone);
+            refused.or_else(|| early.then_some(Ok(done)))
+        }
+        Err(why) => Some(Err(why)),
+    }
+}
+
+/// Plans the requests that need a Raft command and do not change the members.
+fn ask_other(
+    verb: Option<Verb>,
+    asked: &Asked,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Refusal> {
+    match verb {
+        Some(Verb::Promote(promote)) if promote.accept_loss => {
+            ask_accept_loss(&promote, asked_by, seen, own, cx)
+        }
+        Some(Verb::Pack(pack)) => ask_pack(pack.verb(), asked_by, seen, own, cx),
+        Some(Verb::Restore(restore)) => restore::ask(restore, asked_by, seen, own, cx),
+        Some(Verb::SetPause(pause)) => ask_pause(&pause, asked_by, seen, cx),
+        Some(Verb::NoteHook(hook)) => {
+            let ran = HookRan { node: asked.node, failed: hook.failed, text: hook.text, asked_by };
+            Ok(AdminRequestPlan::For(CommandKind::HookRan(ran)))
+        }
+        Some(Verb::Drain(drain)) => ask_drain(drain, asked_by, seen, own, cx),
+        Some(Verb::SchedulePromote(promote)) => ask_schedule(promote, asked_by, seen, cx),
+        Some(Verb::ConfigSet(set)) => ask_setting(set, asked_by, seen, cx),
+        _ => Err(
+            "the Raft leader does not know this command: is this packmaster newer than the node?"
+                .into(),
+        ),
+    }
+}
+
+fn ask_promote(
+    promote: packmaster_proto::admin::Promote,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &mut Context,
+) -> Result<String, Refusal> {
+    let target = member_named(&promote.node, cx)?.id;
+    may_promote(&consensus::view(own, cx), target, promote.force)?;
+    let (epoch, present) = (Epoch(seen.epoch), cx.control.epoch());
+    if epoch != present && !mutants::broken(Mutant::LatePromoteTaken) {
+        return Err(format!(
+            "the request was made in epoch {epoch}, and now it is epoch {present}: see `packmaster ctl status` for the \
+             master, and repeat the request if {} should still take over",
+            promote.node
+        )
+        .into());
+    }
+    let lag = lag_of(target, cx);
+    if promote.dry_run {
+        return Ok(format!(
+            "{} would take over: {lag}; clients of every node would wait for some milliseconds",
+            promote.node
+        ));
+    }
+    let why = if promote.reason.is_empty() {
+        format!("{} was asked for", promote.node)
+    } else {
+        promote.reason
+    };
+    let asked = PromoteRequest { target, asked_by, why };
+    cx.emit(Event::PromoteAsked(asked, epoch));
+    cx.decide_soon();
+    Ok(format!("{} takes over as soon as it has nearly caught up", promote.node))
+}
+
+fn lag_of(target: NodeId, cx: &Context) -> String {
+    let seq = |id: NodeId| {
+        if id == cx.setup.id {
+            cx.file.durable().seq.0
+        } else {
+            let position = cx.peers.health().beat(id).and_then(|beat| beat.position.as_ref());
+            position.and_then(|position| position.tip.as_ref()).map_or(0, |tip| tip.seq)
+        }
+    };
+    let newest = cx.control.members().map(|member| seq(member.id)).max().unwrap_or(0);
+    match newest.saturating_sub(seq(target)) {
+        0 => "it is up to date".into(),
+        behind => format!("it is {behind} transactions behind, which it fetches first"),
+    }
+}
+
+fn ask_pack(
+    verb: PackVerb,
+    asked_by: String,
+    seen: &Seen,
+    own: &Beat,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Refusal> {
+    match verb {
+        PackVerb::Start => {
+            preflight(&consensus::view(own, cx))?;
+            let current = cx.control.generation().ok_or("there is no generation yet")?;
+            let generation = current.number.next().0;
+            let after = seen.packs_changed;
+            Ok(AdminRequestPlan::For(CommandKind::PackStart(PackStart {
+                generation,
+                asked_by,
+                after,
+            })))
+        }
+        PackVerb::Cancel => {
+            if cx.control.cancellable().is_none() {
+                return Err("no pack is in progress".into());
+            }
+            if seen.pack == 0 {
+                return Err("the node that was asked knew of no pack: see `packmaster ctl status`, then try to cancel \
+                    again".into());
+            }
+            let current = cx.control.generation().ok_or("there is no generation yet")?;
+            let (pack, generation) = (seen.pack, current.number.next().0);
+            let why = "asked for".to_string();
+            Ok(AdminRequestPlan::For(CommandKind::PackCancel(PackCancel {
+                pack,
+                generation,
+                why,
+                asked_by,
+            })))
+        }
+    }
+}
+
+fn ask_setting(
+    set: ConfigSet,
+    asked_by: String,
+    seen: &Seen,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Refusal> {
+    let ConfigSet { name, value } = set;
+    let checked = settings::canonical(&name, &value)?;
+    let shown = checked.clone().unwrap_or_else(|| settings::DEFAULT.to_owned());
+    if checked.as_deref() == cx.control.setting(&name) {
+        return Ok(AdminRequestPlan::Already(format!("{name} is {shown:?} already")));
+    }
+    let after = seen.setting_changed;
+    Ok(AdminRequestPlan::For(CommandKind::Setting(Setting { name, value: shown, asked_by, after })))
+}
+
+/// The answer for the administrator who has requested this command.
+pub(super) fn what_was_done(kind: &CommandKind, cx: &Context) -> String {
+    match kind {
+        CommandKind::PackStart(start) => format!("packing into generation {}", start.generation),
+        CommandKind::PackCancel(cancel) => {
+            format!("the pack into generation {} is cancelled", cancel.generation)
+        }
+        CommandKind::RestoreStart(restore) =>
+            format!("restoring into generation {}", restore.start.as_ref().map_or(0, |start| start.generation)),
+        CommandKind::Pause(pause) => maintenance::paused(pause),
+        CommandKind::NodePause(pause) => maintenance::node_paused(pause, cx),
+        CommandKind::NodeDrain(drain) => maintenance::drained(drain, cx),
+        CommandKind::PromoteSchedule(schedule) => maintenance::scheduled(schedule, cx),
+        CommandKind::MemberAdded(added) => format!(
+            "{} is joining. `packmaster ctl member list` shows its progress",
+            added.member.as_ref().map_or("", |member| &member.name)
+        ),
+        CommandKind::MemberLeaves(_) => {
+            "the node is leaving, and exits once the others continue without it. `packmaster ctl member list` shows \
+             its progress".into()
+        }
+        CommandKind::MemberSet(set) => what_was_set(set),
+        CommandKind::DiskReplaced(_) => "the new disk is admitted: the node fetches what it needs from the others, and \
+            counts from the next election on, which can take up to a minute. `packmaster ctl status --watch` shows its \
+            progress"
+            .into(),
+        CommandKind::Setting(Setting { name, value, .. }) => {
+            let checked = settings::check(name, value).ok().flatten();
+            let shown = checked.as_deref().unwrap_or(settings::DEFAULT);
+            match Durability::from_name(shown).filter(|_| name == settings::DURABILITY) {
+                Some(durability) => format!("{name} is {shown:?}: {}", durability.permits()),
+                None if name == settings::ARCHIVE_RECIPIENT && checked.is_some() => format!(
+                    "{name} is {shown:?}. An existing archive gets a new full copy under this key. Its earlier states \
+                     are not encrypted again, so keep their key: `packmaster archive list` shows which key each range \
+                     needs"
+                ),
+                None => format!("{name} is {shown:?}"),
+            }
+        }
+        _ => "done".into(),
+    }
+}

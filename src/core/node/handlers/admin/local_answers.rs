@@ -1,0 +1,96 @@
+//! Requests that every node answers from what it knows.
+
+use std::collections::BTreeMap;
+
+use packmaster_proto::admin::admin_request::Verb;
+use packmaster_proto::admin::{AdminReply, AdminRequest};
+use packmaster_proto::control::{Beat, PeerView};
+use prost::Message;
+
+use crate::admin::view::{ClusterView, LastBeat};
+use crate::admin::{config, data_reply, generations, history_reply, refusal, status_reply};
+use crate::delays::NEWCOMER_MS;
+use crate::failover::health::PeerLiveness;
+use crate::node::state::members::{believes_to_be_alone, other_disk, waiting_elsewhere};
+use crate::node::state::{Context, time};
+
+/// Answers requests that every node can answer.
+pub(super) fn answer_here(request: &AdminRequest, own: &Beat, cx: &Context) -> Option<AdminReply> {
+    match request.verb.as_ref() {
+        Some(Verb::Status(_)) => {
+            let data = time::cluster_time(cx).unwrap_or_default().encode_to_vec().into();
+            Some(AdminReply { data, ..status_reply(request.id, &cluster_view(own, cx)) })
+        }
+        Some(Verb::History(history)) => {
+            let state = cx.control.message();
+            Some(history_reply(request.id, &cx.setup.cluster, &state, history.number))
+        }
+        Some(Verb::ConfigShow(_)) => {
+            let (cluster, keep) = (&cx.setup.cluster, cx.setup.keep_generations);
+            Some(data_reply(request.id, &config::show(cluster, &cx.control.message(), keep)))
+        }
+        Some(Verb::Generations(_)) => {
+            let told = generations::generations(&cluster_view(own, cx));
+            Some(data_reply(request.id, &told))
+        }
+        Some(_) => None,
+        None => Some(refusal(
+            request.id,
+            "the request contains no known command: is this packmaster newer than the node?",
+        )),
+    }
+}
+
+fn cluster_view(own: &Beat, cx: &Context) -> ClusterView {
+    let me = cx.setup.id;
+    let mut heard = BTreeMap::from([(me, LastBeat { beat: own.clone(), age_ms: 0 })]);
+    let mut view = ClusterView {
+        cluster: cx.setup.cluster.clone(),
+        own: me,
+        durability: cx.settings.durability.name().to_string(),
+        state: cx.control.message(),
+        raft_leader: cx.raft.driver().leader(),
+        silence_ms: cx.setup.timing.silence_ms,
+        beat_ms: cx.setup.timing.beat_ms,
+        now_wall_us: cx.now.wall_us,
+        ..ClusterView::default()
+    };
+    for id in cx.control.members().map(|member| member.id).filter(|id| *id != me) {
+        if let Some((beat, at)) = cx.peers.health().peer(id).and_then(|peer| peer.beat.as_ref()) {
+            heard.insert(id, LastBeat { beat: beat.clone(), age_ms: cx.now.since_ms(*at) });
+        }
+        if cx.peers.health().peer_status(id, cx.setup.timing.silence_ms, cx.now)
+            == PeerLiveness::Refused
+        {
+            view.refused.insert(id);
+        }
+        if cx.peers.health().peer(id).is_some_and(|peer| !peer.unreachable) {
+            view.accepting.insert(id);
+        }
+        if believes_to_be_alone(id, cx) {
+            view.believe_to_be_alone.insert(id);
+        }
+    }
+    let with_other_disks = cx
+        .control
+        .members()
+        .filter_map(|member| Some((member.id, other_disk(member.id, cx)?.can_replace)));
+    view.other_disks = with_other_disks.collect();
+    let is_strange = |known: &PeerView| {
+        known.node == me.0
+            && !known.disk_uuid.is_empty()
+            && known.disk_uuid[..] != cx.setup.disk_uuid
+    };
+    let mut led = heard.values().filter(|last| last.beat.raft_leader != 0);
+    view.own_disk_is_strange = led.any(|last| last.beat.views.iter().any(is_strange));
+    let asking = cx
+        .members
+        .newcomers()
+        .values()
+        .filter(|newcomer| cx.now.since_ms(newcomer.1) < NEWCOMER_MS);
+    view.newcomers = asking.map(|(member, _)| member.clone()).collect();
+    let moved = waiting_elsewhere(cx).filter(|(_, moved)| !moved.certified);
+    view.moved = moved.map(|(member, moved)| (member.id, moved.peer.clone())).collect();
+    view.heard = heard;
+    view
+}

@@ -1,0 +1,33 @@
+//! The Raft leader's plan for a request, and the checks that several kinds of request share.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+
+use crate::control::{self, ApplyOutcome, Member, Refusal};
+use crate::node::state::Context;
+
+/// What must be done to fulfil a request.
+pub(super) enum AdminRequestPlan {
+    /// Nothing, since the state is as requested already.
+    Already(String),
+    For(CommandKind),
+}
+
+pub(super) fn member_named<'a>(name: &str, cx: &'a Context) -> Result<&'a Member, Refusal> {
+    let names = || cx.control.members().map(|member| member.name.as_str()).collect::<Vec<_>>();
+    let unknown = || format!("there is no member {name:?}; members are {}", names().join(", "));
+    cx.control.member_by_name(name).ok_or_else(|| unknown().into())
+}
+
+/// Answers a dry run: whether the command would be refused, and if not, what it would do.
+pub(super) fn try_out(
+    kind: CommandKind,
+    what: String,
+    cx: &Context,
+) -> Result<AdminRequestPlan, Refusal> {
+    let mut state = cx.control.clone();
+    let command = control::command(state.epoch(), cx.now.wall_us, cx.setup.id, kind);
+    match state.apply(state.applied() + 1, &command) {
+        ApplyOutcome::Changed => Ok(AdminRequestPlan::Already(what)),
+        ApplyOutcome::Refused(why) => Err(why),
+    }
+}
