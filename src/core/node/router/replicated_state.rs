@@ -1,0 +1,124 @@
+//! Applies what Raft has committed, and has the handlers act on the changes of the replicated state.
+
+use packmaster_proto::control::command::Kind as CommandKind;
+
+use super::Core;
+use crate::control::{ApplyOutcome, Mastership, Phase, State};
+use crate::node::state::{consensus, members, voter};
+use crate::types::Epoch;
+
+impl Core {
+    pub(super) fn poll_raft(&mut self) {
+        consensus::poll_raft_clock(&mut self.cx);
+        if self.cx.raft.driver().has_just_won() {
+            // A fence that is proposed now needs no syncs of its own.
+            self.cx.decide_soon();
+            self.poll_leader();
+        }
+        loop {
+            let polled = consensus::poll_driver(&mut self.cx);
+            if polled.is_empty() {
+                break;
+            }
+            if let Some(snapshot) = polled.restore {
+                self.restore_control(&snapshot);
+            }
+            for (index, command) in polled.committed {
+                self.apply_command(index, &command);
+                if self.cx.is_exited() {
+                    return;
+                }
+            }
+            consensus::keep_and_send(polled.persist, polled.messages, &mut self.cx);
+        }
+        consensus::compact_raft(&mut self.cx);
+        consensus::poll_member_up(&mut self.cx);
+    }
+
+    fn restore_control(&mut self, snapshot: &[u8]) {
+        if let Some(before) = consensus::restore_control(snapshot, &mut self.cx) {
+            self.admin.on_log_skipped(&mut self.cx);
+            self.on_control_changed(&before);
+        }
+    }
+
+    pub(in crate::node) fn apply_command(&mut self, index: u64, bytes: &[u8]) {
+        let Some(command) = consensus::known_command(index, bytes, &mut self.cx) else { return };
+        let before = self.cx.control.clone();
+        let outdated = command.on_epoch != before.epoch().0;
+        let applied = self.cx.control.apply(index, &command);
+        self.admin.on_asked_applied(&command, outdated, &applied, &mut self.cx);
+        match applied {
+            ApplyOutcome::Changed => {
+                self.on_control_changed(&before);
+                match &command.kind {
+                    Some(CommandKind::Barrier(barrier)) => {
+                        self.role.on_barrier(barrier, &mut self.cx)
+                    }
+                    Some(CommandKind::Rejoin(rejoin)) => self.cx.voter.on_rejoin(rejoin),
+                    Some(CommandKind::LossAccepted(accepted)) => {
+                        members::on_loss_accepted(accepted, &mut self.cx)
+                    }
+                    _ => {}
+                }
+            }
+            ApplyOutcome::Refused(why) => {
+                slog::debug!(self.cx.log, "command refused"; "index" => index, "why" => %why);
+                self.leader.on_state_changed();
+            }
+        }
+    }
+
+    /// Carries out what the cluster has decided.
+    fn on_control_changed(&mut self, before: &State) {
+        let is_formed = before.mastership().is_none() && self.cx.control.mastership().is_some();
+        if is_formed || before.members_changed() != self.cx.control.members_changed() {
+            members::on_members_changed(&mut self.cx);
+        }
+        self.leader.on_state_changed();
+        self.cx.decide_soon();
+        self.cx.heartbeat_soon();
+        self.role.on_control_changed(before, &mut self.cx);
+        consensus::tell_of_decisions(before, &self.cx);
+        voter::check_elected_on_me(&mut self.cx);
+        self.adopt_phase(before.mastership().map(|old| old.epoch));
+        self.generations.on_pack_changed(&mut self.cx);
+    }
+
+    /// Acts on the election phase in the replicated state: promises its epoch, or takes this node's role. `known`: the
+    /// epoch of the election that this node has already acted upon.
+    pub(in crate::node) fn adopt_phase(&mut self, known: Option<Epoch>) {
+        if self.cx.voter.is_unproved() {
+            return;
+        }
+        match self.cx.control.phase() {
+            Phase::None => {}
+            Phase::Fencing { epoch } => {
+                if epoch > self.cx.voter.promised() {
+                    self.role.promise(epoch, &mut self.cx);
+                    self.on_events();
+                }
+                self.role.report_to_leader(&mut self.cx);
+            }
+            Phase::Elected { .. } => {
+                let elected = self.cx.control.mastership().expect("a master was elected").clone();
+                if known != Some(elected.epoch) {
+                    self.on_elected(&elected);
+                }
+            }
+        }
+    }
+
+    fn on_elected(&mut self, elected: &Mastership) {
+        if elected.epoch < self.cx.voter.promised() {
+            return; // this node has promised a newer epoch
+        }
+        if elected.epoch > self.cx.voter.promised() {
+            self.role.promise(elected.epoch, &mut self.cx);
+            self.on_events();
+        }
+        self.flip_if_ready();
+        self.role.on_elected(elected, &mut self.cx);
+        self.on_events();
+    }
+}
