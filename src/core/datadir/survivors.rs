@@ -97,7 +97,8 @@ impl Survivors {
         }
         transactions.sort_by_key(|lost| lost.meta.seq);
         // More transactions existed if a later master had to have them, or if another node has a newer history.
-        let newer = others().filter_map(|it| it.tip).filter(|it| it.order() > tip.order());
+        let newer =
+            others().filter_map(|node| node.tip).filter(|other| other.order() > tip.order());
         let had = self.survivors.iter().map(|node| node.had);
         let seqs = newer.map(|tip| tip.seq).chain(had).max().unwrap_or_default();
         let more = seqs.0.saturating_sub(greatest.0);

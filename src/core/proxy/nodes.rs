@@ -296,14 +296,14 @@ impl NodeSelector {
         }
         if new.sent_us > 0 {
             // It rises slowly: a node is not far away because it is busy.
-            let most = link.round_trip_us.map_or(u64::MAX, |it| it + it / 16 + 1);
+            let most = link.round_trip_us.map_or(u64::MAX, |last_us| last_us + last_us / 16 + 1);
             link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
         }
         *pong = new;
     }
 
     fn at(&mut self, link: LinkId) -> Option<&mut KnownNode> {
-        self.all.iter_mut().find(|node| node.link.as_ref().is_some_and(|it| it.id == link))
+        self.all.iter_mut().find(|node| node.link.as_ref().is_some_and(|open| open.id == link))
     }
 
     pub fn links(&self) -> Vec<LinkId> {
@@ -314,8 +314,8 @@ impl NodeSelector {
         self.all
             .iter()
             .flat_map(|node| &node.link)
-            .find(|it| now.since_ms(it.heard) >= LINK_SILENT_MS)
-            .map(|it| it.id)
+            .find(|link| now.since_ms(link.heard) >= LINK_SILENT_MS)
+            .map(|link| link.id)
     }
 
     pub fn followed(&self) -> Option<LinkId> {
@@ -325,7 +325,7 @@ impl NodeSelector {
     /// The epoch whose master can be asked through the followed node. Only `go_back_to` lowers it.
     pub fn epoch(&self) -> Option<Epoch> {
         Some(Epoch(self.all[self.followed?].state().epoch))
-            .filter(|it| *it == self.epoch && it.0 > 0)
+            .filter(|epoch| *epoch == self.epoch && epoch.0 > 0)
     }
 
     /// The voters that say that they would confirm `epoch`: first the master, then the nearest ones.
@@ -358,7 +358,7 @@ impl NodeSelector {
     }
 
     fn health(&self, node: &KnownNode, now: Now) -> NodeSuitability {
-        let Some(link) = node.link.as_ref().filter(|it| it.round_trip_us.is_some()) else {
+        let Some(link) = node.link.as_ref().filter(|link| link.round_trip_us.is_some()) else {
             return NodeSuitability::NotConnected;
         };
         let silent_ms = (NODE_SILENT_MS << self.progress.in_vain.min(SILENT_DOUBLINGS_MAX))
@@ -386,13 +386,16 @@ impl NodeSelector {
 
     /// Avoids the followed node if it gets nothing done although it seems to work.
     pub fn check_progress(&mut self, pending: &PendingWork, now: Now) {
-        let working = self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::NoMaster);
-        let newest = Seq(working.map(|it| it.pong.seq).max().unwrap_or(0));
+        let working =
+            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::NoMaster);
+        let newest = Seq(working.map(|node| node.pong.seq).max().unwrap_or(0));
         // A link that hangs makes its node silent, but the transactions that it has announced still exist.
         let announced =
-            self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::OtherCluster);
-        let announced =
-            announced.filter(|it| it.state().epoch == self.epoch.0).map(|it| it.pong.seq).max();
+            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::OtherCluster);
+        let announced = announced
+            .filter(|node| node.state().epoch == self.epoch.0)
+            .map(|node| node.pong.seq)
+            .max();
         self.progress.check_starved(pending, Seq(announced.unwrap_or(0)), now);
         if !self.is_fit(now) {
             self.progress.restart();
@@ -432,14 +435,15 @@ impl NodeSelector {
     pub fn choose(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
         let ours =
-            self.all.iter().filter(|it| self.health(it, now) < NodeSuitability::OtherCluster);
-        self.epoch = ours.map(|it| Epoch(it.state().epoch)).fold(self.epoch, Epoch::max);
-        let fit = self.all.iter().filter(|it| self.health(it, now) == NodeSuitability::Fit);
-        let near_us = fit.filter_map(KnownNode::round_trip_us).min().map(|it| 2 * it + NEAR_US);
+            self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::OtherCluster);
+        self.epoch = ours.map(|node| Epoch(node.state().epoch)).fold(self.epoch, Epoch::max);
+        let fit = self.all.iter().filter(|node| self.health(node, now) == NodeSuitability::Fit);
+        let near_us =
+            fit.filter_map(KnownNode::round_trip_us).min().map(|least_us| 2 * least_us + NEAR_US);
         let is_writing = self.last_commit.is_some_and(|at| now.since_ms(at) < WRITING_MS);
         let rank = |at: usize| {
             let node = &self.all[at];
-            let is_remote = node.link.as_ref().is_none_or(|it| !it.is_local);
+            let is_remote = node.link.as_ref().is_none_or(|link| !link.is_local);
             (
                 self.health(node, now),
                 !node.state().hears_master,
@@ -478,7 +482,7 @@ impl NodeSelector {
         let before = self
             .followed
             .replace(at)
-            .map(|it| (&self.all[it].pong.name, self.health(&self.all[it], now)));
+            .map(|old| (&self.all[old].pong.name, self.health(&self.all[old], now)));
         let why = match before {
             None => "it has answered first".to_owned(),
             Some((name, NodeSuitability::Fit)) => {
@@ -499,7 +503,7 @@ impl NodeSelector {
         let status = |(at, node): (usize, &KnownNode)| NodeStatus {
             address: node.address.clone(),
             learned: node.is_learned,
-            name: Some(node.pong.name.clone()).filter(|it| !it.is_empty()),
+            name: Some(node.pong.name.clone()).filter(|name| !name.is_empty()),
             state: self.health(node, now).text().to_owned(),
             followed: self.followed == Some(at),
             master: self.health(node, now) < NodeSuitability::NoMaster && node.state().is_master,

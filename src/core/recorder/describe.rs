@@ -251,7 +251,8 @@ fn seq(tip: &Option<Tip>) -> u64 {
 }
 
 fn commands(entries: &[RaftEntry]) -> String {
-    let command = |it: &RaftEntry| Command::decode(&it.data[..]).ok().and_then(|it| it.kind);
+    let command =
+        |entry: &RaftEntry| Command::decode(&entry.data[..]).ok().and_then(|command| command.kind);
     entries
         .iter()
         .map(|entry| format!(", {} at index {}", variant(&command(entry)), entry.index))
