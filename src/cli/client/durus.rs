@@ -26,8 +26,7 @@ pub struct DurusClient<S = Socket> {
     stream: BufReader<S>,
     /// The record that was loaded last.
     record: Vec<u8>,
-    /// Whether the server is known to be a node. Then records may have any length, and an unknown status counts as
-    /// a conflict instead of an error.
+    /// Whether the server is known to be a node. Then records may have any length.
     is_node: bool,
 }
 
@@ -144,7 +143,6 @@ impl<S: Read + Write> DurusClient<S> {
             }
             [b'K'] => Ok(Answer::Missing),
             [b'I'] => Ok(Answer::Invalid),
-            _ if self.is_node => Ok(Answer::Invalid),
             [other] => Err(broken(format!("the answer to a load was {other:#04x}"))),
         }
     }
@@ -200,7 +198,6 @@ impl<S: Read + Write> DurusClient<S> {
         match self.receive::<1>()? {
             [b'O'] => Ok(CommitAnswer::Yes),
             [b'I'] => Ok(CommitAnswer::Conflict),
-            _ if self.is_node => Ok(CommitAnswer::Conflict),
             [other] => Err(broken(format!("the answer to a commit was {other:#04x}"))),
         }
     }
