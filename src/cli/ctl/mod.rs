@@ -170,7 +170,7 @@ enum Verb {
     Resume(pause::ResumeArgs),
 }
 
-/// The result of a command.
+/// What a command of ctl prints, and its exit status.
 #[derive(Debug, Default)]
 struct CtlOutput {
     /// The output for people, without a newline at the end.

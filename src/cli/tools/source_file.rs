@@ -11,9 +11,9 @@ use packmaster_server::false_times::{self, UntrustedTimesError};
 use packmaster_server::system::disk_error;
 
 /// A file that a source offers, readable like a local file.
-struct SourceFile(SharedSource, FileOffer);
+struct OfferedFileReader(SharedSource, FileOffer);
 
-impl View for SourceFile {
+impl View for OfferedFileReader {
     fn name(&self) -> &str {
         &self.1.name
     }
@@ -30,7 +30,7 @@ impl View for SourceFile {
 
 /// Opens an offered file for reading. It ends at the length that the source has offered.
 pub fn open(source: &SharedSource, offer: &FileOffer) -> Arc<dyn DiskFile> {
-    Arc::new(ReadOnly(SourceFile(source.clone(), offer.clone())))
+    Arc::new(ReadOnly(OfferedFileReader(source.clone(), offer.clone())))
 }
 
 pub fn check_times(

@@ -159,7 +159,10 @@ impl State {
             pack.based_wall_us = at;
             let asked_by = pack.asked_by.clone();
             let (hash, len) = (built.base_hash, built.base_len);
-            let why = format!("base {hash} of {len} bytes was built first here");
+            let why = format!(
+                "{} was the first to build the base {hash} of {len} bytes",
+                self.name_of(node)
+            );
             let about =
                 HistoryDetails { kind: DecisionKind::PackBase, why: &why, ..Default::default() };
             self.record(at, HistoryDetails { asked_by: &asked_by, node: Some(node), ..about });

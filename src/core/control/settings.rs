@@ -92,7 +92,8 @@ macro_rules! settings {
         $(=> $field:ident: $type:ty = $convert:expr)?;)*) => {
         /// All settings, in the order in which they are shown.
         pub const TABLE: [SettingDefinition; [$($name),*].len()] =
-            [$(SettingDefinition { name: $name, level: $level, kind: $kind, unit: $unit, default: $default, help: $help }),*];
+            [$(SettingDefinition { name: $name, level: $level, kind: $kind,
+                unit: $unit, default: $default, help: $help }),*];
 
         /// All settings, typed. A field's name has its unit if that is not the unit of the setting.
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

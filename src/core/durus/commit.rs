@@ -93,7 +93,7 @@ pub enum CommitVerdict {
 
 /// Why nothing was decided about a commit.
 #[derive(Debug, thiserror::Error)]
-pub enum CommitCheckError {
+pub enum CommitUndecidedError {
     #[error(transparent)]
     Read(#[from] ShelfError),
     #[error("record of oid {oid}: {why}")]
@@ -274,7 +274,7 @@ impl CommitChecker {
         &mut self,
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
-    ) -> Result<CommitVerdict, CommitCheckError> {
+    ) -> Result<CommitVerdict, CommitUndecidedError> {
         let verdict = self.decide(request, context)?;
         if let CommitVerdict::Conflict { .. } = verdict
             && !mutants::broken(Mutant::ConflictForgotten)
@@ -299,7 +299,7 @@ impl CommitChecker {
         &self,
         request: &CommitRequest<'_>,
         context: &CommitContext<'_>,
-    ) -> Result<CommitVerdict, CommitCheckError> {
+    ) -> Result<CommitVerdict, CommitUndecidedError> {
         let known = self.find(request.commit_id);
         if let Some(seq) = known.filter(|_| !mutants::broken(Mutant::CommitIdNotChecked)) {
             let told = seq <= context.acknowledged || mutants::broken(Mutant::ToldWhenInFlight);
@@ -436,7 +436,7 @@ fn gone(
     request: &CommitRequest<'_>,
     writes: &RoaringTreemap,
     context: &CommitContext<'_>,
-) -> Result<Vec<Oid>, CommitCheckError> {
+) -> Result<Vec<Oid>, CommitUndecidedError> {
     let dead = context.dead.filter(|_| !mutants::broken(Mutant::DeadNotRefused));
     let is_dead = |oid: Oid| dead.is_some_and(|dead| dead.contains(oid.0));
     let (pool, session, exists) = (context.pool, request.session, context.exists);
@@ -449,7 +449,7 @@ fn gone(
         }
         let mut nowhere = RoaringTreemap::new();
         let refs =
-            shelf::refs(record).map_err(|why| CommitCheckError::Record { oid: *oid, why })?;
+            shelf::refs(record).map_err(|why| CommitUndecidedError::Record { oid: *oid, why })?;
         for to in refs {
             if is_dead(to) && !mutants::broken(Mutant::DeadReferredTo) {
                 gone.insert(to.0);
@@ -464,7 +464,7 @@ fn gone(
             // A file from stock Durus may have had this reference before. Then the client did not create it.
             if let Some(before) = (context.stored)(*oid)? {
                 let before = shelf::refs(&before)
-                    .map_err(|why| CommitCheckError::Stored { oid: *oid, why })?;
+                    .map_err(|why| CommitUndecidedError::Stored { oid: *oid, why })?;
                 before.for_each(|to| _ = nowhere.remove(to.0));
             }
             gone |= nowhere;

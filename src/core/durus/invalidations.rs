@@ -56,7 +56,7 @@ pub(super) struct ChangeLog {
     oids: usize,
     /// The newest visible transaction.
     last: Seq,
-    round: Option<InvalidationRound>,
+    round: Option<ChangeLogTrimPass>,
     /// Oids that idle sessions have dropped from their sets. Cleared when no session depends on it any more.
     dropped: RoaringTreemap,
     /// Removed objects that some session has not reported yet; oldest first.
@@ -73,7 +73,7 @@ struct PackRemovedOids {
 
 /// One pass over all sessions, in which each is brought forward.
 #[derive(Serialize, Deserialize)]
-struct InvalidationRound {
+struct ChangeLogTrimPass {
     /// The changes that the sessions read in this round.
     first: Seq,
     upto: Seq,
@@ -165,7 +165,7 @@ impl ChangeLog {
             oids.extend(change.oids.iter().map(|oid| oid.0));
         }
         let (first, upto) = (first.seq, self.last);
-        let round = InvalidationRound { first, upto, oids, after: None, due: 0, dropped: false };
+        let round = ChangeLogTrimPass { first, upto, oids, after: None, due: 0, dropped: false };
         self.round = Some(round);
     }
 

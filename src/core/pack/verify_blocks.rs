@@ -96,7 +96,7 @@ impl Proof {
     }
 }
 
-/// The result of a check.
+/// Whether the bytes of suspect blocks match the agreed hashes, and which checksums were found to be wrong.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct BlockVerdict {
     /// The bytes in question were verified to be correct.

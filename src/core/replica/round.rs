@@ -52,7 +52,7 @@ pub enum UpdateMethod {
     },
 }
 
-/// The result of a round.
+/// What one update of a replica has done.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
     /// What had to be done.

@@ -92,7 +92,7 @@ impl ScanResumePoint {
     }
 }
 
-/// The result of a step.
+/// Whether a scan has ended after a step.
 pub enum Progress {
     /// The scan needs another step.
     More,

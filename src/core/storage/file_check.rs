@@ -59,7 +59,7 @@ pub struct ExpectedFiles {
     pub aside: String,
 }
 
-/// The result of a check.
+/// What a check of the data directory's files has found.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FileCheckFindings {
     /// Names that were missing or led to another file, and have been re-created.

@@ -29,7 +29,7 @@ pub enum ObjectError {
 
 /// The header of an object: its name, the encoding of its payload, and the fields of its kind.
 #[derive(Serialize, Deserialize)]
-struct Header<T> {
+struct ObjectHeader<T> {
     /// FOLDER/NAME, so that an object in the wrong place is noticed.
     name: String,
     encoding: String,
@@ -176,7 +176,8 @@ fn assemble(
     encoding: &str,
     payload: &[u8],
 ) -> Bytes {
-    let header = Header { name: format!("{folder}/{name}"), encoding: encoding.into(), fields };
+    let header =
+        ObjectHeader { name: format!("{folder}/{name}"), encoding: encoding.into(), fields };
     let header = serde_json::to_vec(&header).expect("a header is always representable");
     let mut bytes =
         Vec::with_capacity(FIRST_LINE.len() + header.len() + 1 + payload.len() + Chain::LEN);
@@ -210,7 +211,7 @@ fn get_stored<T: DeserializeOwned>(
     store: &dyn Store,
     folder: &FolderName,
     name: &str,
-) -> Result<(Header<T>, Bytes), ObjectError> {
+) -> Result<(ObjectHeader<T>, Bytes), ObjectError> {
     let damaged = |why: &str| ObjectError::Damaged(why.to_owned());
     let bytes = store.get(folder.as_str(), name)?.ok_or(ObjectError::Missing)?;
     let (body, sum) = bytes.split_at(bytes.len().saturating_sub(Chain::LEN));
@@ -220,7 +221,7 @@ fn get_stored<T: DeserializeOwned>(
     let rest = body.strip_prefix(FIRST_LINE).ok_or_else(|| damaged("it has another format"))?;
     let line = rest.iter().position(|byte| *byte == b'\n');
     let (header, payload) = rest.split_at(line.ok_or_else(|| damaged("it has no header"))? + 1);
-    let header: Header<T> =
+    let header: ObjectHeader<T> =
         serde_json::from_slice(header).map_err(|_| damaged("its header is not valid"))?;
     if header.name != format!("{folder}/{name}") {
         return Err(damaged("it is a copy of another object"));

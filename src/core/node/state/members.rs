@@ -122,7 +122,7 @@ pub fn admit(
             cx.members.in_successor.remove(&from)
         };
         if let Some(known) = known_disk.filter(|known| *known != from_disk) {
-            voter::check_other_disk(from, known, from_disk, beat, cx);
+            voter::note_newer_disk(from, known, from_disk, beat, cx);
         }
     }
     let is_newer = voter::newer_disk(from, cx) == Some(from_disk)

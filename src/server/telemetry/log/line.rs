@@ -11,7 +11,7 @@ use time::macros::format_description;
 use super::rooms;
 use crate::terminal::escaped;
 
-/// One line of the log. Fields may be added, but never changed.
+/// One line of the log. LogFields may be added, but never changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Line {
     /// RFC 3339 with a fixed length, so that lines can be sorted as text.
@@ -29,11 +29,11 @@ pub struct Line {
 
 impl Line {
     pub(super) fn new(node: &str, record: &Record<'_>, values: &OwnedKVList) -> Line {
-        let mut fields = Fields::default();
-        // `Fields` does not fail.
+        let mut fields = LogFields::default();
+        // `LogFields` does not fail.
         let _ = values.serialize(record, &mut fields);
         let _ = record.kv().serialize(record, &mut fields);
-        let Fields(mut fields) = fields;
+        let LogFields(mut fields) = fields;
         let form = format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z"
         );
@@ -92,7 +92,7 @@ impl fmt::Display for Line {
 
 /// Collects the keys and values of a log record as JSON.
 #[derive(Default)]
-struct Fields(Map<String, Value>);
+struct LogFields(Map<String, Value>);
 
 macro_rules! emit_as_they_are {
     ($($method:ident: $type:ty),*) => {$(
@@ -103,7 +103,7 @@ macro_rules! emit_as_they_are {
     )*};
 }
 
-impl slog::Serializer for Fields {
+impl slog::Serializer for LogFields {
     emit_as_they_are!(emit_str: &str, emit_bool: bool, emit_f64: f64, emit_usize: usize);
     emit_as_they_are!(emit_u32: u32, emit_u64: u64, emit_i32: i32, emit_i64: i64);
 

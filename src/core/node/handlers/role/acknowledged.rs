@@ -8,7 +8,7 @@ use crate::milestones::{self, Milestone};
 use crate::mutants;
 use crate::mutants::Mutant;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
+use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, Event, local_file};
 use crate::replication::quorum::Durability;
 use crate::types::Seq;
@@ -26,15 +26,15 @@ impl Role {
     }
 
     /// The answer to a sync. It covers every commit that clients of the asking node may already have seen.
-    pub fn synced_to(&self, asker: &RequestOrigin, cx: &Context) -> Seq {
+    pub fn synced_to(&self, asker: &RequestKey, cx: &Context) -> Seq {
         if asker.is_of(cx.setup.id) { self.visible(cx) } else { cx.file.committed() }
     }
 
     fn answer_acknowledged(&mut self, cx: &mut Context) {
         let Role::Master(master) = &*self else { return };
-        let done = |(seq, asker): &(&Seq, &RequestOrigin)| **seq <= acknowledged_for(asker, cx);
+        let done = |(seq, asker): &(&Seq, &RequestKey)| **seq <= acknowledged_for(asker, cx);
         let done = master.in_flight.range(..=self.visible(cx)).filter(done);
-        let done: Vec<(Seq, RequestOrigin)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
+        let done: Vec<(Seq, RequestKey)> = done.map(|(seq, asker)| (*seq, *asker)).collect();
         for (seq, asker) in done {
             milestones::reach(Milestone::Acknowledged(seq));
             if let Some(master) = self.master() {
@@ -95,7 +95,7 @@ impl Role {
 }
 
 /// The newest transaction that may be acknowledged to the client behind this request.
-pub(super) fn acknowledged_for(asker: &RequestOrigin, cx: &Context) -> Seq {
+pub(super) fn acknowledged_for(asker: &RequestKey, cx: &Context) -> Seq {
     let elsewhere = !asker.is_of(cx.setup.id);
     if elsewhere && !mutants::broken(Mutant::LocalToldElsewhere) {
         cx.acknowledged.upto().min(cx.file.committed())

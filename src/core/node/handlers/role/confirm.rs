@@ -18,7 +18,7 @@ use packmaster_proto::replication as pb;
 use crate::delays::{ASK_AGAIN_MS, RetryTimer};
 use crate::durus::Answer;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
+use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, voter};
 use crate::types::{BootId, Epoch, NodeId};
 
@@ -43,12 +43,7 @@ fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
 
 impl Role {
     /// A node asks for the committed position. `sender_confirms`: the node's request also confirms this epoch.
-    pub(super) fn on_sync(
-        &mut self,
-        asker: RequestOrigin,
-        sender_confirms: bool,
-        cx: &mut Context,
-    ) {
+    pub(super) fn on_sync(&mut self, asker: RequestKey, sender_confirms: bool, cx: &mut Context) {
         let Some(master) = self.master() else { return };
         if sender_confirms && master.confirm.is_majority_with(asker.node) {
             self.answer_synced(vec![asker], cx);
@@ -134,7 +129,7 @@ impl Role {
         Ok(())
     }
 
-    fn answer_synced(&mut self, waiting: Vec<RequestOrigin>, cx: &mut Context) {
+    fn answer_synced(&mut self, waiting: Vec<RequestKey>, cx: &mut Context) {
         for asker in waiting {
             let seq = self.synced_to(&asker, cx);
             send_answer(asker, Answer::Synced(seq), cx);

@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use crate::delays::RESERVATION_MS;
 use crate::durus::{Answer, ForwardedCommit, ReservationRequest, ReservationStatus};
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::{RequestOrigin, send_answer, send_sign_of_life};
+use crate::node::handlers::role::serve::{RequestKey, send_answer, send_sign_of_life};
 use crate::node::state::Context;
 use crate::types::{Oid, Seq};
 
@@ -18,7 +18,7 @@ impl Role {
     /// A session asks for a reservation. `poll_held` grants it.
     pub(super) fn on_reserve(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         session: u64,
         touched: Option<RoaringTreemap>,
         hold_ms: u64,
@@ -38,7 +38,7 @@ impl Role {
     }
 
     /// Ends the reservation that the session requested before this request, since the session no longer needs it.
-    pub fn release(&mut self, asker: &RequestOrigin, session: u64) {
+    pub fn release(&mut self, asker: &RequestKey, session: u64) {
         if let Some(master) = self.master() {
             master.reservations.end(asker.session(session), asker.id);
         }
@@ -47,7 +47,7 @@ impl Role {
     /// Keeps the commit if it must be delayed. Otherwise returns it.
     pub fn unless_held(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> Option<Arc<ForwardedCommit>> {
@@ -65,7 +65,7 @@ impl Role {
     }
 
     /// Whether the commit of this request is delayed, or is being built.
-    pub fn is_held(&self, asker: &RequestOrigin) -> bool {
+    pub fn is_held(&self, asker: &RequestKey) -> bool {
         let Role::Master(master) = self else { return false };
         master.held.iter().any(|(held, _)| held == asker)
             || master.preparing.as_ref().is_some_and(|large| large.asker == *asker)

@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::ForwardedCommit;
 use crate::node::handlers::role::Role;
-use crate::node::handlers::role::serve::RequestOrigin;
+use crate::node::handlers::role::serve::RequestKey;
 use crate::node::state::Context;
 use crate::shelf::TxBuilder;
 
 /// The commit whose transaction is being built.
 #[derive(Serialize, Deserialize)]
 pub struct LargeCommit {
-    pub(super) asker: RequestOrigin,
+    pub(super) asker: RequestKey,
     commit: Arc<ForwardedCommit>,
     building: TxBuilder,
 }
@@ -30,12 +30,7 @@ pub(super) fn is_large(commit: &ForwardedCommit, cx: &Context) -> bool {
 
 impl Role {
     /// Begins to build the commit's transaction. `continue_large_commit` does the rest.
-    pub fn prepare(
-        &mut self,
-        asker: RequestOrigin,
-        commit: Arc<ForwardedCommit>,
-        cx: &mut Context,
-    ) {
+    pub fn prepare(&mut self, asker: RequestKey, commit: Arc<ForwardedCommit>, cx: &mut Context) {
         let building = TxBuilder::new(&cx.file.tip().chain, &commit.records);
         let Some(master) = self.master() else { return };
         assert!(master.preparing.is_none(), "other commits are held meanwhile");

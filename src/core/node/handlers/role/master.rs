@@ -22,7 +22,7 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::role::handover::HandoverCommitHold;
 use crate::node::handlers::role::large_commits::LargeCommit;
 use crate::node::handlers::role::register::OidHolderRegistration;
-use crate::node::handlers::role::serve::{OidRequest, RequestOrigin};
+use crate::node::handlers::role::serve::{OidRequest, RequestKey};
 use crate::node::state::{Context, Event, HandlerResult, MastershipInfo, bad, local_file};
 use crate::replication::confirm::ReadConfirmRounds;
 use crate::replication::follower::{AppendAck, FollowerProgress};
@@ -63,14 +63,14 @@ pub struct Master {
     pub(super) followers: BTreeMap<NodeId, FollowerProgress>,
     pub(super) missed: missed::CatchUpPrefetcher,
     /// Reads that wait until a majority has confirmed this mastership.
-    pub(super) confirm: ReadConfirmRounds<RequestOrigin>,
+    pub(super) confirm: ReadConfirmRounds<RequestKey>,
     pub(super) confirm_sent: RetryTimer,
     /// Commits that are not acknowledged yet, with the requests to answer.
-    pub(super) in_flight: BTreeMap<Seq, RequestOrigin>,
+    pub(super) in_flight: BTreeMap<Seq, RequestKey>,
     pub(super) registered: BTreeMap<SessionHost, OidHolderRegistration>,
     /// Commits that were refused or in conflict, with the answers. A repeated commit gets the same answer. It must not
     /// be checked again: if it was in conflict with a pack, that pack may have been cancelled since.
-    pub(super) refused: BTreeMap<RequestOrigin, Answer>,
+    pub(super) refused: BTreeMap<RequestKey, Answer>,
     pub(super) oids: OidPool,
     /// Requests that wait for the next block of oids.
     pub(super) oids_wanted: VecDeque<OidRequest>,
@@ -81,11 +81,11 @@ pub struct Master {
     pub(super) pack_asked: RetryTimer,
     pub(super) opened_at: Option<Now>,
     pub(super) handover: HandoverCommitHold,
-    pub(super) reservations: ReservationQueue<RequestOrigin>,
+    pub(super) reservations: ReservationQueue<RequestKey>,
     /// Decides which client creates the root of a new, empty database.
-    pub(super) first_root: RootCreationArbiter<RequestOrigin>,
+    pub(super) first_root: RootCreationArbiter<RequestKey>,
     /// Commits that are checked later: see `held`.
-    pub(super) held: Vec<(RequestOrigin, Arc<ForwardedCommit>)>,
+    pub(super) held: Vec<(RequestKey, Arc<ForwardedCommit>)>,
     /// Some held commits were delayed for a reason other than the reservation, and need not wait for its end.
     pub(super) held_for_other_reason: bool,
     /// The large commit that is being built. Other commits wait for it.

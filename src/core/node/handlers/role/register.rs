@@ -24,7 +24,7 @@ use crate::durus::{
 use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::Role;
 use crate::node::handlers::role::master::Master;
-use crate::node::handlers::role::serve::{RequestOrigin, send_answer};
+use crate::node::handlers::role::serve::{RequestKey, send_answer};
 use crate::node::state::{Context, HandlerResult, bad, consensus};
 use crate::replication::{requests, wire};
 use crate::types::{BootId, Generation, NodeId, Oid};
@@ -51,7 +51,7 @@ impl OidHolderRegistration {
             || of(BLOCK_SESSION).any(|oid| commit.claimed.contains(oid))
     }
 
-    fn has_sent(&self, asker: &RequestOrigin) -> bool {
+    fn has_sent(&self, asker: &RequestKey) -> bool {
         self.boot == asker.boot && self.incarnation == asker.incarnation
     }
 
@@ -65,7 +65,7 @@ impl OidHolderRegistration {
 
 impl Master {
     /// Whether the process that has sent the request has registered its sessions.
-    pub fn has_registered(&self, asker: &RequestOrigin) -> bool {
+    pub fn has_registered(&self, asker: &RequestKey) -> bool {
         self.registered.get(&asker.holder()).is_some_and(|known| known.has_sent(asker))
     }
 
@@ -261,7 +261,7 @@ impl Role {
         self.update_usable_holes(cx);
     }
 
-    pub(super) fn on_told(&mut self, asker: RequestOrigin, told: Generation, cx: &mut Context) {
+    pub(super) fn on_told(&mut self, asker: RequestKey, told: Generation, cx: &mut Context) {
         let known = self.master().and_then(|master| master.registered.get_mut(&asker.holder()));
         if let Some(known) = known {
             known.told = known.told.max(told);
@@ -272,7 +272,7 @@ impl Role {
 
     pub(super) fn on_still_cached(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         cached: RemovedOidsStillCached,
         cx: &mut Context,
     ) {

@@ -37,7 +37,7 @@ const REFUSED_MAX: usize = 10_000;
 /// Identifies a request by the process that sent it and the request's number. The next process of the same node begins
 /// again with number 1, so the answer for one process must never be sent to another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RequestOrigin {
+pub struct RequestKey {
     /// The node that gets the answer. For a proxy, this is the node that has forwarded the request.
     pub(super) node: NodeId,
     pub(super) boot: BootId,
@@ -48,12 +48,12 @@ pub struct RequestOrigin {
 /// A request for oids, which waits if the master has too few left.
 #[derive(Serialize, Deserialize)]
 pub struct OidRequest {
-    asker: RequestOrigin,
+    asker: RequestKey,
     session: u64,
     count: u32,
 }
 
-impl RequestOrigin {
+impl RequestKey {
     /// Whether the request comes from a client of `node`.
     pub fn is_of(&self, node: NodeId) -> bool {
         self.holder() == SessionHost::Node(node)
@@ -71,8 +71,8 @@ impl RequestOrigin {
     }
 }
 
-pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
-    let RequestOrigin { node, boot, id, .. } = to;
+pub(super) fn send_answer(to: RequestKey, answer: Answer, cx: &mut Context) {
+    let RequestKey { node, boot, id, .. } = to;
     let epoch = cx.voter.promised();
     // After a sync or a conflict, a session may also wait for a transaction that is not committed yet.
     let seq = if let Answer::Committed(seq) = answer { seq } else { cx.file.tip().seq };
@@ -82,9 +82,9 @@ pub(super) fn send_answer(to: RequestOrigin, answer: Answer, cx: &mut Context) {
 
 /// Sends a proxy a keepalive for a repeated request that must still wait. A proxy that gets no answers leaves its node,
 /// and its sessions lose their reservations. No request has the answer's number, 0, so it has no other effect.
-pub(super) fn send_sign_of_life(to: RequestOrigin, cx: &mut Context) {
+pub(super) fn send_sign_of_life(to: RequestKey, cx: &mut Context) {
     if matches!(to.holder(), SessionHost::Proxy(_)) {
-        send_answer(RequestOrigin { id: 0, ..to }, Answer::Done, cx);
+        send_answer(RequestKey { id: 0, ..to }, Answer::Done, cx);
     }
 }
 
@@ -101,7 +101,7 @@ fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq
 }
 
 /// Whether this node has the generation that a request refers to. If not, the sender repeats the request.
-fn has_generation(asker: &RequestOrigin, generation: Generation, cx: &mut Context) -> bool {
+fn has_generation(asker: &RequestKey, generation: Generation, cx: &mut Context) -> bool {
     let checked = within("told generation", generation.0, cx.file.generation().0, 0);
     // A proxy may be ahead of the master that it asks, and its node is not to blame.
     if let Err(number) = &checked
@@ -116,7 +116,7 @@ impl Role {
     /// A node asks for the outcome of a commit, giving only its id. The commit may or may not have arrived.
     fn on_commit_again(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         commit_id: CommitId,
         copy: u32,
         cx: &mut Context,
@@ -142,7 +142,7 @@ impl Role {
 
     fn append_commit(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         request: &CommitRequest<'_>,
         made: Option<TxBuilder>,
         cx: &mut Context,
@@ -249,7 +249,7 @@ impl Role {
     /// Checks a commit and appends it, unless it must wait. If it was refused before, the answer is repeated.
     pub fn on_commit(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         commit: Arc<ForwardedCommit>,
         cx: &mut Context,
     ) -> HandlerResult {
@@ -264,7 +264,7 @@ impl Role {
     }
 
     /// Repeats the answer if the commit was refused before, and returns whether it was.
-    fn answer_refused(&mut self, asker: &RequestOrigin, cx: &mut Context) -> bool {
+    fn answer_refused(&mut self, asker: &RequestKey, cx: &mut Context) -> bool {
         let answer = self.master().and_then(|master| master.refused.get(asker).cloned());
         let answer = answer.filter(|_| !mutants::broken(Mutant::ConflictForgotten));
         answer.map(|answer| send_answer(*asker, answer, cx)).is_some()
@@ -274,7 +274,7 @@ impl Role {
     /// (`large_commits`).
     pub fn check_and_append(
         &mut self,
-        asker: RequestOrigin,
+        asker: RequestKey,
         commit: Arc<ForwardedCommit>,
         made: Option<TxBuilder>,
         cx: &mut Context,
@@ -344,7 +344,7 @@ impl Role {
 
     fn decide_commit(
         &mut self,
-        asker: &RequestOrigin,
+        asker: &RequestKey,
         request: &CommitRequest<'_>,
         cx: &mut Context,
     ) -> HandlerResult<CommitVerdict> {
@@ -375,7 +375,7 @@ impl Role {
         if !master.open || epoch != master.epoch {
             return Ok(());
         }
-        let asker = RequestOrigin { node: from, boot, incarnation, id };
+        let asker = RequestKey { node: from, boot, incarnation, id };
         if !master.has_registered(&asker) {
             send_answer(asker, Answer::RegisterFirst, cx);
             return Ok(());
@@ -427,7 +427,7 @@ impl Role {
     }
 
     /// Handles requests that concern only the session and nothing in the file.
-    fn on_session_request(&mut self, asker: RequestOrigin, ask: RequestToMaster, cx: &mut Context) {
+    fn on_session_request(&mut self, asker: RequestKey, ask: RequestToMaster, cx: &mut Context) {
         let now = cx.now;
         let Some(master) = self.master() else { return };
         match ask {

@@ -42,8 +42,8 @@ pub(super) fn is_about_former_disk(beat: &Beat, view: &PeerView, cx: &Context) -
     outdates(cx.control.replacements(), me, &view.disk_uuid, beat.raft_applied)
 }
 
-/// A heartbeat has come from `disk`, although this node's state has the disk `known` for its sender.
-pub fn check_other_disk(
+/// Remembers `disk` if it has replaced the sender's `known` disk by a command that this node has not applied yet.
+pub fn note_newer_disk(
     from: NodeId,
     known: [u8; 16],
     disk: [u8; 16],
