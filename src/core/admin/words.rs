@@ -73,7 +73,7 @@ impl NodeStatus {
             "elected, opening" => "elected, not serving yet",
             "in step" => "in sync",
             "not in step" => "not in sync",
-            NEW_DISK => "has a new disk, and waits to be admitted",
+            NEW_DISK => "has a new disk; needs `ctl member replace`",
             other => other,
         }
     }

@@ -27,3 +27,19 @@ fn a_terminal_gets_a_few_lines_that_end_in_ready() {
     hosts.type_in(0, "echo written >site.durus");
     first.wait_for_text("warning: ");
 }
+
+#[test]
+fn mistakes_are_refused_before_they_are_saved_and_a_restart_is_quiet() {
+    let Some(mut hosts) = Hosts::new() else { return };
+    hosts.refuses(0, &format!("{SERVE} --logfile missing/log"), "does not exist");
+    let _first = hosts.serve();
+    let join = hosts.type_in(0, "packmaster invite");
+    hosts.refuses(0, &format!("{join} --port 2972"), "is in use");
+    let second = hosts.start(0, &format!("{join} --port 2973"));
+    second.wait_for_text("Ready: n2");
+    second.stop();
+
+    let again = hosts.start(0, &join);
+    again.wait_for_text("Ready: n2");
+    assert!(!again.text().contains("cannot be renewed"), "{}", again.text());
+}

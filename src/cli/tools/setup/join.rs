@@ -1,5 +1,7 @@
 //! `packmaster join`: sets this host up as a node, a proxy or an administrator's host, according to a token.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -223,7 +225,11 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
         },
         _ => home.read_node()?,
     };
-    write_node(home, with_addresses(raw, args)?)?;
+    let raw = with_addresses(raw, args)?;
+    if is_new {
+        check_peer_port(&raw)?;
+    }
+    write_node(home, raw)?;
     if is_new {
         warn_of_shared_host(home)?;
     }
@@ -237,6 +243,17 @@ fn start_node(home: &Home, token: Option<&Token>, args: &Args) -> Result<()> {
     }
     outln!("To run it under systemd: packmaster service {}", word(home.path()));
     Err(home.exec("node", &[]).into())
+}
+
+/// Refuses a peer port that is in use. The cluster would reach the other program there, and never admit this node.
+fn check_peer_port(raw: &RawConfig) -> Result<()> {
+    let Some(peer) = &raw.listen.peer else { return Ok(()) };
+    let is_taken = TcpListener::bind(peer).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    ensure!(
+        !is_taken,
+        "the address {peer} for other nodes is in use: repeat the command with another --port or --peer"
+    );
+    Ok(())
 }
 
 /// Warns if this host has a member already. Several nodes on loopback are a trial, and need no warning.

@@ -41,7 +41,10 @@ const OTHER_PORTS: u16 = 20;
     mut_arg("address", |address| address.alias("ad")),
     after_help = "\
 The first start imports the file into a directory beside it. The file itself no longer changes; `packmaster leave` \
-writes a current one. The same command starts the node again, and Ctrl-C stops it.
+writes a current one. The same command starts the node again, and Ctrl-C stops it. Options other than --host and \
+--port are saved in packmaster.toml in that directory.
+In a terminal, only warnings and errors of the log are shown; `packmaster ctl log` has the rest. Elsewhere the whole \
+log goes to standard error.
 Examples: packmaster serve --file site.durus --port 2972
           packmaster serve --file site.durus --service
           packmaster serve --restore s3://bucket/site --at-time 2h"
@@ -142,6 +145,14 @@ fn start(args: &Args, file: &Path) -> Result<()> {
         "the directory of {} does not exist",
         file.display()
     );
+    // The option is saved, so a mistake would also fail later starts. The data directory is created below.
+    if let Some(directory) = config.log.file.as_deref().and_then(Path::parent) {
+        ensure!(
+            directory.is_dir() || directory == home.path(),
+            "cannot write the --logfile: the directory {} does not exist",
+            directory.display()
+        );
+    }
     refuse_if_removed(&home)?;
     // An import creates the file `FIRST`, and the first start of the node creates the link `CURRENT`.
     let is_new =

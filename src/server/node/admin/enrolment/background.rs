@@ -27,6 +27,8 @@ use crate::system::lock;
 
 /// The pause until the node is ready.
 const SOON: Duration = Duration::from_millis(200);
+/// For this long a failed refresh is repeated without a warning: the node may not have heard from the others yet.
+const QUIET_AFTER_START: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Runs the periodic enrolment work until the future is dropped.
@@ -40,7 +42,7 @@ pub(in crate::node) async fn run_background(
         (note.is_joining.then(JoinProgressBar::new), note.pack_bytes);
     let (mut settings, mut console) = (note.settings, Some(ReadinessPrinter::new()));
     let (mut reported, mut failures) = (EnrolmentReport::default(), FailureChangeLogger::default());
-    let mut refreshed = None::<(Instant, _)>;
+    let (began, mut refreshed) = (Instant::now(), None::<(Instant, _)>);
     loop {
         if let Some(report) = this.blocking(report).await.ok().filter(|report| *report != reported)
         {
@@ -94,7 +96,10 @@ pub(in crate::node) async fn run_background(
                 }
                 reachable.and(refresh(this, &status)).and(list_members(this, &status))
             });
-            failures.tell(done.await, &this.log);
+            match done.await {
+                Err(_) if began.elapsed() < QUIET_AFTER_START => refreshed = None,
+                result => failures.tell(result, &this.log),
+            }
         }
         sleep(if console.is_some() { SOON } else { LOOK_EVERY }).await;
     }

@@ -31,11 +31,9 @@ impl ReadinessPrinter {
         }
         if !self.has_explained && self.began.elapsed() >= EXPLAIN_AFTER {
             self.has_explained = true;
-            let why =
-                status.and_then(|status| is_ready(status).err()).unwrap_or(Unavailable::NoMaster);
             outln!(
                 "Not ready yet: {}. `packmaster status` has the details.",
-                printable(&why.to_string())
+                printable(&obstacle(status))
             );
         }
         false
@@ -51,4 +49,13 @@ fn ready_line(status: &Status) -> Option<String> {
         }
         Err(_) => None,
     }
+}
+
+fn obstacle(status: Option<&Status>) -> String {
+    let silent = status.iter().flat_map(|status| &status.nodes).filter(|node| !node.answering);
+    let silent = Vec::from_iter(silent.map(|node| node.name.as_str()));
+    if !silent.is_empty() {
+        return format!("there is no answer from {}", silent.join(", "));
+    }
+    status.and_then(|status| is_ready(status).err()).unwrap_or(Unavailable::NoMaster).to_string()
 }
