@@ -23,7 +23,7 @@ const HEARTBEATS_MISSED: u64 = 3;
 /// What the readiness checks need besides the rest of the status. It describes the answering node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadinessInputs {
-    /// Why its clients wait although a master is elected; `null` if no such reason is known.
+    /// Why the node's clients wait although a master is elected; `null` if no such reason is known.
     pub isolation: Option<Isolation>,
     /// The election at the end of a pack is near, under way, or just over.
     pub switching: bool,

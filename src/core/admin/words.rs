@@ -78,12 +78,12 @@ impl NodeStatus {
         }
     }
 
-    /// Whether it has this role.
+    /// Whether the node has this role.
     pub fn is(&self, role: NodeRole) -> bool {
         self.role == role.name()
     }
 
-    /// Whether it is the master or a slave.
+    /// Whether the node is the master or a slave.
     pub fn is_data_voter(&self) -> bool {
         self.is(NodeRole::Master) || self.is(NodeRole::Slave)
     }
@@ -96,7 +96,7 @@ impl NodeStatus {
 }
 
 impl OddityStatus {
-    /// Whether it is of this kind.
+    /// Whether the report is of this kind.
     pub fn is(&self, kind: OddityKind) -> bool {
         self.kind == oddity_name(kind)
     }

@@ -62,7 +62,7 @@ pub struct Member {
     pub peer: String,
     /// The address of the status pages and metrics.
     pub http: String,
-    /// Whether it is meant to vote. A change takes effect in steps (`failover::members`).
+    /// Whether the member is meant to vote. A change takes effect in steps (`failover::members`).
     pub role: Role,
     /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,

@@ -48,7 +48,7 @@ pub struct NodeStatus {
     pub scrub: Option<ScrubStatus>,
     /// Whether the node may become master now.
     pub eligible: bool,
-    /// Why it is not eligible; `null` if it is.
+    /// Why the node cannot become master; `null` if it can.
     pub why_not: Option<String>,
     /// `leader`, `follower`, `candidate` or `down`.
     pub raft: String,
@@ -81,12 +81,12 @@ pub struct NodeStatus {
     pub written_seq: u64,
     /// Between candidates with equal data, the greater priority is elected.
     pub priority: i64,
-    /// Why it neither votes nor acknowledges; `null` if it is not quarantined.
+    /// Why the node neither votes nor acknowledges; `null` if it is not quarantined.
     pub quarantined: Option<String>,
     /// Deprecated: the name of `quarantined` in 0.1.0.
     #[serde(default)]
     pub suspect: Option<String>,
-    /// Why it cannot make progress; `null` if it can.
+    /// Why the node cannot make progress although it answers, such as a hanging disk; `null` if it can.
     pub failing: Option<String>,
     /// The reason why its process stopped, and when. The process starts again automatically.
     #[serde(default)]
@@ -164,7 +164,7 @@ pub struct CertificateStatus {
     /// For people: that it has expired or was revoked, or why its changed files are not used; `null` if nothing is
     /// wrong.
     pub wrong: Option<String>,
-    /// Why its changed files are not used; `null` if they are.
+    /// Why the node has not loaded the TLS files that have changed on its disk; `null` if it uses the present files.
     pub unused: Option<String>,
     /// The CA in the chain that expires at `expires`; `null` if the certificate itself does.
     #[serde(default)]
