@@ -32,7 +32,7 @@ pub struct DurusClient<S = Socket> {
 
 /// The answer to a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer<'a> {
+pub enum LoadResponse<'a> {
     Record(&'a [u8]),
     /// The object does not exist.
     Missing,
@@ -40,9 +40,9 @@ pub enum Answer<'a> {
     Invalid,
 }
 
-impl<'a> Answer<'a> {
+impl<'a> LoadResponse<'a> {
     pub fn record(self) -> Option<&'a [u8]> {
-        if let Answer::Record(record) = self { Some(record) } else { None }
+        if let LoadResponse::Record(record) = self { Some(record) } else { None }
     }
 }
 
@@ -119,7 +119,7 @@ impl<S: Read + Write> DurusClient<S> {
         (0..count).map(|_| Ok(u64::from_be_bytes(self.receive()?))).collect()
     }
 
-    pub fn load(&mut self, oid: u64) -> io::Result<Answer<'_>> {
+    pub fn load(&mut self, oid: u64) -> io::Result<LoadResponse<'_>> {
         self.send_loads(&[oid])?;
         self.answer()
     }
@@ -130,7 +130,7 @@ impl<S: Read + Write> DurusClient<S> {
     }
 
     /// Reads the answer to one load.
-    fn answer(&mut self) -> io::Result<Answer<'_>> {
+    fn answer(&mut self) -> io::Result<LoadResponse<'_>> {
         match self.receive::<1>()? {
             [b'O'] => {
                 let len = self.number()?;
@@ -139,10 +139,10 @@ impl<S: Read + Write> DurusClient<S> {
                 }
                 self.record.resize(len as usize, 0);
                 self.stream.read_exact(&mut self.record)?;
-                Ok(Answer::Record(&self.record))
+                Ok(LoadResponse::Record(&self.record))
             }
-            [b'K'] => Ok(Answer::Missing),
-            [b'I'] => Ok(Answer::Invalid),
+            [b'K'] => Ok(LoadResponse::Missing),
+            [b'I'] => Ok(LoadResponse::Invalid),
             [other] => Err(broken(format!("the answer to a load was {other:#04x}"))),
         }
     }
@@ -151,7 +151,7 @@ impl<S: Read + Write> DurusClient<S> {
     pub fn load_all(
         &mut self,
         oids: &[u64],
-        mut take: impl FnMut(u64, Answer<'_>) -> io::Result<()>,
+        mut take: impl FnMut(u64, LoadResponse<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         self.send_loads(oids)?;
         oids.iter().try_for_each(|oid| take(*oid, self.answer()?))

@@ -40,7 +40,7 @@ use part::PartialBackupFile;
 use prost::Message;
 use retention::Retention;
 use serde_json::json;
-use transfer::{Transfer, TransferPlan, VerifiedCopy};
+use transfer::{BackupTransfer, TransferPlan, VerifiedCopy};
 use unnamed::UnnamedFile;
 
 use super::CtlOutput;
@@ -113,7 +113,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
 }
 
 fn write(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Failure> {
-    let (dest, transfer) = (&args.dest, Transfer::new(client, args.state));
+    let (dest, transfer) = (&args.dest, BackupTransfer::new(client, args.state));
     if dest == Path::new(OUT) {
         if args.retention.is_given() {
             return Err(refused("--keep needs a directory, and - is standard output"));
@@ -143,7 +143,7 @@ fn write(client: &Client, args: &Args, output: Output) -> Result<CtlOutput, Fail
     Ok(answer(&dest.to_string_lossy(), &copied))
 }
 
-fn to_standard_output(transfer: &Transfer<'_>) -> Result<CtlOutput, Failure> {
+fn to_standard_output(transfer: &BackupTransfer<'_>) -> Result<CtlOutput, Failure> {
     if io::stdout().is_terminal() {
         return Err(refused(
             "a backup is binary data, and standard output is a terminal: add >FILE or a pipe, or name a file",
@@ -161,7 +161,7 @@ fn to_standard_output(transfer: &Transfer<'_>) -> Result<CtlOutput, Failure> {
 
 fn to_directory(
     client: &Client,
-    transfer: &Transfer<'_>,
+    transfer: &BackupTransfer<'_>,
     dir: &Path,
     keep: Retention,
 ) -> Result<CtlOutput, Failure> {
@@ -227,7 +227,7 @@ pub(super) fn at(client: &Client, args: &AtArgs) -> Result<CtlOutput, Failure> {
     // Binds first, so that nothing is copied if the address is in use.
     let listener = TcpListener::bind(&args.listen)
         .map_err(|error| Failure::Refused(format!("cannot listen on {}: {error}", args.listen)))?;
-    let (file, copied) = Transfer::new(client, args.state).run(|_| UnnamedFile::create())?;
+    let (file, copied) = BackupTransfer::new(client, args.state).run(|_| UnnamedFile::create())?;
     if let Some(warning) = stale_warning(&copied) {
         errln!("{warning}");
     }

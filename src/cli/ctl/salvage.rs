@@ -9,7 +9,7 @@ mod members;
 
 use std::path::Path;
 
-use members::{Member, Members};
+use members::{MembersByReachability, ReachableMember};
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::datadir::rescue;
 use packmaster_core::datadir::survivors::{IDS_AHEAD, OIDS_AHEAD, next_epoch};
@@ -66,7 +66,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
 }
 
 fn running(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
-    let mut members = Members::find(client)?;
+    let mut members = MembersByReachability::find(client)?;
     members.examine()?;
     let chosen = members.choose()?.clone();
     let mut listing = Preview::of(&chosen.name, chosen.report());
@@ -191,13 +191,13 @@ fn decision(
     Ok(SalvageDecision { rescue: Some(rescue), chosen, accept_loss: figure.to_owned() })
 }
 
-impl Members {
+impl MembersByReachability {
     /// Chooses the master, which has every acknowledged commit; or else the most advanced node that loses least.
-    fn choose(&self) -> Result<&Member, Failure> {
+    fn choose(&self) -> Result<&ReachableMember, Failure> {
         // After an interrupted salvage, a master that the others have left still reports itself as master.
         let is_resumed =
             self.with_data().any(|member| member.report().is_aside && !member.knows_cluster());
-        let rank = |member: &&Member| {
+        let rank = |member: &&ReachableMember| {
             let report = member.report();
             let lost = (report.affected, report.may_be_affected, !report.damage.is_empty());
             let end = (report.epoch, report.seq);
@@ -211,7 +211,7 @@ impl Members {
     }
 
     /// Whether each damaged place of `chosen` is undamaged in the file of another node.
-    fn can_repair(&self, chosen: &Member) -> bool {
+    fn can_repair(&self, chosen: &ReachableMember) -> bool {
         let ours = chosen.report();
         let has = |theirs: &Report, place: &Damage| {
             let overlaps = |other: &Damage| other.from < place.to && place.from < other.to;

@@ -14,7 +14,7 @@ use search::{ObjectBeforeAndAfter, UndoAnalysis};
 use serde_json::json;
 
 use super::CtlOutput;
-use crate::client::durus::{Answer, CommitAnswer, DurusClient, commit_data};
+use crate::client::durus::{CommitAnswer, DurusClient, LoadResponse, commit_data};
 use crate::client::{Client, Failure, refused};
 use crate::tools::error_text;
 
@@ -96,14 +96,14 @@ pub(super) fn run(client: &Client, &Args { seq, dry_run }: &Args) -> Result<CtlO
 fn compare(undo: &mut UndoAnalysis, session: &mut DurusClient<Stream>) -> std::io::Result<()> {
     for (oid, object) in &undo.objects {
         let why = match session.load(oid.0)? {
-            Answer::Record(record) if record == object.after => continue,
-            Answer::Missing => "was removed by a pack",
-            Answer::Record(_) | Answer::Invalid => "has just been changed",
+            LoadResponse::Record(record) if record == object.after => continue,
+            LoadResponse::Missing => "was removed by a pack",
+            LoadResponse::Record(_) | LoadResponse::Invalid => "has just been changed",
         };
         undo.obstacles.insert(*oid, format!("oid {oid}, {}, {why}", object.class()));
     }
     for (oid, record) in &undo.relied_on {
-        if session.load(oid.0)? != Answer::Record(record) {
+        if session.load(oid.0)? != LoadResponse::Record(record) {
             undo.obstacles.insert(
                 *oid,
                 format!(
@@ -113,7 +113,7 @@ fn compare(undo: &mut UndoAnalysis, session: &mut DurusClient<Stream>) -> std::i
         }
     }
     for (oid, from) in &undo.referred {
-        if session.load(oid.0)? == Answer::Missing {
+        if session.load(oid.0)? == LoadResponse::Missing {
             undo.obstacles.insert(*oid, search::packed_away(*oid, *from));
         }
     }

@@ -33,7 +33,7 @@ enum WatchEvent {
 
 /// What the lower part of the screen shows.
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Page {
+enum WatchLowerPane {
     #[default]
     Overview,
     Decisions,
@@ -51,7 +51,7 @@ struct ScreenState {
     decisions: Vec<Decision>,
     /// For each second, the newest first: the greatest latency of a node in microseconds; None without commits.
     latencies: VecDeque<Option<u64>>,
-    page: Page,
+    page: WatchLowerPane,
     scroll: u16,
 }
 
@@ -145,13 +145,13 @@ impl ScreenState {
 
     /// Returns false to quit. No key changes the cluster.
     fn on_key(&mut self, key: KeyEvent) -> bool {
-        let toggled = |page| (if self.page == page { Page::Overview } else { page }, 0);
+        let toggled = |page| (if self.page == page { WatchLowerPane::Overview } else { page }, 0);
         (self.page, self.scroll) = match key.code {
             KeyCode::Char('q') => return false,
             KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return false,
-            KeyCode::Char('?' | 'h') => toggled(Page::Help),
-            KeyCode::Char('d') => toggled(Page::Decisions),
-            KeyCode::Esc => toggled(Page::Overview),
+            KeyCode::Char('?' | 'h') => toggled(WatchLowerPane::Help),
+            KeyCode::Char('d') => toggled(WatchLowerPane::Decisions),
+            KeyCode::Esc => toggled(WatchLowerPane::Overview),
             KeyCode::Down | KeyCode::Char('j') => (self.page, self.scroll.saturating_add(1)),
             KeyCode::Up | KeyCode::Char('k') => (self.page, self.scroll.saturating_sub(1)),
             _ => (self.page, self.scroll),

@@ -19,7 +19,7 @@ use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
 use packmaster_proto::admin::admin_request::Verb;
 use serde::Serialize;
-use world::{Delays, SimulatedCluster};
+use world::{SimulatedCluster, SimulatedDelays};
 
 use super::CtlOutput;
 use super::record::member;
@@ -89,7 +89,7 @@ pub(super) fn run(client: &Client, args: &Args) -> Result<CtlOutput, Failure> {
     let mut world = SimulatedCluster::new(
         &live,
         &timing,
-        Delays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) },
+        SimulatedDelays { sync_us: us(args.sync), one_way_us: us(args.round_trip / 2) },
     );
     let absent = imitate(&mut world, &live, &settings).map_err(|why| {
         refused(format!(

@@ -83,20 +83,20 @@ enum Workload {
 }
 
 /// The results of one client, or of all together.
-struct Results {
+struct BenchMeasurements {
     latency_us: Histogram<u64>,
     objects: u64,
     bytes: u64,
     conflicts: u64,
 }
 
-impl Results {
-    fn new() -> Result<Results> {
+impl BenchMeasurements {
+    fn new() -> Result<BenchMeasurements> {
         let latency_us = Histogram::new_with_max(LATENCY_US_MAX, 3)?;
-        Ok(Results { latency_us, objects: 0, bytes: 0, conflicts: 0 })
+        Ok(BenchMeasurements { latency_us, objects: 0, bytes: 0, conflicts: 0 })
     }
 
-    fn add(&mut self, other: &Results) -> Result<()> {
+    fn add(&mut self, other: &BenchMeasurements) -> Result<()> {
         self.latency_us.add(&other.latency_us)?;
         self.objects += other.objects;
         self.bytes += other.bytes;
@@ -176,13 +176,13 @@ fn store(client: &mut DurusClient, records: &[(u64, Vec<u8>)]) -> Result<()> {
 }
 
 /// Runs all clients until the time is over. Returns their combined results and the duration in seconds.
-fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(Results, f64)> {
+fn measure(args: &Args, clients: Vec<Socket>, oids: &[u64]) -> Result<(BenchMeasurements, f64)> {
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);
     let all = Barrier::new(threads(clients.len()) + 1);
     let bar = ProgressBar::new(args.time.as_millis() as u64)
         .with_style(style("{bar:40} {percent}% {msg}"));
-    let mut total = Results::new()?;
+    let mut total = BenchMeasurements::new()?;
     let mut seconds = 0.0;
     std::thread::scope(|scope| -> Result<()> {
         let (stop, requests, all) = (&stop, &requests, &all);
@@ -246,8 +246,8 @@ fn work(
     workers: &mut [RequestGenerator<'_>],
     stop: &AtomicBool,
     requests: &AtomicU64,
-) -> Result<Results> {
-    let mut total = Results::new()?;
+) -> Result<BenchMeasurements> {
+    let mut total = BenchMeasurements::new()?;
     let next = |nth: usize| workers[nth].next(args.workload);
     let count = |outcome: Outcome, took: Duration| {
         let us = u64::try_from(took.as_micros()).unwrap_or(LATENCY_US_MAX);
@@ -303,7 +303,7 @@ impl RequestGenerator<'_> {
     }
 }
 
-fn print(args: &Args, done: &Results, seconds: f64) {
+fn print(args: &Args, done: &BenchMeasurements, seconds: f64) {
     let latency = &done.latency_us;
     let requests = latency.len();
     let at = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1000.0;

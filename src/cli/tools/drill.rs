@@ -27,7 +27,7 @@ use report::{DrillVerdict, Report, StepReport};
 use site::DrillDeployment;
 use steps::{AllowedClientImpact, Drill, LONG, SHORT, STEPS, Step};
 
-use super::playground::{Home, PlaygroundOutputFormat, Stop};
+use super::playground::{Home, PlaygroundOutputFormat, StopSignalCount};
 use super::{error_text, print, stamp};
 
 #[derive(Debug, clap::Args)]
@@ -81,7 +81,7 @@ fn drill_and_report(args: &Args) -> Result<DrillVerdict> {
     let old_program = args.from.as_deref().map(old_program).transpose()?;
     let in_s3 = args.archive.as_deref().map(ArchiveLocations::in_s3).transpose()?;
     site::check_ports(args.port_base)?;
-    let stop = Stop::on_signals()?;
+    let stop = StopSignalCount::on_signals()?;
     let mut home = Home::empty("drill", args.data.as_deref())?;
     let path = args.report.clone();
     let path = path.unwrap_or_else(|| format!("packmaster-drill-{}.txt", stamp()).into());
@@ -125,7 +125,12 @@ fn old_program(given: &Path) -> Result<PathBuf> {
 }
 
 /// Runs the steps until one fails. All processes have exited when this returns.
-fn take_steps(mut drill: Drill, stop: &Stop, short: bool, durus_version: String) -> Report {
+fn take_steps(
+    mut drill: Drill,
+    stop: &StopSignalCount,
+    short: bool,
+    durus_version: String,
+) -> Report {
     let began = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let clock = Instant::now();
     let (mut steps, mut verdict) = (Vec::new(), DrillVerdict::Passed);

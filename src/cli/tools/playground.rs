@@ -29,7 +29,7 @@ use packmaster_server::errln;
 use packmaster_server::security::AdminCertSymlinks;
 use packmaster_server::system::fail;
 use relay::Relays;
-pub(super) use stop::Stop;
+pub(super) use stop::StopSignalCount;
 
 use crate::client::Client;
 use crate::tools::{error_text, print, style};
@@ -118,7 +118,7 @@ pub fn run(args: Args) -> ExitCode {
 fn play(args: &Args) -> anyhow::Result<()> {
     let restarts = args.restart_after.0.is_some();
     anyhow::ensure!(restarts || !args.chaos, "--chaos kills nodes, so give --restart-after a time");
-    let stop = Stop::on_signals()?;
+    let stop = StopSignalCount::on_signals()?;
     let mut home = if args.chaos {
         Home::empty("chaos", args.data.as_deref())?
     } else {
@@ -158,7 +158,7 @@ fn play(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Requests the status in a separate thread, since a suspended node may delay the answer.
-fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
+fn observe(mut peers: Vec<String>, stop: StopSignalCount) -> Receiver<Option<Status>> {
     let (tell, told) = mpsc::channel();
     std::thread::spawn(move || {
         while !stop.asked() {
@@ -181,7 +181,7 @@ fn observe(mut peers: Vec<String>, stop: Stop) -> Receiver<Option<Status>> {
 struct Supervisor<'a> {
     args: &'a Args,
     plan: &'a PlaygroundPlan,
-    stop: &'a Stop,
+    stop: &'a StopSignalCount,
     screen: StatusLine,
     opened: bool,
     waiting_since: Instant,

@@ -33,7 +33,7 @@ const STEP_BYTES: u64 = 1 << 20;
 const PENDING_MAX: usize = 64 << 20;
 
 /// Copies and verifies one state of the database, from whichever node can provide it.
-pub(super) struct Transfer<'a> {
+pub(super) struct BackupTransfer<'a> {
     client: &'a Client,
     nodes: Arc<Mutex<ClusterSource>>,
     moment: Option<Moment>,
@@ -68,14 +68,19 @@ enum AttemptError {
     Final(Failure),
 }
 
-impl<'a> Transfer<'a> {
+impl<'a> BackupTransfer<'a> {
     pub fn new(
         client: &'a Client,
         WantedStateArgs { at, allow_stale }: WantedStateArgs,
-    ) -> Transfer<'a> {
+    ) -> BackupTransfer<'a> {
         let nodes =
             ClusterSource::new(client.nodes().to_vec(), client.credentials().clone(), allow_stale);
-        Transfer { client, nodes: Arc::new(Mutex::new(nodes)), moment: at.moment(), allow_stale }
+        BackupTransfer {
+            client,
+            nodes: Arc::new(Mutex::new(nodes)),
+            moment: at.moment(),
+            allow_stale,
+        }
     }
 
     /// The node that has provided the end of the copy.

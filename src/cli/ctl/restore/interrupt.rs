@@ -18,7 +18,7 @@ use crate::ctl::POLL;
 
 /// What must be cleaned up when the command ends.
 #[derive(Default)]
-pub(super) struct Leftovers {
+pub(super) struct PendingRestoreCleanup {
     /// A temporary directory on this host.
     pub scratch: Option<PathBuf>,
     /// A node, and the id of the file that it was sent.
@@ -27,7 +27,7 @@ pub(super) struct Leftovers {
     pub is_requested: bool,
 }
 
-impl Leftovers {
+impl PendingRestoreCleanup {
     fn remove(&mut self) {
         // Errors are ignored, since nothing can be done. The node also removes the file at its next start or upload.
         if let Some(scratch) = self.scratch.take() {
@@ -42,14 +42,14 @@ impl Leftovers {
 /// Watches for signals during a restore, and removes the leftovers when it is dropped.
 pub(super) struct InterruptGuard {
     is_signalled: Arc<AtomicBool>,
-    leftovers: Arc<Mutex<Leftovers>>,
+    leftovers: Arc<Mutex<PendingRestoreCleanup>>,
 }
 
 impl InterruptGuard {
     /// Installs the handlers. A second signal exits at once. SIGHUP counts only if `has_terminal`, so `nohup` works.
     pub fn watch(has_terminal: bool) -> Result<InterruptGuard, Failure> {
         let (is_signalled, leftovers) =
-            (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Leftovers>>::default());
+            (Arc::new(AtomicBool::new(false)), Arc::<Mutex<PendingRestoreCleanup>>::default());
         for signal in [SIGINT, SIGTERM].into_iter().chain(has_terminal.then_some(SIGHUP)) {
             signal_hook::flag::register_conditional_default(signal, is_signalled.clone())
                 .map_err(refused)?;
@@ -79,7 +79,7 @@ impl InterruptGuard {
     }
 
     /// Locks the leftovers, which delays the exit after a signal. If such an exit is already due, waits for it instead.
-    pub fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
+    pub fn leftovers(&self) -> MutexGuard<'_, PendingRestoreCleanup> {
         loop {
             let leftovers = lock(&self.leftovers);
             if leftovers.is_requested || !self.is_signalled() {

@@ -23,8 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PATIENCE_READS: u32 = 10;
 
 /// The members of the cluster, divided into those that answer and those that do not.
-pub struct Members {
-    pub answering: Vec<Member>,
+pub struct MembersByReachability {
+    pub answering: Vec<ReachableMember>,
     /// The names of the members that do not answer, each with the reason.
     pub missing: Vec<(String, String)>,
     /// The status of the node that knows the newest epoch.
@@ -34,7 +34,7 @@ pub struct Members {
 
 /// A member that answers, and the client for requests to it.
 #[derive(Clone)]
-pub struct Member {
+pub struct ReachableMember {
     pub id: u64,
     pub name: String,
     /// Whether the member reports itself as the serving master, in the newest known epoch.
@@ -45,8 +45,8 @@ pub struct Member {
     client: Client,
 }
 
-impl Members {
-    pub fn find(client: &Client) -> Result<Members, Failure> {
+impl MembersByReachability {
+    pub fn find(client: &Client) -> Result<MembersByReachability, Failure> {
         let first = client.status().map_err(|failure| match failure {
             Failure::Unreachable(why) => Failure::Unreachable(format!(
                 "{why}\nIf a node does not start because of the damage, give its data directory: packmaster ctl \
@@ -54,18 +54,18 @@ impl Members {
             )),
             other => other,
         })?;
-        let mut members = Members::listed_by(client, first)?;
+        let mut members = MembersByReachability::listed_by(client, first)?;
         let statuses = members.answering.iter().filter_map(|member| member.client.status().ok());
         if let Some(newer) = statuses
             .max_by_key(|status| status.epoch)
             .filter(|status| status.epoch > members.status.epoch)
         {
-            members = Members::listed_by(client, newer)?;
+            members = MembersByReachability::listed_by(client, newer)?;
         }
         Ok(members)
     }
 
-    fn listed_by(client: &Client, status: Status) -> Result<Members, Failure> {
+    fn listed_by(client: &Client, status: Status) -> Result<MembersByReachability, Failure> {
         let (mut answering, mut missing) = (Vec::new(), Vec::new());
         for row in &status.nodes {
             // The given address may be the socket of this host, which needs no certificate.
@@ -77,7 +77,7 @@ impl Members {
                         own.master.as_ref() == Some(&row.name) && own.epoch >= status.epoch;
                     let (id, name, is_witness) =
                         (row.id, row.name.clone(), row.is(NodeRole::Witness));
-                    answering.push(Member {
+                    answering.push(ReachableMember {
                         id,
                         name,
                         is_master,
@@ -100,14 +100,19 @@ impl Members {
                 }
             }
         }
-        Ok(Members { answering, missing, status, patience: PATIENCE + client.timeout() })
+        Ok(MembersByReachability {
+            answering,
+            missing,
+            status,
+            patience: PATIENCE + client.timeout(),
+        })
     }
 
     pub fn missing_names(&self) -> Vec<&str> {
         self.missing.iter().map(|(name, _)| name.as_str()).collect()
     }
 
-    pub fn with_data(&self) -> impl Iterator<Item = &Member> {
+    pub fn with_data(&self) -> impl Iterator<Item = &ReachableMember> {
         self.answering.iter().filter(|member| !member.is_witness)
     }
 
@@ -152,13 +157,13 @@ impl Members {
     /// Sends the decision, to `chosen` last, and waits until all members that answer are in sync in the new cluster.
     pub fn carry_out(
         &mut self,
-        chosen: &Member,
+        chosen: &ReachableMember,
         decision: &SalvageDecision,
     ) -> Result<(), Failure> {
         let rescue = decision.rescue.clone().unwrap_or_default();
         let id = rescue.id[..].try_into().map_err(refused)?;
         let decide = Salvage { examination: 0, decision: Some(decision.clone()) };
-        let others: Vec<Member> =
+        let others: Vec<ReachableMember> =
             self.answering.iter().filter(|member| member.id != chosen.id).cloned().collect();
         for other in &others {
             other.ask(decide.clone()).map_err(interrupted)?;
@@ -175,8 +180,9 @@ impl Members {
         }
         chosen.ask(decide).map_err(interrupted)?;
         let is_whole = |status: Status| {
-            let counts =
-                |member: &Member| status.node(&member.name).is_some_and(|node| node.has_its_role());
+            let counts = |member: &ReachableMember| {
+                status.node(&member.name).is_some_and(|node| node.has_its_role())
+            };
             status.epoch > rescue.epoch
                 && status.master.is_some()
                 && self.answering.iter().all(counts)
@@ -189,9 +195,9 @@ impl Members {
     }
 
     /// Checks that no member is ahead of `chosen`. The master may have changed before the others had stopped.
-    fn check_has_most(&mut self, chosen: &Member) -> Result<(), Failure> {
+    fn check_has_most(&mut self, chosen: &ReachableMember) -> Result<(), Failure> {
         self.examine()?;
-        let end = |member: &Member| (member.report().epoch, member.report().seq);
+        let end = |member: &ReachableMember| (member.report().epoch, member.report().seq);
         let own = self.with_data().find(|member| member.id == chosen.id).map(end);
         match self.with_data().find(|member| Some(end(member)) > own) {
             Some(other) => {
@@ -215,7 +221,7 @@ impl Members {
     }
 }
 
-impl Member {
+impl ReachableMember {
     pub fn report(&self) -> &Report {
         &self.finding.as_ref().expect("the members were examined").report
     }

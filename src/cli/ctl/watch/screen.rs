@@ -14,7 +14,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, RenderDirection, Row, Sparkline, Table};
 
-use super::{Page, ScreenState};
+use super::{ScreenState, WatchLowerPane};
 use crate::ctl::history::{summary, time_of};
 
 /// A status older than this is no longer shown as the verdict.
@@ -50,13 +50,13 @@ pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
             "{cluster} · epoch {epoch} · generation {generation} · from {answered_by}, {age:.1} s ago"
         );
         frame.render_widget(Line::from(printable(&line)), facts);
-        if watched.page == Page::Overview {
+        if watched.page == WatchLowerPane::Overview {
             body = overview(watched, status, frame, body);
         }
     }
     let (title, text) = match watched.page {
-        Page::Overview => ("details", details(watched, width)),
-        Page::Decisions => (
+        WatchLowerPane::Overview => ("details", details(watched, width)),
+        WatchLowerPane::Decisions => (
             "decisions",
             watched
                 .decisions
@@ -65,7 +65,7 @@ pub(super) fn draw(watched: &mut ScreenState, frame: &mut Frame<'_>) {
                 .map(|entry| wrap::labelled(&decision(entry), width))
                 .collect(),
         ),
-        Page::Help => ("help", wrap::labelled(HELP, width)),
+        WatchLowerPane::Help => ("help", wrap::labelled(HELP, width)),
     };
     // A word that is longer than a line continues in the next one.
     let text: Vec<Vec<char>> = text

@@ -34,7 +34,7 @@ const DIAL_EVERY_US: u64 = 250_000;
 
 /// The simulated durations of a disk sync and of a message's delivery.
 #[derive(Default)]
-pub struct Delays {
+pub struct SimulatedDelays {
     pub sync_us: u64,
     pub one_way_us: u64,
 }
@@ -53,7 +53,7 @@ struct SimulatedNode {
 #[derive(Default)]
 pub struct SimulatedCluster {
     nodes: Vec<SimulatedNode>,
-    delays: Delays,
+    delays: SimulatedDelays,
     now_us: u64,
     /// Inputs for the nodes, by time and number.
     queue: BTreeMap<(u64, u64), (usize, Input)>,
@@ -74,7 +74,7 @@ fn uuid(index: usize) -> [u8; 16] {
 
 impl SimulatedCluster {
     /// New nodes with the names, roles and priorities of the live ones, in the same order.
-    pub fn new(live: &Status, timing: &Timing, delays: Delays) -> SimulatedCluster {
+    pub fn new(live: &Status, timing: &Timing, delays: SimulatedDelays) -> SimulatedCluster {
         let member = |(index, row): (usize, &NodeStatus)| Member {
             id: id(index).0,
             name: row.name.clone(),

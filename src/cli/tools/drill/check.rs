@@ -22,7 +22,7 @@ type BookState = (usize, usize, Tag);
 /// A line of a client's record.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Line {
+pub enum ClientJournalLine {
     Connected {},
     /// The client was told to pause, and has no commit in progress.
     Paused {},
@@ -85,12 +85,12 @@ enum RecordedCommitOutcome {
 
 /// A period of time.
 #[derive(Clone, Copy, Debug)]
-pub struct Period {
+pub struct TimePeriod {
     pub from: Time,
     pub until: Time,
 }
 
-impl Period {
+impl TimePeriod {
     fn has(self, time: Time) -> bool {
         self.from <= time && time < self.until
     }
@@ -102,7 +102,7 @@ impl Period {
 
 /// A restore of a running cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Restore {
+pub struct RecordedRestore {
     /// The time of the restored state. No commit was in progress then.
     pub state: Time,
     /// The time at which `ctl restore` was started. `done` is the time at which it had exited.
@@ -156,14 +156,14 @@ pub struct ClientStatistics {
 }
 
 impl ClientHistory {
-    pub fn add(&mut self, line: Line) {
+    pub fn add(&mut self, line: ClientJournalLine) {
         match line {
-            Line::Connected {} => {
+            ClientJournalLine::Connected {} => {
                 self.connections += 1;
                 self.is_paused = false;
             }
-            Line::Paused {} => self.is_paused = true,
-            Line::Read { asked, answered, seen } => {
+            ClientJournalLine::Paused {} => self.is_paused = true,
+            ClientJournalLine::Read { asked, answered, seen } => {
                 self.reads.push(RecordedRead {
                     connection: self.connections,
                     asked,
@@ -171,7 +171,7 @@ impl ClientHistory {
                     seen,
                 });
             }
-            Line::Send { at, tag } => {
+            ClientJournalLine::Send { at, tag } => {
                 let after = self.reads.last().map(|read| read.seen.clone()).unwrap_or_default();
                 self.commits.push(RecordedCommit {
                     tag,
@@ -180,9 +180,11 @@ impl ClientHistory {
                     outcome: RecordedCommitOutcome::Unknown,
                 });
             }
-            Line::Acknowledged { at } => self.answer(RecordedCommitOutcome::Acknowledged(at)),
-            Line::Conflict {} => self.answer(RecordedCommitOutcome::Conflict),
-            Line::Disconnected { at, error } => self.errors.push((at, error)),
+            ClientJournalLine::Acknowledged { at } => {
+                self.answer(RecordedCommitOutcome::Acknowledged(at))
+            }
+            ClientJournalLine::Conflict {} => self.answer(RecordedCommitOutcome::Conflict),
+            ClientJournalLine::Disconnected { at, error } => self.errors.push((at, error)),
         }
     }
 
@@ -222,7 +224,7 @@ fn last_of(books: &Books, book: usize, length: usize) -> Option<Tag> {
 }
 
 /// Counts the clients' events in a period, whether or not the records pass the `check`.
-pub fn tally(records: &[ClientHistory], books: &Books, period: Period) -> ClientStatistics {
+pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> ClientStatistics {
     let mut tally = ClientStatistics::default();
     for record in records {
         let mut previous = None;
@@ -261,10 +263,10 @@ pub fn tally(records: &[ClientHistory], books: &Books, period: Period) -> Client
 /// A restore takes effect at one instant while its command runs. So the period ends as soon as a surviving commit is
 /// acknowledged.
 pub fn given_up_by(
-    restore: Restore,
+    restore: RecordedRestore,
     records: &[ClientHistory],
     books: &Books,
-) -> Result<Period, Violation> {
+) -> Result<TimePeriod, Violation> {
     let stored: HashSet<&Tag> = books.iter().flatten().collect();
     let mut until = restore.done;
     for commit in records.iter().flat_map(|record| &record.commits) {
@@ -275,7 +277,7 @@ pub fn given_up_by(
             until = until.min(commit.acknowledged().unwrap_or(Time::MAX));
         }
     }
-    Ok(Period { from: restore.state, until })
+    Ok(TimePeriod { from: restore.state, until })
 }
 
 /// Checks every answer that the clients got before `asked`. The `books` were read after that time, and the `records`
@@ -284,7 +286,7 @@ pub fn check(
     records: &[ClientHistory],
     books: &Books,
     asked: Time,
-    given_up: &[Period],
+    given_up: &[TimePeriod],
 ) -> Result<(), Violation> {
     let is_given_up = |from, until| given_up.iter().any(|period| period.overlaps(from, until));
     let commits = || records.iter().flat_map(|record| &record.commits);

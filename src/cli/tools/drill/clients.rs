@@ -11,7 +11,9 @@ use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::shell::quoted;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::check::{self, Books, ClientHistory, ClientStatistics, Period, Restore, Time};
+use super::check::{
+    self, Books, ClientHistory, ClientStatistics, RecordedRestore, Time, TimePeriod,
+};
 use super::shell::Shell;
 
 const SCRIPT: &str = include_str!("client.py");
@@ -82,8 +84,8 @@ pub struct Clients {
     books: Books,
     /// The time at which `books` was requested. Everything before that time has been checked.
     pub checked_until: Time,
-    given_up: Vec<Period>,
-    restores: Vec<Restore>,
+    given_up: Vec<TimePeriod>,
+    restores: Vec<RecordedRestore>,
 }
 
 /// The process of one client, which is killed when this is dropped.
@@ -259,17 +261,17 @@ impl Clients {
     }
 
     /// Records a restore. From now on, the commits that it has discarded must be missing.
-    pub fn note_restore(&mut self, restore: Restore) {
+    pub fn note_restore(&mut self, restore: RecordedRestore) {
         self.restores.push(restore);
     }
 
     /// Allows the commits between `from` and now to be missing. No node may be running during this call.
     pub fn give_up_since(&mut self, from: Time) {
-        self.given_up.push(Period { from, until: now() });
+        self.given_up.push(TimePeriod { from, until: now() });
     }
 
     /// What has happened between `from` and the last check.
     pub fn tally_since(&self, from: Time) -> ClientStatistics {
-        check::tally(&self.records, &self.books, Period { from, until: self.checked_until })
+        check::tally(&self.records, &self.books, TimePeriod { from, until: self.checked_until })
     }
 }

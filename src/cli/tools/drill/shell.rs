@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::tools::playground::Stop;
+use crate::tools::playground::StopSignalCount;
 
 /// Time limit for one command or one wait. It only ends a drill that hangs, and says nothing about speed.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -23,7 +23,7 @@ pub const INTERRUPTED: &str = "a signal has ended the drill";
 /// Runs command lines, and records them for the report.
 pub struct Shell {
     home: PathBuf,
-    stop: Stop,
+    stop: StopSignalCount,
     exported: Vec<(&'static str, OsString)>,
     typed: Vec<String>,
 }
@@ -67,7 +67,7 @@ impl BackgroundProcess {
 
 impl Shell {
     /// Programs in `home`/bin come first in `PATH`.
-    pub fn new(home: &Path, stop: Stop) -> Result<Shell> {
+    pub fn new(home: &Path, stop: StopSignalCount) -> Result<Shell> {
         let inherited = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let path = [home.join("bin")].into_iter().chain(std::env::split_paths(&inherited));
         let path = std::env::join_paths(path).context("the directory cannot be part of PATH")?;
@@ -154,7 +154,7 @@ pub struct PollTimer {
     what: String,
     interval: Duration,
     since: Instant,
-    stop: Stop,
+    stop: StopSignalCount,
 }
 
 impl PollTimer {

@@ -12,7 +12,7 @@ use packmaster_server::config::{OneOrMore, RawConfig, RawListen, RawTls};
 use packmaster_server::telemetry::parse_status;
 
 use super::shell::{BackgroundProcess, Shell};
-use crate::tools::playground::Stop;
+use crate::tools::playground::StopSignalCount;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
 pub const CLUSTER: &str = "drill";
@@ -29,16 +29,16 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 pub struct DrillDeployment {
     pub shell: Shell,
     /// The hosts that are in use, in the order of their nodes' ids.
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<SimulatedHostDirectory>,
     proxy: Option<BackgroundProcess>,
     home: PathBuf,
     port_base: u16,
     hosts_made: u16,
-    stop: Stop,
+    stop: StopSignalCount,
 }
 
 /// A directory that acts as one host, and the node that runs in it.
-pub struct Host {
+pub struct SimulatedHostDirectory {
     /// Its directory, relative to that of the drill.
     pub dir: String,
     pub plan: NodePlan,
@@ -47,7 +47,7 @@ pub struct Host {
     served: Option<BackgroundProcess>,
 }
 
-impl Host {
+impl SimulatedHostDirectory {
     /// The option that points `ctl` at this host's node.
     fn ctl_option(&self) -> String {
         match self.served {
@@ -75,7 +75,7 @@ pub fn check_ports(base: u16) -> Result<()> {
 }
 
 impl DrillDeployment {
-    pub fn new(home: &Path, port_base: u16, stop: &Stop) -> Result<DrillDeployment> {
+    pub fn new(home: &Path, port_base: u16, stop: &StopSignalCount) -> Result<DrillDeployment> {
         let shell = Shell::new(home, stop.clone())?;
         let (home, stop) = (home.to_owned(), stop.clone());
         Ok(DrillDeployment {
@@ -110,7 +110,7 @@ impl DrillDeployment {
             program: Some(self.home.join("bin/packmaster")),
             is_restarted: false,
         };
-        let host = Host { dir, plan, process: None, served: None };
+        let host = SimulatedHostDirectory { dir, plan, process: None, served: None };
         match self.hosts.get_mut(id - 1) {
             Some(old) => *old = host,
             None => self.hosts.push(host),
@@ -119,7 +119,7 @@ impl DrillDeployment {
     }
 
     pub fn configure(&mut self, host: usize, start: BootstrapMode<'_>) -> Result<()> {
-        let Host { dir, plan, .. } = &self.hosts[host];
+        let SimulatedHostDirectory { dir, plan, .. } = &self.hosts[host];
         let tls = |file: &str| Some(self.home.join(dir).join("tls").join(file));
         let mut config = RawConfig {
             cluster: CLUSTER.to_owned(),
@@ -177,7 +177,7 @@ impl DrillDeployment {
 
     /// The client addresses of the running nodes and of the proxy.
     pub fn addresses(&self) -> Vec<String> {
-        let runs = |host: &&Host| host.process.is_some() || host.served.is_some();
+        let runs = |host: &&SimulatedHostDirectory| host.process.is_some() || host.served.is_some();
         let nodes = self.hosts.iter().filter(runs).map(|host| host.plan.durus.clone());
         nodes.chain(self.proxy.as_ref().map(|_| self.proxy_address())).collect()
     }
@@ -214,7 +214,7 @@ impl DrillDeployment {
     pub fn serve(&mut self, options: &str) -> Result<String> {
         self.hosts.clear();
         self.add_host(1)?;
-        let Host { dir, plan, served, .. } = &mut self.hosts[0];
+        let SimulatedHostDirectory { dir, plan, served, .. } = &mut self.hosts[0];
         let NodePlan { durus, peer, http, .. } = &plan;
         let port = durus.rsplit(':').next().unwrap_or_default();
         let line = format!(

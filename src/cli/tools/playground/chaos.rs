@@ -20,7 +20,7 @@ use serde_json::json;
 use super::nodes::NodePlan;
 use super::relay::Relays;
 use super::writers::{CommitAuditCounts, Writers};
-use super::{ASK_MAX, PlaygroundOutputFormat, Stop, TICK};
+use super::{ASK_MAX, PlaygroundOutputFormat, StopSignalCount, TICK};
 use crate::client::Client;
 
 /// How long a node stays stopped, or a link cut, in milliseconds.
@@ -96,7 +96,7 @@ struct ChaosRunner {
     nodes: Vec<NodePlan>,
     relays: Arc<Relays>,
     writers: Writers,
-    stop: Stop,
+    stop: StopSignalCount,
     events: Sender<Event>,
 }
 
@@ -105,7 +105,7 @@ pub fn start(
     options: Options,
     nodes: &[NodePlan],
     relays: Arc<Relays>,
-    stop: Stop,
+    stop: StopSignalCount,
 ) -> Result<Receiver<Event>> {
     let writers = Writers::start(nodes.iter().map(|node| node.durus.clone()).collect());
     let writers = writers.context("cannot start the clients of --chaos")?;

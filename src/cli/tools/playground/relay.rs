@@ -46,7 +46,7 @@ impl Relays {
                 let address = address(from, to);
                 let listener = runtime.block_on(TcpListener::bind(&address));
                 let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
-                let line = Link { ends: [from.id, to.id], cuts: cuts.subscribe() };
+                let line = CuttableLink { ends: [from.id, to.id], cuts: cuts.subscribe() };
                 runtime.spawn(relay(listener, address, to.peer.clone(), line));
             }
         }
@@ -61,12 +61,12 @@ impl Relays {
 
 /// The link between two nodes, as its relay sees it: whole or cut.
 #[derive(Clone)]
-struct Link {
+struct CuttableLink {
     ends: [u64; 2],
     cuts: watch::Receiver<Cuts>,
 }
 
-impl Link {
+impl CuttableLink {
     async fn until_whole(&mut self) {
         let [a, b] = self.ends;
         let is_whole = |cuts: &Cuts| !cuts.contains(&[a, b]) && !cuts.contains(&[b, a]);
@@ -76,7 +76,7 @@ impl Link {
 }
 
 /// Relays connections, and refuses them while `target` does, since nodes replace a master at once if its port refuses.
-async fn relay(mut listener: TcpListener, address: String, target: String, line: Link) {
+async fn relay(mut listener: TcpListener, address: String, target: String, line: CuttableLink) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -105,7 +105,7 @@ async fn listen_again(address: &str, target: &str) -> TcpListener {
     }
 }
 
-async fn carry(mut near: TcpStream, target: String, mut line: Link) -> std::io::Result<()> {
+async fn carry(mut near: TcpStream, target: String, mut line: CuttableLink) -> std::io::Result<()> {
     line.until_whole().await;
     let mut far = TcpStream::connect(target).await?;
     near.set_nodelay(true)?;
@@ -118,7 +118,7 @@ async fn carry(mut near: TcpStream, target: String, mut line: Link) -> std::io::
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    mut line: Link,
+    mut line: CuttableLink,
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {

@@ -7,13 +7,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// How often a signal has asked this program to stop.
 #[derive(Clone)]
-pub struct Stop(Arc<AtomicU32>);
+pub struct StopSignalCount(Arc<AtomicU32>);
 
-impl Stop {
+impl StopSignalCount {
     /// Catches SIGINT and SIGTERM from here on, but not SIGHUP, so that `nohup` works.
-    pub fn on_signals() -> anyhow::Result<Stop> {
+    pub fn on_signals() -> anyhow::Result<StopSignalCount> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        let stop = Stop(Arc::default());
+        let stop = StopSignalCount(Arc::default());
         let guard = runtime.enter();
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;

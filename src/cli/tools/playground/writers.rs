@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use packmaster_server::system::lock;
 use serde::Serialize;
 
-use crate::client::durus::{Answer, CommitAnswer, DurusClient, broken, whole};
+use crate::client::durus::{CommitAnswer, DurusClient, LoadResponse, broken, whole};
 
 /// Pause between two commits of a writer, and before it connects again.
 const PACE: Duration = Duration::from_millis(20);
@@ -169,9 +169,11 @@ fn append(client: &mut DurusClient, head: u64, number: u64) -> io::Result<Commit
 fn load(client: &mut DurusClient, oid: u64) -> io::Result<NumberListPage> {
     loop {
         match client.load(oid)? {
-            Answer::Record(record) => return Ok(NumberListPage::parse(record).unwrap_or_default()),
-            Answer::Missing => return Ok(NumberListPage::default()),
-            Answer::Invalid => drop(client.sync()?),
+            LoadResponse::Record(record) => {
+                return Ok(NumberListPage::parse(record).unwrap_or_default());
+            }
+            LoadResponse::Missing => return Ok(NumberListPage::default()),
+            LoadResponse::Invalid => drop(client.sync()?),
         }
     }
 }

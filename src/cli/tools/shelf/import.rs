@@ -23,7 +23,7 @@ use packmaster_server::{errln, outln};
 use roaring::RoaringTreemap;
 
 use super::export::{finish, part};
-use crate::client::durus::{Answer, DurusClient};
+use crate::client::durus::{DurusClient, LoadResponse};
 use crate::tools::destination::check_new_file;
 use crate::tools::place;
 
@@ -113,10 +113,10 @@ fn from_server(client: &mut DurusClient, to: &mut ImportFile) -> Result<()> {
             let batch: Vec<u64> = std::iter::from_fn(|| todo.pop_first()).take(BATCH).collect();
             client.load_all(&batch, |oid, answer| {
                 match answer {
-                    Answer::Invalid => is_changed = true,
+                    LoadResponse::Invalid => is_changed = true,
                     // The object may have been packed away. Then the objects that referred to it have changed.
-                    Answer::Missing => _ = gone.insert(oid),
-                    Answer::Record(record) => {
+                    LoadResponse::Missing => _ = gone.insert(oid),
+                    LoadResponse::Record(record) => {
                         to.put(oid, record).map_err(io::Error::other)?;
                         let refs = refs(record).map_err(io::Error::other)?;
                         todo.extend(refs.map(|oid| oid.0).filter(|oid| seen.insert(*oid)));

@@ -69,7 +69,7 @@ impl Args {
 
 /// One transaction in the JSON output. Fields may be added, never changed.
 #[derive(Default, Serialize)]
-struct Row {
+struct TransactionJsonRow {
     /// Missing for transactions of stock Durus.
     #[serde(skip_serializing_if = "Option::is_none")]
     seq: Option<u64>,
@@ -90,13 +90,13 @@ struct Row {
     generation: Option<u64>,
 }
 
-impl Row {
-    fn chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> Row {
+impl TransactionJsonRow {
+    fn chained(offset: u64, objects: usize, meta: &TxMeta, tip: &Tip) -> TransactionJsonRow {
         let generation = match meta.kind {
             Kind::Seal(info) => Some(info.generation.0),
             _ => None,
         };
-        Row {
+        TransactionJsonRow {
             seq: Some(meta.seq.0),
             epoch: Some(meta.epoch.0),
             kind: meta.kind.to_string(),
@@ -109,8 +109,14 @@ impl Row {
         }
     }
 
-    fn plain(offset: u64, bytes: u64, objects: usize) -> Row {
-        Row { kind: "plain".to_owned(), objects: objects as u64, offset, bytes, ..Row::default() }
+    fn plain(offset: u64, bytes: u64, objects: usize) -> TransactionJsonRow {
+        TransactionJsonRow {
+            kind: "plain".to_owned(),
+            objects: objects as u64,
+            offset,
+            bytes,
+            ..TransactionJsonRow::default()
+        }
     }
 
     fn cells(&self) -> [String; 7] {
@@ -134,14 +140,16 @@ pub fn log(args: &Args) -> Result<()> {
         let (row, meta, records) = match &found {
             ScanItem::Base { .. } => return,
             ScanItem::Plain { offset, bytes, records } => {
-                (Row::plain(*offset, *bytes, records.len()), None, *records)
+                (TransactionJsonRow::plain(*offset, *bytes, records.len()), None, *records)
             }
             ScanItem::Seal { offset, meta, tip } => {
-                (Row::chained(*offset, 0, meta, tip), Some(meta), &[][..])
+                (TransactionJsonRow::chained(*offset, 0, meta, tip), Some(meta), &[][..])
             }
-            ScanItem::Chained { offset, records, meta, tip, .. } => {
-                (Row::chained(*offset, records.len(), meta, tip), Some(meta), *records)
-            }
+            ScanItem::Chained { offset, records, meta, tip, .. } => (
+                TransactionJsonRow::chained(*offset, records.len(), meta, tip),
+                Some(meta),
+                *records,
+            ),
         };
         if !args.wants_time(meta) || !args.wants_one_of(&file, row.offset, records) {
             return;
@@ -162,7 +170,7 @@ pub fn log(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> {
+fn print<'a>(rows: impl Iterator<Item = &'a TransactionJsonRow>, output: Output) -> Result<()> {
     let mut out = EscapingWriter(io::BufWriter::new(io::stdout().lock()));
     match output {
         Output::Json => {
@@ -175,7 +183,7 @@ fn print<'a>(rows: impl Iterator<Item = &'a Row>, output: Output) -> Result<()> 
             let mut table = comfy_table::Table::new();
             table.load_preset(comfy_table::presets::NOTHING);
             table.set_header(["SEQ", "EPOCH", "KIND", "TIME", "OBJECTS", "BYTES", "CHAIN"]);
-            writeln!(out, "{}", table.add_rows(rows.map(Row::cells)).trim_fmt())?;
+            writeln!(out, "{}", table.add_rows(rows.map(TransactionJsonRow::cells)).trim_fmt())?;
         }
     }
     Ok(out.flush()?)
@@ -192,7 +200,7 @@ mod tests {
 
     #[test]
     fn rows_leave_out_what_stock_transactions_do_not_have() -> Result<()> {
-        let row = serde_json::to_string(&Row::plain(40, 8, 0))?;
+        let row = serde_json::to_string(&TransactionJsonRow::plain(40, 8, 0))?;
         assert_eq!(row, r#"{"kind":"plain","objects":0,"offset":40,"bytes":8}"#);
         assert_eq!(rfc3339(1_700_000_000_000_000).as_deref(), Some("2023-11-14T22:13:20Z"));
         Ok(())

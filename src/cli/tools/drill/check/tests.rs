@@ -47,7 +47,7 @@ fn each_wrong_read_is_noticed() {
     let judge = |reads: &[(Time, &[BookState])]| {
         let mut reader = ClientHistory::default();
         for &(asked, seen) in reads {
-            reader.add(Line::Read { asked, answered: asked + 1, seen: seen.to_vec() });
+            reader.add(ClientJournalLine::Read { asked, answered: asked + 1, seen: seen.to_vec() });
         }
         check(&[writer(), reader], &books([&[1, 4], &[1, 2], &[2, 4]]), 100, &[])
     };
@@ -61,17 +61,17 @@ fn each_wrong_read_is_noticed() {
 
 #[test]
 fn only_commits_of_a_period_that_was_given_up_may_be_missing() {
-    let given_up = [Period { from: 15, until: 50 }];
+    let given_up = [TimePeriod { from: 15, until: 50 }];
     let rescued = books([&[1], &[1], &[]]);
     assert_eq!(check(&[writer()], &rescued, 100, &given_up), Ok(()));
     assert_eq!(
         check(&[writer()], &books([&[], &[], &[]]), 100, &given_up),
         Err(Violation::Lost(1))
     );
-    let earlier = [Period { from: 14, until: 19 }];
+    let earlier = [TimePeriod { from: 14, until: 19 }];
     assert_eq!(check(&[writer()], &rescued, 100, &earlier), Err(Violation::Lost(2)));
 
-    let tally = tally(&[writer()], &rescued, Period { from: 0, until: 100 });
+    let tally = tally(&[writer()], &rescued, TimePeriod { from: 0, until: 100 });
     assert_eq!((tally.acknowledged, tally.found, tally.conflicts, tally.reads), (2, 1, 1, 4));
     assert_eq!((tally.longest_pause_seconds, tally.errors["ShortRead"]), (10.0 / 1e9, 1));
 }
@@ -81,14 +81,14 @@ fn a_restore_gives_up_exactly_the_commits_between_its_state_and_one_moment() {
     // Another client, whose commit 5 is acknowledged at 18.
     let other = || {
         let mut record = ClientHistory::default();
-        record.add(Line::Read { asked: 15, answered: 16, seen: vec![(0, 1, 1)] });
-        record.add(Line::Send { at: 17, tag: 5 });
-        record.add(Line::Acknowledged { at: 18 });
+        record.add(ClientJournalLine::Read { asked: 15, answered: 16, seen: vec![(0, 1, 1)] });
+        record.add(ClientJournalLine::Send { at: 17, tag: 5 });
+        record.add(ClientJournalLine::Acknowledged { at: 18 });
         record
     };
     let judge = |asked, stored| {
         let (records, books) = ([writer(), other()], books(stored));
-        let period = given_up_by(Restore { state: 14, asked, done: 50 }, &records, &books)?;
+        let period = given_up_by(RecordedRestore { state: 14, asked, done: 50 }, &records, &books)?;
         check(&records, &books, 100, &[period])
     };
     assert_eq!(judge(25, [&[1], &[1], &[]]), Ok(()));

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Drill;
 use crate::tools::drill::archive::{self, EVERY_S};
-use crate::tools::drill::check::Restore;
+use crate::tools::drill::check::RecordedRestore;
 use crate::tools::drill::clients::now;
 
 pub fn undo(drill: &mut Drill) -> Result<String> {
@@ -50,7 +50,7 @@ pub fn go_back(drill: &mut Drill) -> Result<String> {
     drill.check_data()?;
     let asked = now();
     drill.type_line(format!("packmaster ctl restore --at-seq {seq} --yes"))?;
-    drill.clients.note_restore(Restore { state, asked, done: now() });
+    drill.clients.note_restore(RecordedRestore { state, asked, done: now() });
     Ok(format!(
         "The drill paused the clients briefly, to record the state after transaction {seq}. {:.1} s later the running \
          cluster was told to restore that state. The clients stayed connected and kept working. Exactly the commits \
