@@ -18,7 +18,7 @@ use crate::types::{CommitId, Epoch, Now, Seq};
 #[derive(Clone, Debug, PartialEq)]
 pub enum Milestone {
     /// A client of this node has the whole answer to a command that began at that time.
-    Answered(Command, Now),
+    Answered(DurusCommandKind, Now),
     /// On the master: a commit has arrived, perhaps not for the first time.
     Arrived(CommitId),
     /// A transaction was appended to this node's file in memory.
@@ -28,16 +28,16 @@ pub enum Milestone {
     /// On the master: this transaction may be acknowledged to its client.
     Acknowledged(Seq),
     /// A client has to repeat its transaction. The id is `NONE` if it has sent no data.
-    Conflict(CommitId, Conflict),
+    Conflict(CommitId, ConflictCause),
     /// This node has applied a decision. After its start, it also applies old ones again.
-    Decided(Box<Decided>),
+    Decided(Box<DecisionMilestone>),
     /// A proxy that follows this node has reported what its clients did.
     Proxied(Box<Measured>),
 }
 
 /// A command of a Durus client.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Command {
+pub enum DurusCommandKind {
     /// A load of this many objects.
     Load(usize),
     /// A sync.
@@ -48,7 +48,7 @@ pub enum Command {
 
 /// Why a client has to repeat its transaction.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Conflict {
+pub enum ConflictCause {
     /// Another commit has changed an object that this one writes.
     Write,
     /// Another commit has changed an object that the client may have read.
@@ -65,7 +65,7 @@ pub enum Conflict {
 
 /// An entry of the history.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Decided {
+pub struct DecisionMilestone {
     /// The number of the entry, as in `ctl history`.
     pub number: u64,
     /// When the decision was proposed, by the clock of the Raft leader.
@@ -88,7 +88,7 @@ pub struct Decided {
 
 /// A pass over a whole data file, which can take minutes at a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pass {
+pub enum WholeFilePassKind {
     /// An import copies the file.
     Copy,
     /// The file's chain is verified.
@@ -97,7 +97,7 @@ pub enum Pass {
     WriteAgain,
 }
 
-type Watcher = fn(Pass, u64, u64);
+type Watcher = fn(WholeFilePassKind, u64, u64);
 
 thread_local! {
     static REACHED: RefCell<Option<Vec<Milestone>>> = const { RefCell::new(None) };
@@ -119,11 +119,11 @@ pub fn take(each: impl FnMut(Milestone)) {
 }
 
 /// From now on, calls `watcher` with the bytes done and the total bytes of each pass of this thread.
-pub fn watch_passes(watcher: Option<fn(Pass, u64, u64)>) {
+pub fn watch_passes(watcher: Option<fn(WholeFilePassKind, u64, u64)>) {
     WATCHER.set(watcher);
 }
 
-pub(crate) fn passed(pass: Pass, done: u64, total: u64) {
+pub(crate) fn passed(pass: WholeFilePassKind, done: u64, total: u64) {
     if let Some(watcher) = WATCHER.get() {
         watcher(pass, done, total);
     }
@@ -137,6 +137,13 @@ pub(crate) fn reach(milestone: Milestone) {
     });
 }
 
-pub(crate) fn conflict(id: CommitId, why: Conflict) {
+pub(crate) fn conflict(id: CommitId, why: ConflictCause) {
     reach(Milestone::Conflict(id, why));
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    ConflictCause as Conflict, DecisionMilestone as Decided, DurusCommandKind as Command,
+    WholeFilePassKind as Pass,
+};

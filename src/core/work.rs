@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The work of one step. Only costs that grow with the input are counted.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Work {
+pub struct StepCostCounters {
     /// Bytes hashed with SHA-1.
     pub hashed_bytes: u64,
     /// Bytes copied or written in memory.
@@ -28,7 +28,7 @@ pub struct Work {
 }
 
 thread_local! {
-    static DONE: Cell<Work> = const { Cell::new(Work {
+    static DONE: Cell<StepCostCounters> = const { Cell::new(StepCostCounters {
         hashed_bytes: 0,
         copied_bytes: 0,
         records: 0,
@@ -38,14 +38,14 @@ thread_local! {
     }) };
 }
 
-fn add(what: impl FnOnce(&mut Work)) {
+fn add(what: impl FnOnce(&mut StepCostCounters)) {
     let mut done = DONE.get();
     what(&mut done);
     DONE.set(done);
 }
 
 /// Returns and resets the work of this thread.
-pub fn take() -> Work {
+pub fn take() -> StepCostCounters {
     DONE.take()
 }
 
@@ -71,3 +71,7 @@ pub(crate) fn read(bytes: usize) {
         work.read_bytes += bytes as u64;
     });
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::StepCostCounters as Work;

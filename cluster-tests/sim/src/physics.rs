@@ -10,7 +10,7 @@
 
 use packmaster_core::durus::Limits;
 use packmaster_core::storage::task::DiskTask;
-use packmaster_core::work::Work;
+use packmaster_core::work::StepCostCounters;
 use packmaster_proto::control::Lane;
 
 use super::rng::Rng;
@@ -117,12 +117,12 @@ pub fn stored_us(bytes: u64) -> u64 {
 }
 
 /// The time that a step spent on sending invalidations to clients, which must be short.
-pub fn told_us(work: Work) -> u64 {
+pub fn told_us(work: StepCostCounters) -> u64 {
     us(work.told_oids, TOLD_PER_S)
 }
 
 /// The time of a step that did this work.
-pub fn step_us(work: Work) -> u64 {
+pub fn step_us(work: StepCostCounters) -> u64 {
     us(work.hashed_bytes, HASHED_BYTES_PER_S)
         + us(work.copied_bytes, COPIED_BYTES_PER_S)
         + told_us(work)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use packmaster::durus::Limits;
 use packmaster::node::core::{Action, Core, Input, Setup, StartError, Timing, start};
-use packmaster::pack::{Job, Step};
+use packmaster::pack::{Job, JobStepResult};
 use packmaster::proto::admin::AdminRequest;
 use packmaster::proto::control::{Member, PeerMessage, RaftRecord};
 use packmaster::raft::RaftLog;
@@ -281,13 +281,13 @@ impl Machine {
             // The job before this one may have caused its cancellation.
             let Some(mut work) = self.jobs.remove(&job) else { continue };
             let result = match work.step(&self.disk) {
-                Ok(Step::More { permille }) => {
+                Ok(JobStepResult::More { permille }) => {
                     let moved = work.moved();
                     self.jobs.insert(job, work);
                     self.step(Input::JobProgress { job, permille, moved });
                     continue;
                 }
-                Ok(Step::Done(outcome)) => Ok(outcome),
+                Ok(JobStepResult::Done(outcome)) => Ok(outcome),
                 Err(error) => {
                     work.abandon(&self.disk);
                     Err(error)

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use packmaster::proto::control::{
     RaftConfState, RaftEntry, RaftHardState, RaftRecord, RaftSnapshot,
 };
-use packmaster::raft::{Driver, RaftLog, Recovered};
+use packmaster::raft::{Driver, OpenedLogContent, RaftLog};
 use packmaster::storage::mem::MemDisk;
 use packmaster::storage::{Disk, DiskFile, promise};
 use packmaster::types::{Epoch, NodeId};
@@ -88,7 +88,7 @@ struct Kept {
 }
 
 impl Kept {
-    fn of(recovered: &Recovered) -> Kept {
+    fn of(recovered: &OpenedLogContent) -> Kept {
         Kept {
             hard_state: recovered.hard_state,
             snapshot: recovered.snapshot.as_ref().map_or(0, |snapshot| snapshot.index),
@@ -217,7 +217,7 @@ fn any(script: &mut Script<'_>) {
 
 /// Opens the log twice. The second time it must need no repair and have the same state. Then it must take another
 /// record.
-fn open(disk: &MemDisk) -> Option<Recovered> {
+fn open(disk: &MemDisk) -> Option<OpenedLogContent> {
     let before: Vec<_> = NAMES.iter().map(|name| read(disk, name)).collect();
     let (_, first) = match RaftLog::open(Arc::new(disk.clone())) {
         Ok(opened) => opened,
@@ -238,7 +238,7 @@ fn open(disk: &MemDisk) -> Option<Recovered> {
 }
 
 /// Starts raft-rs with this state. It campaigns, but nobody answers.
-fn start(recovered: Recovered) {
+fn start(recovered: OpenedLogContent) {
     let log = slog::Logger::root(slog::Discard, slog::o!());
     let voters = VOTERS.map(NodeId);
     let Ok(mut driver) = Driver::new(NodeId(1), &voters, recovered, 4, &log) else { return };

@@ -9,7 +9,7 @@
 
 use packmaster::shelf::{
     Kind, MapShape, OffsetMap, Opened, PREAMBLE, SealInfo, Shelf, ShelfError, SlotValueGenerator,
-    Torn, TxMeta, adopt, build, parse, refs, split_transactions,
+    TornTail, TxMeta, adopt, build, parse, refs, split_transactions,
 };
 use packmaster::storage::mem::MemDisk;
 use packmaster::tools::shelf::{SuggestedRemedy, examine};
@@ -149,7 +149,7 @@ fn check_repair(bytes: &[u8]) {
     format::whole(&bytes[..at]).expect("the rest of the file is valid");
 }
 
-fn check_tear(bytes: &[u8], torn: &Torn) {
+fn check_tear(bytes: &[u8], torn: &TornTail) {
     assert_eq!(torn.offset + torn.len, bytes.len() as u64);
     assert!(torn.len > 0);
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cluster_tests::ports::Ports;
 use cluster_tests::stock::Server;
 use packmaster::disk::posix::PosixDisk;
-use packmaster::pack::{Build, Built, Job, JobOutcome};
+use packmaster::pack::{Build, FinishedBase, Job, JobOutcome};
 use packmaster::shelf::{self, Kind, Shelf, ShelfError, TxMeta};
 use packmaster::types::{CommitId, Epoch, Generation, Oid, Seq};
 use tempfile::TempDir;
@@ -189,7 +189,7 @@ fn long_run_adopted_stock_files_serve_the_same_objects() {
 
 /// Packs `f.durus` with stock Durus into `p.durus`, and with packmaster, after adopting it, into `g.durus`. Returns the
 /// bytes of both bases.
-fn pack_both(dir: &Path, disk: &PosixDisk) -> (Vec<u8>, Vec<u8>, Built) {
+fn pack_both(dir: &Path, disk: &PosixDisk) -> (Vec<u8>, Vec<u8>, FinishedBase) {
     fs::copy(dir.join("f.durus"), dir.join("p.durus")).unwrap();
     stock(dir, "s = FileStorage('p.durus'); s.pack(); s.close()");
     if matches!(Shelf::open(disk, "f.durus"), Err(ShelfError::Plain { .. })) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use packmaster_core::admin::model::NodeStatus;
 use packmaster_core::admin::render::{bytes, plain_table};
 use packmaster_core::admin::shell::printable;
-use packmaster_core::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopObject};
+use packmaster_core::admin::top::{ActivityCounts, COUNT_MS_MAX, NodeTop, ROWS_MAX, TopObject};
 use packmaster_core::admin::words::NodeRole;
 use packmaster_proto::admin::Top;
 use packmaster_proto::admin::admin_request::Verb;
@@ -95,9 +95,9 @@ fn added_up(tops: &[NodeTop]) -> Vec<TopObject> {
 }
 
 fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
-    let mut total = Counts::default();
+    let mut total = ActivityCounts::default();
     tops.iter().for_each(|top| total += top.total);
-    let Counts { commits, conflicts, loads } = total;
+    let ActivityCounts { commits, conflicts, loads } = total;
     let seconds = tops.iter().map(|top| top.seconds).fold(0.0, f64::max);
     let connected: u64 = tops.iter().map(|top| top.connected).sum();
     let mut out = format!(
@@ -111,7 +111,7 @@ fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
         (format!("{from} on {}", top.node), client.counts, bytes(client.written_bytes))
     });
     out += &table("busiest clients", "written", clients);
-    let by = |count: fn(&Counts) -> u64| {
+    let by = |count: fn(&ActivityCounts) -> u64| {
         let mut hot: Vec<&TopObject> =
             objects.iter().filter(|object| count(&object.counts) > 0).collect();
         hot.sort_by_key(|object| Reverse(count(&object.counts)));
@@ -128,12 +128,16 @@ fn text(tops: &[NodeTop], objects: &[TopObject], rows: usize) -> String {
 }
 
 /// Renders one table. Returns an empty text if there are no rows.
-fn table(first: &str, last: &str, rows: impl Iterator<Item = (String, Counts, String)>) -> String {
+fn table(
+    first: &str,
+    last: &str,
+    rows: impl Iterator<Item = (String, ActivityCounts, String)>,
+) -> String {
     let mut table = plain_table();
     table.set_width(80).set_header([first, "commits", "conflicts", "loads", last]);
     // A long class name is wrapped at its dots.
     table.column_iter_mut().skip(4).for_each(|column| _ = column.set_delimiter('.'));
-    for (first, Counts { commits, conflicts, loads }, last) in rows {
+    for (first, ActivityCounts { commits, conflicts, loads }, last) in rows {
         table.add_row([
             printable(&first),
             commits.to_string(),

@@ -192,7 +192,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use packmaster_core::admin::model::Formats;
+    use packmaster_core::admin::model::SupportedVersions;
     use packmaster_core::admin::status::status;
     use packmaster_core::admin::view::ClusterView;
     use packmaster_proto::admin::AdminReply;
@@ -201,7 +201,8 @@ mod tests {
     use super::*;
     use crate::client::fake_node::FakeNode;
 
-    const FIRST_FORMATS: Formats = Formats { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
+    const FIRST_FORMATS: SupportedVersions =
+        SupportedVersions { protocol_oldest: 1, protocol_newest: 1, directory: 1 };
 
     /// A healthy cluster with the master n1, the slave n2 and the learner n3.
     fn running(versions: [&str; 3]) -> Status {
@@ -256,7 +257,8 @@ mod tests {
     #[test]
     fn each_obstacle_is_named() {
         type Change = fn(&mut Status);
-        const NEWER: Formats = Formats { protocol_oldest: 8, protocol_newest: 9, directory: 1 };
+        const NEWER: SupportedVersions =
+            SupportedVersions { protocol_oldest: 8, protocol_newest: 9, directory: 1 };
         let cases: [(Change, &str); 6] = [
             (|it| it.nodes[1].version = "0.4.0".into(), "n2 runs 0.4.0, which is more than one"),
             (
@@ -264,7 +266,9 @@ mod tests {
                 "n2 runs 0.3.0, with protocol versions 8 to 9",
             ),
             (
-                |it| it.nodes[0].formats = Some(Formats { directory: 9, ..FIRST_FORMATS }),
+                |it| {
+                    it.nodes[0].formats = Some(SupportedVersions { directory: 9, ..FIRST_FORMATS })
+                },
                 "format 9",
             ),
             (|it| it.command_level = 9, "commands of level 9"),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use packmaster_core::shelf::{End, Progress, Scan, ScanItem};
+use packmaster_core::shelf::{Progress, Scan, ScanItem, ScanResult};
 use packmaster_core::storage::DiskFile;
 use packmaster_server::errln;
 use past::PointInTime;
@@ -150,13 +150,13 @@ fn scan_at(
     at: &PointInTime,
     bar: &ProgressBar,
     visit: &mut dyn FnMut(ScanItem<'_>),
-) -> Result<(Scan, End)> {
+) -> Result<(Scan, ScanResult)> {
     let mut scan = Scan::new(file.clone(), None)?.at_moment(at.moment());
     bar.set_length(scan.position().1);
     let end = loop {
         match scan.step(STEP_BYTES, visit)? {
             Progress::More => bar.set_position(scan.position().0),
-            Progress::Stopped => break End { torn: None, foreign: None },
+            Progress::Stopped => break ScanResult { torn: None, foreign: None },
             Progress::End(end) => break end,
         }
     };

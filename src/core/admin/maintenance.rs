@@ -12,18 +12,18 @@ use crate::types::NodeId;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MaintenanceStatus {
     /// When the pause of the whole cluster ends by itself; `null` if it does not, or if there is none.
-    pub pause_until: Option<Due>,
+    pub pause_until: Option<DueTime>,
     /// Nodes whose role automatic elections leave as it is.
     pub paused: Vec<PausedNode>,
     /// Names of the nodes that are to have neither the mastership nor clients.
     pub drained: Vec<String>,
     /// `null` if no promote is scheduled.
-    pub promote: Option<Scheduled>,
+    pub promote: Option<ScheduledPromoteStatus>,
 }
 
 /// A point in time at which something is to happen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Due {
+pub struct DueTime {
     /// The time, in RFC 3339.
     pub time: String,
     /// The time left by the clock of the answering node; 0 if it has passed.
@@ -36,16 +36,16 @@ pub struct PausedNode {
     /// The member's name.
     pub node: String,
     /// When the pause ends; `null` if it lasts until `ctl resume NODE`.
-    pub until: Option<Due>,
+    pub until: Option<DueTime>,
 }
 
 /// A promote that waits for its time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Scheduled {
+pub struct ScheduledPromoteStatus {
     /// The member that is to become master.
     pub node: String,
     /// When the promote is due; `null` means as soon as no client commits.
-    pub at: Option<Due>,
+    pub at: Option<DueTime>,
     /// The administrator, as the history names them.
     pub asked_by: String,
 }
@@ -60,7 +60,7 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
     let name = |id: &u64| view.name(NodeId(*id));
     let due = |wall_us: u64| {
         let seconds_left = wall_us.saturating_sub(view.now_wall_us).div_ceil(1_000_000);
-        (wall_us != 0).then(|| Due { time: clock_time(wall_us), seconds_left })
+        (wall_us != 0).then(|| DueTime { time: clock_time(wall_us), seconds_left })
     };
     let paused =
         arranged.paused.iter().map(|(id, until)| PausedNode { node: name(id), until: due(*until) });
@@ -68,7 +68,7 @@ pub(super) fn maintenance(view: &ClusterView) -> MaintenanceStatus {
         pause_until: due(arranged.pause_until_wall_us),
         paused: paused.collect(),
         drained: arranged.drained.keys().map(name).collect(),
-        promote: arranged.promote.as_ref().map(|promote| Scheduled {
+        promote: arranged.promote.as_ref().map(|promote| ScheduledPromoteStatus {
             node: name(&promote.target),
             at: due(promote.at_wall_us),
             asked_by: promote.asked_by.clone(),
@@ -94,7 +94,7 @@ pub(super) fn add_advice(view: &ClusterView, given: &mut Vec<Advice>) {
     }
 }
 
-impl Due {
+impl DueTime {
     fn text(&self) -> String {
         match self.seconds_left {
             0 => format!("{} (overdue)", self.time),
@@ -106,7 +106,8 @@ impl Due {
 impl MaintenanceStatus {
     /// Lines for `ctl status`. `paused` says whether the whole cluster is paused.
     pub(super) fn lines(&self, paused: bool, master: Option<&str>) -> String {
-        let until = |due: &Option<Due>| due.as_ref().map_or("it is resumed".to_owned(), Due::text);
+        let until =
+            |due: &Option<DueTime>| due.as_ref().map_or("it is resumed".to_owned(), DueTime::text);
         let mut out = String::new();
         if paused {
             out += &format!("PAUSED  no automatic failover until {}\n", until(&self.pause_until));
@@ -122,10 +123,14 @@ impl MaintenanceStatus {
                 format!("drained {node} accepts no clients; it still replicates and votes\n")
             };
         }
-        if let Some(Scheduled { node, at, asked_by }) = &self.promote {
+        if let Some(ScheduledPromoteStatus { node, at, asked_by }) = &self.promote {
             let when = at.as_ref().map_or("when idle".to_owned(), |at| format!("at {}", at.text()));
             out += &format!("promote {node} {when}, asked for by {asked_by}\n");
         }
         out
     }
 }
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{DueTime as Due, ScheduledPromoteStatus as Scheduled};

@@ -13,11 +13,12 @@ mod pack;
 mod rebase;
 
 pub use integrity::{
-    DamagedBlockUse, FilesStatus, RotStatus, ScrubStatus, Unrepaired, VerifiedPosition,
+    DamageExaminationStatus, FilesStatus, RotStatus, ScrubStatus, UnrepairedBlocks,
+    VerifiedPosition,
 };
 pub use node::{
-    Addresses, CertificateStatus, DiskStatus, Formats, Lag, NEW_DISK, NodeStatus, OddityStatus,
-    STARTING,
+    Addresses, CertificateStatus, DiskStatus, Lag, NEW_DISK, NodeStatus, OddityStatus, STARTING,
+    SupportedVersions,
 };
 pub use pack::{PackNode, PackStatus};
 pub use rebase::{LastRebase, RebaseMethodStatus, RebaseNow, RebaseStatus};
@@ -186,12 +187,12 @@ pub struct IfMasterDied {
     /// Acknowledged transactions that would be lost; always 0 unless durability is `local`.
     pub transactions_at_risk: u64,
     /// Why the other nodes would not be elected.
-    pub others: Vec<Loser>,
+    pub others: Vec<PassedOverCandidate>,
 }
 
 /// A node that would not be elected if the master failed now.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Loser {
+pub struct PassedOverCandidate {
     /// The member's name.
     pub name: String,
     /// What excludes it or ranks it lower, for people.
@@ -201,5 +202,9 @@ pub struct Loser {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{
-    DamagedBlockUse as Content, OddityStatus as Disbelieved, VerifiedPosition as Verified,
+    DamageExaminationStatus as Content, OddityStatus as Disbelieved, VerifiedPosition as Verified,
 };
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::PassedOverCandidate as Loser;

@@ -9,7 +9,7 @@ use packmaster_proto::control::{Beat, FenceCommand, Member, Reason};
 use super::certificate::certificate;
 use super::durability;
 use super::lag::{lag, tip};
-use super::model::{IfMasterDied, Loser, Verdict};
+use super::model::{IfMasterDied, PassedOverCandidate, Verdict};
 use super::view::ClusterView;
 use crate::control::Role;
 use crate::policy::eligible::{
@@ -181,14 +181,19 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
         let beat = view.fresh_beat(NodeId(member.id)).ok_or(IneligibleReason::Silent);
         match beat.and_then(|beat| electable(&view.applicant(member), beat).map(|()| beat)) {
             Ok(beat) => candidates.push(candidate(view, member, beat, greatest)),
-            Err(why) => others.push(Loser { name: member.name.clone(), why: why.to_string() }),
+            Err(why) => {
+                others.push(PassedOverCandidate { name: member.name.clone(), why: why.to_string() })
+            }
         }
     }
     let won = best(&candidates, next_reason(view));
     if let Some(won) = won {
         let name = view.name(won.node);
         for lost in candidates.iter().filter(|lost| lost.node != won.node) {
-            others.push(Loser { name: view.name(lost.node), why: lost.loses_because(won, &name) });
+            others.push(PassedOverCandidate {
+                name: view.name(lost.node),
+                why: lost.loses_because(won, &name),
+            });
         }
     }
     let prevented = match &reports {
@@ -203,7 +208,8 @@ pub(super) fn if_master_died(view: &ClusterView) -> IfMasterDied {
     };
     if let Some(why) = prevented {
         if let Some(won) = won {
-            others.insert(0, Loser { name: view.name(won.node), why: why.to_owned() });
+            others
+                .insert(0, PassedOverCandidate { name: view.name(won.node), why: why.to_owned() });
         }
         return IfMasterDied { winner: None, transactions_at_risk: 0, others };
     }

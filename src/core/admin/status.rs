@@ -8,10 +8,10 @@ use packmaster_proto::control::{
 use super::advice::{self, Advice};
 use super::lag::{lag, position, tip};
 use super::model::{
-    Addresses, DamagedBlockUse, DiskStatus, FilesStatus, Formats, GenerationStatus, LastRebase,
+    Addresses, DamageExaminationStatus, DiskStatus, FilesStatus, GenerationStatus, LastRebase,
     NEW_DISK, NodeStatus, OddityStatus, PackNode, PackStatus, Phase, PromoteStatus,
-    RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, Unrepaired,
-    VerifiedPosition,
+    RebaseMethodStatus, RebaseNow, RebaseStatus, RotStatus, ScrubStatus, Status, SupportedVersions,
+    UnrepairedBlocks, VerifiedPosition,
 };
 use super::safety::{self, fit};
 use super::view::{ClusterView, LastBeat};
@@ -178,9 +178,9 @@ fn node(view: &ClusterView, member: &Member) -> NodeStatus {
     }
 }
 
-fn formats(beat: &Beat) -> Option<Formats> {
+fn formats(beat: &Beat) -> Option<SupportedVersions> {
     let told = beat.report().process.as_ref()?.formats?;
-    Some(Formats {
+    Some(SupportedVersions {
         protocol_oldest: told.protocol_oldest,
         protocol_newest: told.protocol_newest,
         directory: told.directory,
@@ -203,18 +203,18 @@ fn verified(view: &ClusterView, beat: &Beat) -> Option<VerifiedPosition> {
 }
 
 fn rot(view: &ClusterView, found: &Rot) -> RotStatus {
-    let unrepaired = found.bad.iter().map(|bad| Unrepaired {
+    let unrepaired = found.bad.iter().map(|bad| UnrepairedBlocks {
         generation: bad.generation,
         offset: bad.offset,
         blocks: bad.blocks,
         why: bad.why.clone(),
         waits_for: bad.waits_for.iter().map(|id| view.name(NodeId(*id))).collect(),
         content: match bad.content() {
-            DamageContent::NotExamined => DamagedBlockUse::Unknown,
-            DamageContent::Repairing => DamagedBlockUse::Repairing,
-            DamageContent::Examining => DamagedBlockUse::Examining,
-            DamageContent::Garbage => DamagedBlockUse::Garbage,
-            DamageContent::Needed => DamagedBlockUse::Needed,
+            DamageContent::NotExamined => DamageExaminationStatus::Unknown,
+            DamageContent::Repairing => DamageExaminationStatus::Repairing,
+            DamageContent::Examining => DamageExaminationStatus::Examining,
+            DamageContent::Garbage => DamageExaminationStatus::Garbage,
+            DamageContent::Needed => DamageExaminationStatus::Needed,
         },
     });
     RotStatus {

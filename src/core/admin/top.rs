@@ -17,7 +17,7 @@ pub struct NodeTop {
     /// Open connections at the end of that time.
     pub connected: u64,
     /// The counts of all the node's clients, including those that are not listed.
-    pub total: Counts,
+    pub total: ActivityCounts,
     /// The clients, the busiest first.
     pub clients: Vec<TopClient>,
     /// The objects with most conflicts, loads or commits. Counts are lower bounds if thousands of objects were used.
@@ -26,7 +26,7 @@ pub struct NodeTop {
 
 /// How often something happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Counts {
+pub struct ActivityCounts {
     /// Commits that were stored.
     pub commits: u64,
     /// Commits that were refused or abandoned, and loads of objects that had changed.
@@ -35,15 +35,15 @@ pub struct Counts {
     pub loads: u64,
 }
 
-impl std::ops::AddAssign for Counts {
-    fn add_assign(&mut self, other: Counts) {
+impl std::ops::AddAssign for ActivityCounts {
+    fn add_assign(&mut self, other: ActivityCounts) {
         self.commits += other.commits;
         self.conflicts += other.conflicts;
         self.loads += other.loads;
     }
 }
 
-impl Counts {
+impl ActivityCounts {
     /// The sum of commits, conflicts and loads.
     pub fn sum(&self) -> u64 {
         self.commits + self.conflicts + self.loads
@@ -58,7 +58,7 @@ pub struct TopClient {
     /// Where the connection comes from; `null` if it is closed.
     pub from: Option<String>,
     /// The client's commits, conflicts and loads.
-    pub counts: Counts,
+    pub counts: ActivityCounts,
     /// Bytes of data in the client's stored commits.
     pub written_bytes: u64,
 }
@@ -71,7 +71,7 @@ pub struct TopObject {
     /// Its Python class; `null` if the node did not read it.
     pub class: Option<String>,
     /// The commits, conflicts and loads that involved the object.
-    pub counts: Counts,
+    pub counts: ActivityCounts,
 }
 
 /// The class in a record's first pickle, such as "durus.persistent_dict.PersistentDict".
@@ -81,3 +81,7 @@ pub fn class_of(record: &[u8]) -> Option<String> {
     let mut names = names.split(|byte| *byte == b'\n').map(String::from_utf8_lossy);
     Some(format!("{}.{}", names.next()?, names.next().filter(|name| !name.is_empty())?))
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ActivityCounts as Counts;

@@ -9,7 +9,7 @@
 
 use std::io::{self, Read};
 
-use crate::milestones::{self, Pass};
+use crate::milestones::{self, WholeFilePassKind};
 use crate::shelf::{INDEX_BYTES_MIN, ShelfError, VerifiedFile};
 use crate::storage::checked::IMPORTED;
 use crate::storage::task::{CURRENT, FIRST};
@@ -98,7 +98,7 @@ fn copy_in(disk: &dyn Disk, source: &mut dyn Read, len: u64) -> Result<VerifiedF
         copy.write_at(at, &chunk[..read])?;
         copy.start_writing(at, read as u64);
         at += read as u64;
-        milestones::passed(Pass::Copy, at, len);
+        milestones::passed(WholeFilePassKind::Copy, at, len);
     }
     match VerifiedFile::take(disk, IMPORTED) {
         // A killed stock server may have left an incomplete transaction. It stays in the source, which is never

@@ -11,7 +11,7 @@ use super::requests::Answer;
 use super::session::{CommandAwaitingState, CommitInFlight, WaitState};
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire;
-use crate::milestones::{self, Command, Milestone};
+use crate::milestones::{self, DurusCommandKind, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
@@ -190,7 +190,7 @@ impl Sessions {
         now: Now,
         out: &mut Vec<SessionAction>,
     ) {
-        let command = Command::Commit(self.commit_id(commit.id), commit.seq);
+        let command = DurusCommandKind::Commit(self.commit_id(commit.id), commit.seq);
         milestones::reach(Milestone::Answered(command, self.sessions[&conn].waiting_since));
         self.requests.remove(&commit.id);
         self.commit_bytes -= commit.bytes;

@@ -14,7 +14,7 @@ use super::session::{
 use super::sessions::{CommittedSeqWaiter, Sessions};
 use super::wire::{self, Command};
 use crate::delays::PROMPT_MS;
-use crate::milestones::{self, Conflict, Milestone};
+use crate::milestones::{self, ConflictCause, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
@@ -156,9 +156,11 @@ impl Sessions {
                 session.spent.commands += 1;
                 session.arriving = (now, session.buffer.len() as u64);
                 session.timed = match &command {
-                    Command::Load(_) => Some((milestones::Command::Load(1), now)),
-                    Command::Bulk(oids) => Some((milestones::Command::Load(oids.len()), now)),
-                    Command::Sync => Some((milestones::Command::Sync, now)),
+                    Command::Load(_) => Some((milestones::DurusCommandKind::Load(1), now)),
+                    Command::Bulk(oids) => {
+                        Some((milestones::DurusCommandKind::Load(oids.len()), now))
+                    }
+                    Command::Sync => Some((milestones::DurusCommandKind::Sync, now)),
                     _ => None,
                 };
                 self.execute(conn, command, now, view, out).map(|()| true)
@@ -455,7 +457,7 @@ impl Sessions {
             session.on_conflict(now);
             session.attempts.on_aborted(&self.limits, now);
             self.release(conn, out);
-            milestones::conflict(CommitId::NONE, Conflict::Aborted);
+            milestones::conflict(CommitId::NONE, ConflictCause::Aborted);
             self.outcomes.at(now).conflicts += 1;
             return Ok(());
         }

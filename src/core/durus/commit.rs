@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::close::Malformed;
 use super::oids::{ExistsFn, OidOwnership, OidPool, SessionKey};
 use super::stateless::is_stateless;
-use crate::milestones::{self, Conflict};
+use crate::milestones::{self, ConflictCause};
 use crate::mutants::{self, Mutant};
 use crate::shelf::{self, ParsedTx, RecordError, ShelfError};
 use crate::types::{CommitId, Oid, Seq};
@@ -329,7 +329,7 @@ impl CommitChecker {
             Err(why) => return Ok(CommitVerdict::Refused(why.to_string())),
         };
         if base < context.restored && !mutants::broken(Mutant::CommitOverRestore) {
-            milestones::conflict(request.commit_id, Conflict::Read);
+            milestones::conflict(request.commit_id, ConflictCause::Read);
             return Ok(conflict("an earlier state was restored since its base", context.restored));
         }
         if context.revived.is_some_and(|revived| !revived.is_disjoint(&oids)) {
@@ -339,7 +339,7 @@ impl CommitChecker {
         }
         let gone = gone(request, &oids, context)?;
         if !gone.is_empty() {
-            milestones::conflict(request.commit_id, Conflict::Packed);
+            milestones::conflict(request.commit_id, ConflictCause::Packed);
             let why = format!("uses {} objects that a pack removed", gone.len());
             return Ok(CommitVerdict::Conflict { why, dead: gone, changed_by: Seq(0) });
         }
@@ -370,7 +370,7 @@ impl CommitChecker {
     ) -> Option<CommitVerdict> {
         let base = request.ahead.map_or(request.base, |ahead| ahead.max(request.base));
         if base < self.changes_after {
-            milestones::conflict(request.commit_id, Conflict::TooOld);
+            milestones::conflict(request.commit_id, ConflictCause::TooOld);
             let after = self.changes_after;
             let why = format!("based on {base}, changes are remembered after {after}");
             return Some(conflict(&why, Seq(0)));
@@ -378,7 +378,7 @@ impl CommitChecker {
         if let Some((seq, oid)) = self.stateless_changes.back().filter(|(seq, _)| *seq > base)
             && !mutants::broken(Mutant::StatelessNotChecked)
         {
-            milestones::conflict(request.commit_id, Conflict::Read);
+            milestones::conflict(request.commit_id, ConflictCause::Read);
             let why = format!("may have used stateless oid {oid}, changed by {seq}, after {base}");
             return Some(conflict(&why, *seq));
         }
@@ -392,10 +392,10 @@ impl CommitChecker {
             work::records(oids.len());
             for oid in oids.iter() {
                 let hit = if writes.contains(oid.0) {
-                    milestones::conflict(request.commit_id, Conflict::Write);
+                    milestones::conflict(request.commit_id, ConflictCause::Write);
                     "writes"
                 } else if read.is_some_and(|read| read.contains(oid.0)) {
-                    milestones::conflict(request.commit_id, Conflict::Read);
+                    milestones::conflict(request.commit_id, ConflictCause::Read);
                     "may have read"
                 } else {
                     continue;

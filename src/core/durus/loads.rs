@@ -12,7 +12,7 @@ use super::session::{
 };
 use super::sessions::Sessions;
 use super::{read_ahead, wire};
-use crate::milestones::{self, Conflict};
+use crate::milestones::{self, ConflictCause};
 use crate::mutants::{self, Mutant};
 use crate::types::{CommitId, ConnId, Now, Oid};
 use crate::work;
@@ -222,7 +222,7 @@ impl LoadAnswers {
     fn miss(&mut self, session: &mut Session, status: u8) {
         session.answered(1);
         if status == wire::INVALID {
-            milestones::conflict(CommitId::NONE, Conflict::StaleLoad);
+            milestones::conflict(CommitId::NONE, ConflictCause::StaleLoad);
             self.has_conflict = true;
         }
         self.last.extend_from_slice(&[status]);

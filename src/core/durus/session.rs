@@ -158,7 +158,7 @@ pub(super) struct Session {
     pub waiting: Option<WaitState>,
     pub waiting_since: Now,
     /// The load or sync that is not answered completely yet, and when it began.
-    pub timed: Option<(milestones::Command, Now)>,
+    pub timed: Option<(milestones::DurusCommandKind, Now)>,
     /// `C` was answered as of this seq, and the client's data has not arrived yet.
     pub commit_base: Option<Seq>,
     /// Epoch and seq of the newest uncommitted transaction that the client was told of in the answer to `C`.

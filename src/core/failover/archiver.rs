@@ -3,7 +3,7 @@
 use packmaster_proto::control::ArchiverNamed;
 use packmaster_proto::control::command::Kind;
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::ARCHIVE_URL;
 use crate::delays::ARCHIVER_PATIENCE_MS;
 use crate::mutants::{self, Mutant};
@@ -21,7 +21,7 @@ enum ArchiverFitness {
 }
 
 impl ArchiverFitness {
-    fn of(view: &View<'_>, id: NodeId) -> ArchiverFitness {
+    fn of(view: &ControllerView<'_>, id: NodeId) -> ArchiverFitness {
         let Some(beat) = view.beat(id).filter(|_| view.is_alive(id)) else {
             return ArchiverFitness::Silent;
         };
@@ -52,7 +52,11 @@ impl ArchiverFitness {
 impl Controller {
     /// Proposes a better archiver. A silent archiver is replaced at once. Any other reason must persist, since most
     /// reasons go away within an election.
-    pub(super) fn name_archiver(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    pub(super) fn name_archiver(
+        &mut self,
+        view: &ControllerView<'_>,
+        out: &mut Vec<ControllerAction>,
+    ) {
         if view.state.setting(ARCHIVE_URL).is_none() {
             return;
         }

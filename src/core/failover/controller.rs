@@ -10,7 +10,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, FenceCommand, Opened, PromoteProgress, Reason};
 use serde::{Deserialize, Serialize};
 
-use super::election::{self, ElectionOutcome, Report};
+use super::election::{self, ElectionOutcome, VoterPositionReport};
 use super::health::FailureVotes;
 use super::hold_down::ElectionRateLimiter;
 use super::maintenance::MaintenanceTimers;
@@ -22,7 +22,7 @@ use super::progress::{OpeningProgress, PendingPromotion, PromoteStep};
 pub use super::promote::may_promote;
 use super::stalls::{self, StallFailoverState};
 pub use super::timing::Timing;
-pub use super::view::View;
+pub use super::view::ControllerView;
 use crate::control::Phase;
 use crate::delays::{FENCE_AGAIN_MS, PROPOSE_AGAIN_MS, RetryTimer};
 use crate::mutants::{self, Mutant};
@@ -71,7 +71,7 @@ pub enum ControllerAction {
 /// What the Raft leader remembers between two decisions. On other nodes, the controller is empty.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Controller {
-    reports: BTreeMap<NodeId, Report>,
+    reports: BTreeMap<NodeId, VoterPositionReport>,
     /// The fence that `reports` answer, and when this leader first saw it.
     fence: Option<(Epoch, Now)>,
     asked: BTreeMap<NodeId, RetryTimer>,
@@ -121,12 +121,12 @@ impl Controller {
     }
 
     /// Records a voter's answer to `ControllerAction::AskFence`. Its newest report counts.
-    pub fn on_report(&mut self, from: NodeId, report: Report) {
+    pub fn on_report(&mut self, from: NodeId, report: VoterPositionReport) {
         self.reports.insert(from, report);
     }
 
     /// Returns what must be done now. To be called often: some decisions depend only on the time.
-    pub fn decide(&mut self, view: &View<'_>) -> Vec<ControllerAction> {
+    pub fn decide(&mut self, view: &ControllerView<'_>) -> Vec<ControllerAction> {
         let mut out = Vec::new();
         if view.state.fencing().is_none() {
             self.blocked = None;
@@ -154,7 +154,7 @@ impl Controller {
         out
     }
 
-    fn bootstrap(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    fn bootstrap(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let everybody = view
             .state
             .members()
@@ -166,7 +166,7 @@ impl Controller {
 
     // ---- fenced: collect reports, elect ----
 
-    fn fencing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    fn fencing(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let Some(fence) = view.state.fencing() else { return };
         let epoch = fence.epoch;
         if self.fence.map(|(of, _)| of) != Some(epoch) {
@@ -180,12 +180,13 @@ impl Controller {
         self.promote.take_if(|promote| Some(promote.asked.target) == fence.target);
         let since = self.fence.expect("just set").1;
         let voters = view.state.voters();
-        let fits =
-            |report: &Report| report.epoch == epoch || mutants::broken(Mutant::OldReportsCounted);
+        let fits = |report: &VoterPositionReport| {
+            report.epoch == epoch || mutants::broken(Mutant::OldReportsCounted)
+        };
         // Drops the report of a process that has restarted since, so that the new process is asked. A process that was
         // being stopped could not become master; the new one may. Nothing is lost by this: the promise was durable and
         // binds the new process as well, and an elected process that is gone is no master.
-        let gone = |id: &NodeId, report: &Report| {
+        let gone = |id: &NodeId, report: &VoterPositionReport| {
             view.beat(*id).is_some_and(|beat| {
                 beat.boot != report.boot.0
                     && beat.promised == epoch.0
@@ -244,7 +245,7 @@ impl Controller {
 
     // ---- elected: wait until the master opens ----
 
-    fn opening(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    fn opening(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
         if self.election.as_ref().is_none_or(|election| election.epoch != epoch) {
             self.election = Some(OpeningProgress::new(epoch, view.now));
@@ -283,7 +284,7 @@ impl Controller {
 
     // ---- open: watch the master, do what was asked ----
 
-    fn watching(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    fn watching(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let epoch = view.state.epoch();
         if self.opened.map(|(of, _)| of) != Some(epoch) {
             self.opened = Some((epoch, view.now));
@@ -320,7 +321,7 @@ impl Controller {
     /// Fences for a promote once its target has nearly caught up. Until then the present master continues.
     fn continue_promote(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
@@ -354,7 +355,7 @@ impl Controller {
     /// true if it made a decision.
     fn end_broken_epoch(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -376,7 +377,7 @@ impl Controller {
         true
     }
 
-    fn broken_epoch(&self, view: &View<'_>, master: NodeId) -> Option<String> {
+    fn broken_epoch(&self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
         let epoch = view.state.epoch();
         let says = |id: NodeId| view.beat(id).filter(|_| view.is_alive(id));
         let beat = says(master);
@@ -405,7 +406,7 @@ impl Controller {
     /// replace the master.
     fn check_master_health(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -451,7 +452,7 @@ impl Controller {
     /// for example because all disks are full, the master continues. Returns true if it made a decision.
     fn relieve(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -474,7 +475,7 @@ impl Controller {
 
     pub(super) fn fence_now(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         reason: Reason,
         target: Option<NodeId>,
         asked_by: &str,
@@ -494,7 +495,7 @@ impl Controller {
     /// Proposes the fence, after filling in its epoch and pack.
     pub(super) fn fence(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         fence: FenceCommand,
         out: &mut Vec<ControllerAction>,
     ) {
@@ -511,7 +512,12 @@ impl Controller {
         self.propose(view, Kind::Fence(fence), out);
     }
 
-    pub(super) fn propose(&mut self, view: &View<'_>, kind: Kind, out: &mut Vec<ControllerAction>) {
+    pub(super) fn propose(
+        &mut self,
+        view: &ControllerView<'_>,
+        kind: Kind,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let again = self.proposed.as_ref().is_some_and(|(last, sent)| {
             std::mem::discriminant(last) == std::mem::discriminant(&kind)
                 && !sent.is_due(PROPOSE_AGAIN_MS, view.now)
@@ -535,12 +541,12 @@ impl Controller {
     }
 }
 
-fn failure_votes(view: &View<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes {
+fn failure_votes(view: &ControllerView<'_>, whom: NodeId, silence_ms: u64) -> FailureVotes {
     view.health.count(view.me, whom, &view.state.voters(), silence_ms, view.now)
 }
 
 /// The heartbeat of a process that has replaced the elected master's. Earlier processes' late heartbeats are ignored.
-fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
+fn restarted_master<'a>(view: &'a ControllerView<'_>) -> Option<&'a Beat> {
     let (master, boot) = view.state.master()?;
     let is_later = |beat: &&Beat| {
         master == view.me
@@ -549,7 +555,7 @@ fn restarted_master<'a>(view: &'a View<'_>) -> Option<&'a Beat> {
     view.beat(master).filter(|beat| beat.boot != boot.0).filter(is_later)
 }
 
-pub(super) fn name(view: &View<'_>, id: NodeId) -> String {
+pub(super) fn name(view: &ControllerView<'_>, id: NodeId) -> String {
     view.state.member(id).map_or_else(|| format!("node {id}"), |member| member.name.clone())
 }
 

@@ -39,7 +39,7 @@ use crate::types::{BootId, Chain, Epoch, Generation, NodeId, PackId, Seq, Tip};
 
 /// What a voter reported after its promise was durable.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Report {
+pub struct VoterPositionReport {
     pub epoch: Epoch,
     pub boot: BootId,
     pub position: Position,
@@ -62,7 +62,7 @@ pub struct Report {
     pub bad_from: Option<u64>,
 }
 
-impl Report {
+impl VoterPositionReport {
     /// Whether the report counts for a majority. A quarantined voter does not count, nor does one with an older
     /// generation until it has rebased.
     pub fn counts(&self, state: &State) -> bool {
@@ -100,11 +100,11 @@ struct QuorumProof {
 pub fn decide(
     state: &State,
     fence: &Fencing,
-    reports: &BTreeMap<NodeId, Report>,
+    reports: &BTreeMap<NodeId, VoterPositionReport>,
     all_in: bool,
 ) -> ElectionOutcome {
     let voters = state.voters();
-    let counted: BTreeMap<NodeId, &Report> = reports
+    let counted: BTreeMap<NodeId, &VoterPositionReport> = reports
         .iter()
         .filter(|(_, report)| report.counts(state))
         .map(|(id, report)| (*id, report))
@@ -148,7 +148,7 @@ pub fn decide(
             && is_sound(report, voters.len())
             && switch.as_ref().is_none_or(|next| has_next(report, fence, next))
     });
-    let compared = |id: NodeId, report: &Report| {
+    let compared = |id: NodeId, report: &VoterPositionReport| {
         let requested = Some(id) == fence.target;
         let position = if position_counts(fence.reason, requested, report.failing) {
             &report.position
@@ -202,7 +202,7 @@ pub fn decide(
 /// so the master opens once a recovering voter has all data.
 fn half_is_enough(
     state: &State,
-    reports: &BTreeMap<NodeId, Report>,
+    reports: &BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> Option<QuorumProof> {
     let voters = state.voters().len();
@@ -241,16 +241,16 @@ fn without_the_others<'a>(
     (all_in && counted.len() < majority(voters)).then(|| (half.keys().copied().collect(), half))
 }
 
-fn may_lead(state: &State, id: NodeId, report: &Report) -> bool {
+fn may_lead(state: &State, id: NodeId, report: &VoterPositionReport) -> bool {
     report.may_be_master && is_meant_to_lead(state, id)
 }
 
 /// Whether the voter's file counts as undamaged. A single voter has no peer to repair it, so its file always does.
-fn is_sound(report: &Report, voters: usize) -> bool {
+fn is_sound(report: &VoterPositionReport, voters: usize) -> bool {
     report.bad_from.is_none() || voters == 1
 }
 
-type CountedReports<'a> = BTreeMap<NodeId, &'a Report>;
+type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
 
 /// Handles voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what comes
 /// after the damage from them. If the undamaged voters are a majority, the damaged ones are left out. If not, their
@@ -269,7 +269,8 @@ fn without_rot(
         return Some((sound, None));
     }
     let greatest = counted.values().map(|report| report.position.tip).max_by_key(Tip::order);
-    let holds = |(_, report): &(&NodeId, &&Report)| Some(report.position.tip) == greatest;
+    let holds =
+        |(_, report): &(&NodeId, &&VoterPositionReport)| Some(report.position.tip) == greatest;
     let holder = sound.iter().find(holds).map(|(id, _)| *id)?;
     Some((counted, Some(holder)))
 }
@@ -279,7 +280,7 @@ fn order(tip: &Tip) -> (Epoch, Seq) {
     if mutants::broken(Mutant::GreatestSeqOnly) { (Epoch(0), tip.seq) } else { tip.order() }
 }
 
-fn candidate(state: &State, node: NodeId, report: &Report) -> CandidateRank {
+fn candidate(state: &State, node: NodeId, report: &VoterPositionReport) -> CandidateRank {
     CandidateRank {
         node,
         order: report.position.tip.order(),
@@ -293,7 +294,7 @@ fn candidate(state: &State, node: NodeId, report: &Report) -> CandidateRank {
 fn decide_first(
     state: &State,
     fence: &Fencing,
-    counted: &BTreeMap<NodeId, &Report>,
+    counted: &BTreeMap<NodeId, &VoterPositionReport>,
 ) -> ElectionOutcome {
     if counted.len() < state.voters().len() {
         return ElectionOutcome::Wait;
@@ -346,7 +347,10 @@ fn decide_first(
 }
 
 /// Describes two reporters that have equal positions in one generation but different chains, which must not happen.
-fn two_histories(state: &State, counted: &BTreeMap<NodeId, &Report>) -> Option<String> {
+fn two_histories(
+    state: &State,
+    counted: &BTreeMap<NodeId, &VoterPositionReport>,
+) -> Option<String> {
     let all: Vec<_> = counted.iter().collect();
     for (i, (a, left)) in all.iter().enumerate() {
         for (b, right) in &all[i + 1..] {
@@ -367,7 +371,7 @@ fn two_histories(state: &State, counted: &BTreeMap<NodeId, &Report>) -> Option<S
 fn agreed_switch(
     state: &State,
     fence: &Fencing,
-    counted: &BTreeMap<NodeId, &Report>,
+    counted: &BTreeMap<NodeId, &VoterPositionReport>,
     voters: usize,
 ) -> Option<GenerationRecord> {
     let pack = state.pack().filter(|_| fence.reason == Reason::GenerationSwitch)?;
@@ -405,7 +409,7 @@ fn record_message(record: &crate::control::GenerationRecord) -> GenerationRecord
     }
 }
 
-fn has_next(report: &Report, fence: &Fencing, next: &GenerationRecord) -> bool {
+fn has_next(report: &VoterPositionReport, fence: &Fencing, next: &GenerationRecord) -> bool {
     report.next.is_some_and(|(pack, number, base_hash)| {
         pack == fence.pack && number.0 == next.number && base_hash.0[..] == next.base_hash[..]
     })
@@ -416,11 +420,11 @@ fn elect(
     state: &State,
     fence: &Fencing,
     winner: NodeId,
-    report: &Report,
+    report: &VoterPositionReport,
     generation: GenerationRecord,
     holder: NodeId,
     floor: &Position,
-    counted: &BTreeMap<NodeId, &Report>,
+    counted: &BTreeMap<NodeId, &VoterPositionReport>,
 ) -> Elect {
     let compared: Vec<String> = counted
         .iter()

@@ -7,7 +7,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, Reason};
 use packmaster_proto::{control as pb, replication};
 
-use super::controller::{Controller, ControllerAction, Timing, View};
+use super::controller::{Controller, ControllerAction, ControllerView, Timing};
 use super::health::PeerHealthTable;
 use crate::control::legacy::decided_on;
 use crate::control::{ApplyOutcome, Member, Role, State, command};
@@ -114,7 +114,10 @@ impl ControllerFixture {
         self.now.wall_us += us;
     }
 
-    pub(super) fn view<T>(&mut self, look: impl FnOnce(&mut Controller, &View<'_>) -> T) -> T {
+    pub(super) fn view<T>(
+        &mut self,
+        look: impl FnOnce(&mut Controller, &ControllerView<'_>) -> T,
+    ) -> T {
         let others = self.state.members().map(|member| member.id).filter(|id| id.0 != 1);
         let mut health = PeerHealthTable::new(others, self.now);
         for (id, beat) in &self.beats {
@@ -123,7 +126,7 @@ impl ControllerFixture {
         let own_heartbeat = &self.beats[&NodeId(1)];
         let timing = &Timing::default();
         let (me, now, state) = (NodeId(1), self.now, &self.state);
-        let view = View { me, now, state, health: &health, own_heartbeat, timing };
+        let view = ControllerView { me, now, state, health: &health, own_heartbeat, timing };
         look(&mut self.controller, &view)
     }
 

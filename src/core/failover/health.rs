@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::processes::{PeerRestartTracker, succeeds_master};
 use super::silence::{KeepaliveTiming, WorstDelay};
 use super::timing::Timing;
-use super::watch::{Watch, WatchAction};
+use super::watch::{MasterSilenceWatch, WatchAction};
 use crate::control::State;
 use crate::delays::VIEW_VALID_MS;
 use crate::mutants::{self, Mutant};
@@ -21,7 +21,7 @@ use crate::types::{BootId, Epoch, NodeId, Now};
 
 /// What this node has seen of one other member.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Peer {
+pub struct ObservedPeer {
     pub connected: bool,
     /// When the peer's port last refused a connection, which means that its process is gone. None if the last attempt
     /// to connect was not refused.
@@ -41,7 +41,7 @@ pub struct Peer {
     overdue: bool,
 }
 
-impl Peer {
+impl ObservedPeer {
     /// Drops the heartbeat of an exited process when the peer's port accepts a connection. If the port was closed
     /// before, this is a new process, and what the old process reported need not be true of it.
     fn forget_ended_process(&mut self) {
@@ -54,9 +54,9 @@ impl Peer {
 /// What this node has seen of all other members.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PeerHealthTable {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, ObservedPeer>,
     own_delays: WorstDelay,
-    watch: Watch,
+    watch: MasterSilenceWatch,
 }
 
 /// How a node looks to one observer.
@@ -70,23 +70,23 @@ pub enum PeerLiveness {
 impl PeerHealthTable {
     /// Creates the initial state, in which all peers count as heard from at `now`.
     pub fn new(peers: impl IntoIterator<Item = NodeId>, now: Now) -> PeerHealthTable {
-        let fresh = |id| (id, Peer { heard: now, ..Peer::default() });
+        let fresh = |id| (id, ObservedPeer { heard: now, ..ObservedPeer::default() });
         PeerHealthTable {
             peers: peers.into_iter().map(fresh).collect(),
             own_delays: WorstDelay::default(),
-            watch: Watch::default(),
+            watch: MasterSilenceWatch::default(),
         }
     }
 
     /// Updates the list of peers after the members have changed.
     pub fn set_peers(&mut self, peers: impl IntoIterator<Item = NodeId>, now: Now) {
         let mut known = std::mem::take(&mut self.peers);
-        let fresh = || Peer { heard: now, ..Peer::default() };
+        let fresh = || ObservedPeer { heard: now, ..ObservedPeer::default() };
         let with = |id| (id, known.remove(&id).unwrap_or_else(fresh));
         self.peers = peers.into_iter().map(with).collect();
     }
 
-    pub fn peer(&self, id: NodeId) -> Option<&Peer> {
+    pub fn peer(&self, id: NodeId) -> Option<&ObservedPeer> {
         self.peers.get(&id)
     }
 
@@ -210,7 +210,7 @@ impl PeerHealthTable {
 
     /// Whether this heartbeat shows that the master of `epoch`, which had another boot, runs as a new process.
     pub fn shows_restart(&self, id: NodeId, beat: &Beat, epoch: Epoch, timing: &Timing) -> bool {
-        let keeps_sending = |peer: &Peer| peer.processes.keeps_sending(beat.boot, timing);
+        let keeps_sending = |peer: &ObservedPeer| peer.processes.keeps_sending(beat.boot, timing);
         succeeds_master(beat, epoch)
             || self.peers.get(&id).is_some_and(keeps_sending)
             || mutants::broken(Mutant::LateBeatBelieved)
@@ -267,7 +267,7 @@ impl PeerHealthTable {
     /// Records that the peer's port has accepted an unusable connection. Returns true if the peer was connected, or
     /// counted as refusing connections.
     pub fn on_unusable(&mut self, id: NodeId, now: Now) -> bool {
-        self.peers.get_mut(&id).into_iter().for_each(Peer::forget_ended_process);
+        self.peers.get_mut(&id).into_iter().for_each(ObservedPeer::forget_ended_process);
         let news = self.on_down(id, false, now);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.unreachable = false;
@@ -288,7 +288,7 @@ impl PeerHealthTable {
 
     /// How this node sees each peer, for its heartbeats.
     pub fn views(&self, now: Now) -> Vec<PeerView> {
-        let view = |(id, peer): (&NodeId, &Peer)| PeerView {
+        let view = |(id, peer): (&NodeId, &ObservedPeer)| PeerView {
             node: id.0,
             refused: peer.refused.is_some(),
             silent_ms: now.since_ms(peer.heard),

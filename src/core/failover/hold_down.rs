@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::controller::View;
+use super::controller::ControllerView;
 use crate::types::{Epoch, NodeId, Now};
 
 /// For each node: its process, and in which epoch and when the leader last asked for such an election.
@@ -14,7 +14,13 @@ pub(super) struct ElectionRateLimiter(BTreeMap<NodeId, (u64, Epoch, Now)>);
 impl ElectionRateLimiter {
     /// Whether the leader may ask for such an election now; if so, records that it does. Within one epoch it may ask
     /// again, since a proposal can be lost.
-    pub(super) fn take(&mut self, node: NodeId, boot: u64, every_ms: u64, view: &View<'_>) -> bool {
+    pub(super) fn take(
+        &mut self,
+        node: NodeId,
+        boot: u64,
+        every_ms: u64,
+        view: &ControllerView<'_>,
+    ) -> bool {
         let (epoch, now) = (view.state.epoch(), view.now);
         let is_held = self.0.get(&node).is_some_and(|(of, then, at)| {
             *of == boot && *then != epoch && now.since_ms(*at) < every_ms

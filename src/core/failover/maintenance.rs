@@ -10,7 +10,7 @@ use packmaster_proto::control::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::hold_down::ElectionRateLimiter;
 use super::progress::lacks_little;
 use crate::control::Refusal;
@@ -27,7 +27,7 @@ pub(super) struct MaintenanceTimers {
 }
 
 /// Checks that another node can take over the work of `node` now.
-pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
+pub fn may_drain(view: &ControllerView<'_>, node: NodeId) -> Result<(), Refusal> {
     let is_master = view.state.master().is_some_and(|(master, _)| master == node);
     if is_master && view.best_in_step(node, |id| view.is_in_service(id)).is_none() {
         return Err(format!(
@@ -41,7 +41,11 @@ pub fn may_drain(view: &View<'_>, node: NodeId) -> Result<(), Refusal> {
 }
 
 impl Controller {
-    pub(super) fn end_expired(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    pub(super) fn end_expired(
+        &mut self,
+        view: &ControllerView<'_>,
+        out: &mut Vec<ControllerAction>,
+    ) {
         if let Some(kind) = expired_pause(view).or_else(|| needless_schedule(view))
             && self.planned.expiry.take(PROPOSE_AGAIN_MS, view.now)
         {
@@ -53,7 +57,7 @@ impl Controller {
     /// them.
     pub(super) fn hand_over_as_planned(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) {
@@ -66,7 +70,7 @@ impl Controller {
 }
 
 impl MaintenanceTimers {
-    fn drained(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
+    fn drained(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let by = view.state.maintenance().drained.get(&master.0)?;
         let transfer_target = view
             .best_in_step(master, |id| view.is_in_service(id) && lacks_little(view, id, master))?;
@@ -80,7 +84,7 @@ impl MaintenanceTimers {
         })
     }
 
-    fn scheduled(&mut self, view: &View<'_>, master: NodeId) -> Option<FenceCommand> {
+    fn scheduled(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<FenceCommand> {
         let promote = view.state.maintenance().promote.as_ref()?;
         let is_due = match promote.at_wall_us {
             0 => self.is_idle(view, master),
@@ -103,7 +107,7 @@ impl MaintenanceTimers {
     }
 
     /// Whether the master has written nothing for `IDLE_MS`, and no pack is running that an election would cancel.
-    fn is_idle(&mut self, view: &View<'_>, master: NodeId) -> bool {
+    fn is_idle(&mut self, view: &ControllerView<'_>, master: NodeId) -> bool {
         let Some(seq) = view.beat(master).map(|beat| beat.written_seq) else { return false };
         self.newest.take_if(|(newest, _)| *newest != seq);
         let (_, since) = self.newest.get_or_insert((seq, view.now));
@@ -111,7 +115,7 @@ impl MaintenanceTimers {
     }
 }
 
-fn expired_pause(view: &View<'_>) -> Option<Kind> {
+fn expired_pause(view: &ControllerView<'_>) -> Option<Kind> {
     let maintenance = view.state.maintenance();
     let is_over = |until: u64| until != 0 && view.now.wall_us >= until;
     let resume = || Pause {
@@ -126,7 +130,7 @@ fn expired_pause(view: &View<'_>) -> Option<Kind> {
     Some(Kind::NodePause(NodePause { node: *node, pause: Some(resume()) }))
 }
 
-fn needless_schedule(view: &View<'_>) -> Option<Kind> {
+fn needless_schedule(view: &ControllerView<'_>) -> Option<Kind> {
     let promote = view.state.maintenance().promote.as_ref()?;
     let target = NodeId(promote.target);
     let is_master =

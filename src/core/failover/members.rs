@@ -6,7 +6,7 @@
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{FenceCommand, MemberRole, MemberStep, Reason};
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::progress::lacks_little;
 use super::stalls;
 use crate::control::{Member, Role};
@@ -24,7 +24,7 @@ impl Controller {
     /// others come back like new members. Returns true if it made a decision.
     pub(super) fn drop_absent(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -54,7 +54,7 @@ impl Controller {
     /// Proposes the next step of a pending change of the members. Returns true if it made a decision.
     pub(super) fn change_members(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -78,7 +78,7 @@ impl Controller {
 
     fn let_vote(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         member: &Member,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
@@ -111,7 +111,7 @@ impl Controller {
 
     fn let_leave(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         member: &Member,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
@@ -157,7 +157,7 @@ impl Controller {
 
     fn step(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         node: NodeId,
         role: MemberRole,
         out: &mut Vec<ControllerAction>,
@@ -170,7 +170,7 @@ impl Controller {
     /// Fences to change the data voters. The new voters count from the next epoch on, which `master` begins.
     fn change_voters(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         voters: Vec<NodeId>,
         master: NodeId,
         why: String,
@@ -189,7 +189,7 @@ impl Controller {
 }
 
 /// Whether damage keeps the master from sending what the node is missing. As a voter, the node would stop all commits.
-fn is_before_damage(view: &View<'_>, id: NodeId, master: NodeId) -> bool {
+fn is_before_damage(view: &ControllerView<'_>, id: NodeId, master: NodeId) -> bool {
     let end = |id| Some(view.beat(id)?.position.as_ref()?.tip.as_ref()?.offset);
     let bad = view.beat(master).and_then(eligible::damage);
     bad.is_some_and(|bad| {

@@ -15,7 +15,7 @@ use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Beat, DamageContent, PackCancel, PackProgress, PackStart, Reason};
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::PackObstacle;
 use crate::control::{LastPackEnd, Member, Pack, Phase, Refusal, Role, Settings};
 use crate::delays::{BUILDER_PATIENCE_MS, PACK_TURN_AGAIN_MS, RetryTimer};
@@ -66,7 +66,7 @@ struct BuildTurn {
 impl ActivePackSchedule {
     /// The node that becomes master of the new generation instead of the present master, if the setting asks for a
     /// handover or the master cannot build. None if a handover was tried for too long.
-    fn transfer_target(&self, view: &View<'_>, pack: &Pack) -> Option<NodeId> {
+    fn transfer_target(&self, view: &ControllerView<'_>, pack: &Pack) -> Option<NodeId> {
         let tried_ms = self.hands_over.map_or(0, |since| view.now.since_ms(since));
         let (master, _) = view.state.master()?;
         let hands_over = Settings::of(view.state).hand_over || pack.is_outvoted(master);
@@ -78,7 +78,7 @@ impl ActivePackSchedule {
     }
 
     /// Notes the progress of the nodes that are building.
-    fn note_progress(&mut self, view: &View<'_>, pack: &Pack) {
+    fn note_progress(&mut self, view: &ControllerView<'_>, pack: &Pack) {
         for (node, turn) in &mut self.turns {
             let at = progress(view, pack, *node);
             if turn.at != at {
@@ -88,14 +88,14 @@ impl ActivePackSchedule {
     }
 
     /// Whether the node has made progress within `straggler_ms`. Also true if it has not had its turn yet.
-    fn makes_progress(&self, view: &View<'_>, node: NodeId) -> bool {
+    fn makes_progress(&self, view: &ControllerView<'_>, node: NodeId) -> bool {
         let stands = |turn: &BuildTurn| view.now.since_ms(turn.since) >= view.timing.straggler_ms;
         !self.turns.get(&node).is_some_and(stands)
     }
 }
 
 impl Controller {
-    pub(super) fn packing(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    pub(super) fn packing(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let rested = view.state.rested();
         if self.packs.rested.is_none_or(|(known, _)| known != rested) {
             self.packs.rested = Some((rested, view.now));
@@ -125,7 +125,12 @@ impl Controller {
     // ---- a pack in progress ----
 
     /// Cancels a pack that cannot succeed. Returns true if it did.
-    fn given_up(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
+    fn given_up(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
         let why = too_many_failed(view, pack)
             .or_else(|| all_differ(view, pack))
             .or_else(|| nobody_has_the_state(view, pack))
@@ -141,7 +146,7 @@ impl Controller {
     /// The reason to cancel a pack of which too few nodes are ready, while each other node has failed or does not take
     /// part. None until this has lasted as long as the leader waits for slow nodes. The pack must not stay: as long as
     /// it exists, commits that refer to its dead objects are refused.
-    fn nobody_left(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
+    fn nobody_left(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let voters = view.state.voters();
         let (ready, others): (Vec<NodeId>, Vec<NodeId>) =
             voters.iter().partition(|id| pack.ready.contains(id));
@@ -171,7 +176,7 @@ impl Controller {
 
     /// The reason to cancel a pack whose master has built another base than the others, when no node could take over
     /// for as long as the leader waits for slow nodes.
-    fn no_transfer_target(&mut self, view: &View<'_>, pack: &Pack) -> Option<String> {
+    fn no_transfer_target(&mut self, view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
         let (master, _) = view.state.master()?;
         let running = &mut self.packs.running;
         let waits = pack.is_outvoted(master) && running.transfer_target(view, pack).is_none();
@@ -189,7 +194,12 @@ impl Controller {
     /// Starts the election of the new generation when a majority is ready, the master is ready or can hand over, and
     /// the slow nodes had their time. A node that still makes progress is waited for. Returns true if the election is
     /// due, even if it still waits for the end of a pause or for the handover.
-    fn switching(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) -> bool {
+    fn switching(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        out: &mut Vec<ControllerAction>,
+    ) -> bool {
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
         let is_ready = |id: &NodeId| pack.ready.contains(id);
@@ -260,7 +270,12 @@ impl Controller {
 
     /// Lets as many slaves build at the same time as the setting allows, and the master when no other slave makes
     /// progress.
-    fn give_turns(&mut self, view: &View<'_>, pack: &Pack, out: &mut Vec<ControllerAction>) {
+    fn give_turns(
+        &mut self,
+        view: &ControllerView<'_>,
+        pack: &Pack,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let hands_over = self.packs.running.majority_ready.is_some()
             && self.packs.running.transfer_target(view, pack).is_some();
         let builders = Settings::of(view.state).builders;
@@ -291,7 +306,7 @@ impl Controller {
     /// do not wait for it.
     fn give_turn(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         pack: &Pack,
         node: NodeId,
         out: &mut Vec<ControllerAction>,
@@ -312,7 +327,12 @@ impl Controller {
     // ---- the next pack ----
 
     /// Restarts a pack that an election cancelled. An automatic pack restarts only within the allowed pack hours.
-    fn pack_again(&mut self, view: &View<'_>, asked_by: &str, out: &mut Vec<ControllerAction>) {
+    fn pack_again(
+        &mut self,
+        view: &ControllerView<'_>,
+        asked_by: &str,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let hours = Settings::of(view.state).hours;
         let out_of_hours = asked_by.starts_with(AUTOMATIC) && !hours.contain(view.now.wall_us);
         let out_of_hours = out_of_hours && !self.is_urgent(view);
@@ -321,7 +341,7 @@ impl Controller {
         }
     }
 
-    fn automatic_pack(&mut self, view: &View<'_>, out: &mut Vec<ControllerAction>) {
+    fn automatic_pack(&mut self, view: &ControllerView<'_>, out: &mut Vec<ControllerAction>) {
         let settings = Settings::of(view.state);
         let Some(cause) = self.cause(view, &settings) else {
             self.packs.waits.clear();
@@ -344,7 +364,7 @@ impl Controller {
     }
 
     /// The reason why an automatic pack is due now, according to the master's heartbeat.
-    fn cause(&self, view: &View<'_>, settings: &Settings) -> Option<String> {
+    fn cause(&self, view: &ControllerView<'_>, settings: &Settings) -> Option<String> {
         if self.is_urgent(view) {
             return Some("damaged garbage that no node can repair".to_owned());
         }
@@ -359,18 +379,18 @@ impl Controller {
     }
 
     /// Whether a pack is needed to remove damage. A node that has just returned gets a short time to repair it instead.
-    fn is_urgent(&self, view: &View<'_>) -> bool {
+    fn is_urgent(&self, view: &ControllerView<'_>) -> bool {
         self.packs
             .damaged
             .is_some_and(|since| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
-    fn has_settled(&self, view: &View<'_>) -> bool {
+    fn has_settled(&self, view: &ControllerView<'_>) -> bool {
         self.opened.is_some_and(|(_, since)| view.now.since_ms(since) >= view.timing.pack_again_ms)
     }
 
     /// Whether enough time has passed since the last pack. The pause is longer after a failed pack.
-    fn has_rested(&self, view: &View<'_>) -> bool {
+    fn has_rested(&self, view: &ControllerView<'_>) -> bool {
         let Some((rested, seen)) = self.packs.rested else { return false };
         if rested.since_wall_us == 0 {
             return true;
@@ -383,7 +403,12 @@ impl Controller {
         rested_ms >= distance_ms.max(failed_ms)
     }
 
-    fn start_pack(&mut self, view: &View<'_>, asked_by: String, out: &mut Vec<ControllerAction>) {
+    fn start_pack(
+        &mut self,
+        view: &ControllerView<'_>,
+        asked_by: String,
+        out: &mut Vec<ControllerAction>,
+    ) {
         let generation = view.state.generation().map_or(1, |current| current.number.next().0);
         let after = view.state.packs_changed();
         self.propose(view, Kind::PackStart(PackStart { generation, asked_by, after }), out);
@@ -391,17 +416,17 @@ impl Controller {
 }
 
 /// What the damaged blocks of the node's current file hold. None if it reports none.
-fn damage_of(view: &View<'_>, id: NodeId) -> Option<DamageContent> {
+fn damage_of(view: &ControllerView<'_>, id: NodeId) -> Option<DamageContent> {
     view.beat(id).and_then(eligible::damage).map(|bad| bad.content())
 }
 
-fn damage_of_master(view: &View<'_>) -> Option<DamageContent> {
+fn damage_of_master(view: &ControllerView<'_>) -> Option<DamageContent> {
     damage_of(view, view.state.master()?.0)
 }
 
 /// Whether the master has damage that holds only garbage, and a majority can build in spite of their own damage. If
 /// only other nodes are damaged, the master repairs them.
-fn removes_damage(view: &View<'_>) -> bool {
+fn removes_damage(view: &ControllerView<'_>) -> bool {
     if damage_of_master(view) != Some(DamageContent::Garbage) {
         return false;
     }
@@ -413,7 +438,7 @@ fn removes_damage(view: &View<'_>) -> bool {
 }
 
 /// Refuses a pack of damaged files if it would wait forever for nodes whose older version cannot skip damage.
-fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
+fn check_versions(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let voters = view.state.voters();
     let is_old = |id: &&NodeId| damage_of(view, **id) == Some(DamageContent::NotExamined);
     let old: Vec<String> = voters.iter().filter(is_old).map(|id| name(view, *id)).collect();
@@ -431,7 +456,7 @@ fn check_versions(view: &View<'_>) -> Result<(), Refusal> {
 }
 
 /// The reason to cancel a pack whose build has failed on the master, or on so many nodes that no majority is left.
-fn too_many_failed(view: &View<'_>, pack: &Pack) -> Option<String> {
+fn too_many_failed(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let (master, _) = view.state.master().expect("a master is open");
     let voters = view.state.voters();
     let failed: Vec<(NodeId, &str)> =
@@ -450,7 +475,7 @@ fn too_many_failed(view: &View<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// The reason to cancel a pack when all nodes have built and no two bases are equal: none of them can be trusted.
-fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
+fn all_differ(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let voters = view.state.voters();
     let built: Vec<_> = voters.iter().filter_map(|id| Some((*id, pack.builds.get(id)?))).collect();
     let none_twice = built.iter().all(|(_, base)| pack.votes(base) == 1);
@@ -466,7 +491,7 @@ fn all_differ(view: &View<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// The reason to cancel a restore that no node can build.
-fn nobody_has_the_state(view: &View<'_>, pack: &Pack) -> Option<String> {
+fn nobody_has_the_state(view: &ControllerView<'_>, pack: &Pack) -> Option<String> {
     let lacks = |id: NodeId| {
         let why = PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)?.why();
         Some(format!("{}: {why}", name(view, id)))
@@ -479,12 +504,16 @@ fn nobody_has_the_state(view: &View<'_>, pack: &Pack) -> Option<String> {
 }
 
 /// What the node reported about this pack.
-fn reported_progress<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a PackProgress> {
+fn reported_progress<'a>(
+    view: &'a ControllerView<'_>,
+    pack: &Pack,
+    id: NodeId,
+) -> Option<&'a PackProgress> {
     view.beat(id)?.pack.as_ref().filter(|said| said.pack == pack.id.0)
 }
 
 /// The failure that the node reported for this pack.
-fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
+fn failure<'a>(view: &'a ControllerView<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
     match PackObstacle::in_phase(&reported_progress(view, pack, id)?.phase)? {
         PackObstacle::Failed(why) => Some(why),
         PackObstacle::LacksState(_) => None,
@@ -492,21 +521,21 @@ fn failure<'a>(view: &'a View<'_>, pack: &Pack, id: NodeId) -> Option<&'a str> {
 }
 
 /// The phase that the node has reached, and how many bytes of it are done.
-fn progress(view: &View<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
+fn progress(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> (String, u64) {
     reported_progress(view, pack, id)
         .map_or(Default::default(), |said| (said.phase.clone(), said.done_bytes))
 }
 
 /// Whether the node can be reached and still has to build. A node that has built another base than the agreed one waits
 /// for others.
-fn waits(view: &View<'_>, pack: &Pack, id: NodeId) -> bool {
+fn waits(view: &ControllerView<'_>, pack: &Pack, id: NodeId) -> bool {
     let differs = pack.is_held_back(id) || pack.is_outvoted(id);
     let may = !pack.ready.contains(&id) && !differs;
     may && failure(view, pack, id).is_none() && view.is_alive(id)
 }
 
 /// Checks whether a pack can begin now.
-pub fn preflight(view: &View<'_>) -> Result<(), Refusal> {
+pub fn preflight(view: &ControllerView<'_>) -> Result<(), Refusal> {
     let state = view.state;
     if !matches!(state.phase(), Phase::Elected { opened: true, .. }) {
         return Err("no master is serving; see `packmaster ctl status`".into());

@@ -6,7 +6,7 @@
 use packmaster_proto::control::{Beat, PromoteProgress};
 use serde::{Deserialize, Serialize};
 
-use super::controller::View;
+use super::controller::ControllerView;
 use crate::mutants::{self, Mutant};
 use crate::policy::eligible::{is_meant_to_lead, is_ready};
 use crate::replication::wire;
@@ -51,7 +51,7 @@ impl OpeningProgress {
     }
 
     /// Why another master must be elected; None if the elected master may continue.
-    pub(super) fn stuck(&mut self, view: &View<'_>, master: NodeId) -> Option<String> {
+    pub(super) fn stuck(&mut self, view: &ControllerView<'_>, master: NodeId) -> Option<String> {
         let patience_ms = view.timing.open_timeout_ms;
         let bytes_min = view.timing.opening_bytes_per_s_min * patience_ms / 1000;
         let beat = view.beat(master).filter(|beat| beat.promised == self.epoch.0);
@@ -74,7 +74,7 @@ impl OpeningProgress {
     }
 
     /// A node that could open at once, while the elected master is still fetching data.
-    fn has_floor_already(&self, view: &View<'_>, master: NodeId) -> Option<NodeId> {
+    fn has_floor_already(&self, view: &ControllerView<'_>, master: NodeId) -> Option<NodeId> {
         let floor = view.state.mastership()?;
         let floor = wire::position("floor", Some(&floor.floor)).ok()?;
         let has_floor = |beat: &Beat| {
@@ -160,7 +160,7 @@ impl PendingPromotion {
     }
 
     /// Decides the next step of the promote. Called while `master` is open.
-    pub(super) fn step(&mut self, view: &View<'_>, master: NodeId) -> PromoteStep {
+    pub(super) fn step(&mut self, view: &ControllerView<'_>, master: NodeId) -> PromoteStep {
         if self.called_off.is_some() {
             return PromoteStep::Over;
         }
@@ -209,7 +209,7 @@ impl PromoteTargetLag {
     }
 
     /// The target's distance from the master; None if unknown, or if the target has another generation.
-    fn of(view: &View<'_>, target: NodeId, master: NodeId) -> Option<PromoteTargetLag> {
+    fn of(view: &ControllerView<'_>, target: NodeId, master: NodeId) -> Option<PromoteTargetLag> {
         let (ours, theirs) = (view.beat(master)?, view.beat(target)?);
         let at = |beat: &Beat| wire::position("position", beat.position.as_ref()).ok();
         let (from, to) = (at(theirs)?, at(ours)?);
@@ -226,7 +226,7 @@ impl PromoteTargetLag {
 }
 
 /// Whether clients would hardly notice it if an election waited for this slave, which must be in sync.
-pub(super) fn lacks_little(view: &View<'_>, slave: NodeId, master: NodeId) -> bool {
+pub(super) fn lacks_little(view: &ControllerView<'_>, slave: NodeId, master: NodeId) -> bool {
     PromoteTargetLag::of(view, slave, master).is_none_or(|distance| distance.is_small())
 }
 

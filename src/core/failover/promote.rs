@@ -1,12 +1,12 @@
 //! Decides whether an administrator may make a node the master.
 
-use super::view::View;
+use super::view::ControllerView;
 use crate::control::{Phase, Refusal, Role};
 use crate::policy::eligible::{EligibilityFacts, eligible, undrained};
 use crate::types::NodeId;
 
 /// Checks whether `target` can take over now. `ctl promote`, its dry run and the promote itself use this rule.
-pub fn may_promote(view: &View<'_>, target: NodeId, force: bool) -> Result<(), Refusal> {
+pub fn may_promote(view: &ControllerView<'_>, target: NodeId, force: bool) -> Result<(), Refusal> {
     let Some(member) = view.state.member(target) else {
         return Err(format!("node {target} is not a member").into());
     };

@@ -8,7 +8,7 @@
 
 use packmaster_proto::control::Reason;
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use crate::control::RECOVER_LEVEL;
 use crate::delays::RECOVER_ELECTION_EVERY_MS;
 use crate::types::NodeId;
@@ -17,7 +17,7 @@ impl Controller {
     /// Fences if a recovered node waits for a new epoch. Returns true if it made a decision.
     pub(super) fn let_recovered_count(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {

@@ -7,7 +7,7 @@
 use packmaster_proto::control::Reason;
 use serde::{Deserialize, Serialize};
 
-use super::controller::{Controller, ControllerAction, View, name};
+use super::controller::{Controller, ControllerAction, ControllerView, name};
 use super::flow::StallTimeouts;
 use crate::control::{Fencing, Settings};
 use crate::mutants::{self, Mutant};
@@ -63,7 +63,7 @@ impl Controller {
     /// while clients wait.
     pub(super) fn replace_stalled(
         &mut self,
-        view: &View<'_>,
+        view: &ControllerView<'_>,
         master: NodeId,
         out: &mut Vec<ControllerAction>,
     ) -> bool {
@@ -107,12 +107,12 @@ impl Controller {
     }
 }
 
-fn is_local(view: &View<'_>) -> bool {
+fn is_local(view: &ControllerView<'_>) -> bool {
     Settings::of(view.state).durability == Durability::Local
 }
 
 /// Whether some other voter could be elected, and would exchange data with enough voters.
-fn can_others_work(view: &View<'_>, master: NodeId) -> bool {
+fn can_others_work(view: &ControllerView<'_>, master: NodeId) -> bool {
     let (links, voters, quorum) = (view.links(), view.state.voters(), view.needed_voters());
     let needed = reports_needed(voters.len(), view.state.may_shrink());
     let takes_part =
@@ -134,7 +134,7 @@ fn can_others_work(view: &View<'_>, master: NodeId) -> bool {
 }
 
 /// The voters whose reports this election does without: those that are cut off, if enough others are left.
-pub(super) fn left_out(view: &View<'_>, fence: &Fencing) -> Vec<NodeId> {
+pub(super) fn left_out(view: &ControllerView<'_>, fence: &Fencing) -> Vec<NodeId> {
     // With durability `local`, only the old master may have all that was acknowledged.
     let old_master = view.state.mastership().map(|elected| elected.master);
     let is_needed = |id: NodeId| {
@@ -151,7 +151,7 @@ pub(super) fn left_out(view: &View<'_>, fence: &Fencing) -> Vec<NodeId> {
 
 /// Whether, in a cluster with a witness, the master must not drop this slave yet. If data does not flow between the
 /// two, the master may be the one that is cut off, which only its link to the witness shows.
-pub(super) fn is_fault_unclear(view: &View<'_>, master: NodeId, slave: NodeId) -> bool {
+pub(super) fn is_fault_unclear(view: &ControllerView<'_>, master: NodeId, slave: NodeId) -> bool {
     let (links, voters) = (view.links(), view.state.voters());
     let mut witnesses = view.state.raft_voters().into_iter().filter(|id| !voters.contains(id));
     let may_be_replaced = witnesses.any(|witness| links.is_suspected(master, witness))

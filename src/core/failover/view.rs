@@ -10,7 +10,7 @@ use crate::policy::links::Links;
 use crate::types::{NodeId, Now};
 
 /// Everything that a decision depends on.
-pub struct View<'a> {
+pub struct ControllerView<'a> {
     pub me: NodeId,
     pub now: Now,
     pub state: &'a State,
@@ -19,7 +19,7 @@ pub struct View<'a> {
     pub timing: &'a Timing,
 }
 
-impl View<'_> {
+impl ControllerView<'_> {
     /// The newest heartbeat, however old. This node's own is always there.
     pub fn beat(&self, id: NodeId) -> Option<&Beat> {
         if id == self.me { Some(self.own_heartbeat) } else { self.health.beat(id) }

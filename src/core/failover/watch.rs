@@ -47,7 +47,7 @@ pub enum WatchAction {
 
 /// Probes a silent master, and decides when the master is overdue.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Watch {
+pub struct MasterSilenceWatch {
     master: Option<WatchedMaster>,
     verdict: Option<OverdueMaster>,
     /// What needless elections have added to the limit, and when that was last raised.
@@ -77,7 +77,7 @@ struct OverdueMaster {
     is_back: bool,
 }
 
-impl Watch {
+impl MasterSilenceWatch {
     /// Sets the master to watch; None unless it is another node and no election is in progress.
     pub fn set_master(&mut self, id: Option<NodeId>, now: Now) {
         self.due_us = None;
@@ -181,7 +181,7 @@ mod tests {
     /// A busy master falls silent at `from_ms`, and this node looks this often. Returns the silence after which it is
     /// overdue.
     fn overdue_after(
-        watch: &mut Watch,
+        watch: &mut MasterSilenceWatch,
         from_ms: u64,
         delay_ms: u64,
         every_ms: usize,
@@ -198,8 +198,9 @@ mod tests {
 
     #[test]
     fn the_limit_grows_with_the_delays_and_a_node_that_stalls_finds_nothing() {
-        let after =
-            |delay_ms, every_ms| overdue_after(&mut Watch::default(), 0, delay_ms, every_ms);
+        let after = |delay_ms, every_ms| {
+            overdue_after(&mut MasterSilenceWatch::default(), 0, delay_ms, every_ms)
+        };
         assert_eq!(
             [after(1, 1), after(30, 1), after(200, 1), after(1, 40)],
             [Some(55), Some(135), None, None]
@@ -208,7 +209,7 @@ mod tests {
 
     #[test]
     fn only_an_election_after_which_the_master_is_back_at_once_widens_the_limit() {
-        let mut watch = Watch::default();
+        let mut watch = MasterSilenceWatch::default();
         let mut stall = |from_ms, for_ms| {
             let after_ms = overdue_after(&mut watch, from_ms, 0, 1).unwrap();
             watch.set_master(None, at(from_ms + after_ms));

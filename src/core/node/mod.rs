@@ -13,7 +13,7 @@ mod state;
 #[cfg(test)]
 mod testing;
 
-pub use state::io::{self, Action, Input, Poll, lane};
+pub use state::io::{self, Action, Input, PollTiming, lane};
 
 pub(crate) use handlers::clients::startup_queue::StartupQueue;
 pub use handlers::generations::base_fetch::partial_name;

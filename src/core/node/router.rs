@@ -34,8 +34,8 @@ use crate::mutants::{self, Mutant};
 use crate::node::handlers::role::confirm;
 use crate::node::state::{
     Action, BadMessage, Context, DiskTaskPurpose, Event, IgnoreReason, Input, JobPurpose,
-    LoopbackMessage, Poll, archive, consensus, jobs, local_file, members, peers, stop, time, voter,
-    way_back,
+    LoopbackMessage, PollTiming, archive, consensus, jobs, local_file, members, peers, stop, time,
+    voter, way_back,
 };
 use crate::pack::{JobError, JobOutcome};
 use crate::replication::quorum::Durability;
@@ -43,7 +43,7 @@ use crate::replication::requests;
 use crate::storage::DiskError;
 use crate::storage::task::TaskDone;
 use crate::types::{Generation, LinkId, NodeId, Now};
-use crate::work::{self, Work};
+use crate::work::{self, StepCostCounters};
 
 /// Greatest number of polls of each handler in one step. Remaining work is left to the next step, so that steps end.
 const PASSES_MAX: usize = 8;
@@ -55,7 +55,7 @@ pub struct Core {
     /// Work remains from the last step, so the next step is due at once.
     pub(super) has_more_work: bool,
     /// The work of the last step.
-    pub(super) work: Work,
+    pub(super) work: StepCostCounters,
     pub(super) role: Role,
     pub(super) clients: Clients,
     pub(super) proxies: ConnectedProxies,
@@ -88,12 +88,18 @@ impl Core {
 
     /// Handles one input. Time must never go back between calls.
     pub fn step(&mut self, now: Now, input: Input, out: &mut Vec<Action>) {
-        self.step_in_round(now, input, Poll::Now, out);
+        self.step_in_round(now, input, PollTiming::Now, out);
     }
 
     /// Like `step`, for one of several inputs that have arrived together. [`Input::poll_before`] gives `poll`.
-    pub fn step_in_round(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
-        self.work = Work::default();
+    pub fn step_in_round(
+        &mut self,
+        now: Now,
+        input: Input,
+        poll: PollTiming,
+        out: &mut Vec<Action>,
+    ) {
+        self.work = StepCostCounters::default();
         if self.cx.is_exited() {
             return;
         }
@@ -157,8 +163,8 @@ impl Core {
         }
         self.on_events();
         match poll {
-            Poll::Now => self.poll(),
-            Poll::Later => self.has_more_work = true,
+            PollTiming::Now => self.poll(),
+            PollTiming::Later => self.has_more_work = true,
         }
         self.cx.file.shelf().keep_reads(false);
         if let Some(end) = self.cx.ends() {
@@ -189,7 +195,7 @@ impl Core {
     }
 
     /// The work of the last step.
-    pub fn work(&self) -> Work {
+    pub fn work(&self) -> StepCostCounters {
         self.work
     }
 

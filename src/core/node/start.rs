@@ -55,7 +55,9 @@ use crate::node::handlers::role::Role;
 use crate::node::handlers::{admin, copies, heartbeats};
 use crate::node::handlers::{file_check, generations, indexer, reconstruct, repair, scrub};
 use crate::node::router::Core;
-use crate::node::state::{Consensus, Context, LocalFile, Losses, Peers, Setup, Voter, cut_before};
+use crate::node::state::{
+    Consensus, Context, LocalFile, Peers, Setup, UnreportedCutTails, Voter, cut_before,
+};
 use crate::raft::{Driver, DriverError, RaftLog, RaftLogError};
 use crate::shelf::{self, Hashing, Shelf, ShelfError};
 use crate::storage::promise::PromiseError;
@@ -63,7 +65,7 @@ use crate::storage::synced::{self, SyncedPosition};
 use crate::storage::task::CURRENT;
 use crate::storage::{Disk, DiskError, again, disk_space, set_aside};
 use crate::types::{Epoch, NodeId, Now, Seq, Tip};
-use crate::work::Work;
+use crate::work::StepCostCounters;
 
 /// How many of the newest transactions the start reads again, to recognise repeated commits.
 const REMEMBER_SEQS: u64 = 50_000;
@@ -168,7 +170,7 @@ pub fn start_with(
         open_data(&setup, &votes, promised, verified, hashing, now, &log)?;
     write_again(&*disk, &shelf, ended, &log)?;
     disk_space::begin(&*disk)?;
-    let losses = Losses::new(cut_before(&*disk, setup.id)?);
+    let losses = UnreportedCutTails::new(cut_before(&*disk, setup.id)?);
     let voter = standing::voter(&*disk, &votes, promised, &shelf, reconstructed, now, &log)?;
     let founders: Vec<NodeId> = votes.founders.iter().map(|member| member.id).collect();
     let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
@@ -233,7 +235,7 @@ struct StateFromDisk {
     raft: Driver,
     control: State,
     voter: Voter,
-    losses: Losses,
+    losses: UnreportedCutTails,
 }
 
 fn assemble(
@@ -252,7 +254,7 @@ fn assemble(
         None => scrub::ScrubScheduler::waiting(),
     };
     Ok(Core {
-        work: Work::default(),
+        work: StepCostCounters::default(),
         role: Role::None,
         clients: Clients::new(&setup, &shelf),
         generations: Generations::default(),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
-use super::{JobError, JobOutcome, STEP_BYTES, Step, between};
+use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, between};
 use crate::mutants::{self, Mutant};
 use crate::storage::{Disk, DiskError, DiskFile};
 use crate::types::BlockRoot;
@@ -209,16 +209,18 @@ impl HashBlocksJob {
         HashBlocksJob { name, base_len, file: None, lister: BlockHasher::new(block_bytes) }
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = opened(&mut self.file, disk, &self.name)?;
         let mut piece = vec![0; STEP_BYTES.min(self.base_len - self.lister.done) as usize];
         file.read_at(self.lister.done, &mut piece)?;
         self.lister.push(&piece);
         if self.lister.done < self.base_len {
-            return Ok(Step::More { permille: between(0, 1000, self.lister.done, self.base_len) });
+            return Ok(JobStepResult::More {
+                permille: between(0, 1000, self.lister.done, self.base_len),
+            });
         }
         let lister = std::mem::replace(&mut self.lister, BlockHasher::new(1));
-        Ok(Step::Done(JobOutcome::Listed(lister.finish())))
+        Ok(JobStepResult::Done(JobOutcome::Listed(lister.finish())))
     }
 }
 
@@ -246,7 +248,7 @@ impl CheckCopyJob {
         CheckCopyJob { name, blocks, file: None, have: Vec::new() }
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = opened(&mut self.file, disk, &self.name)?;
         let (blocks, mut read) = (&self.blocks, 0);
         while (self.have.len() as u64) < blocks.count() && read < STEP_BYTES {
@@ -265,11 +267,11 @@ impl CheckCopyJob {
         }
         let done = self.have.len() as u64;
         if done < blocks.count() {
-            return Ok(Step::More { permille: between(0, 1000, done, blocks.count()) });
+            return Ok(JobStepResult::More { permille: between(0, 1000, done, blocks.count()) });
         }
         file.sync()?;
         let have = std::mem::take(&mut self.have);
-        Ok(Step::Done(JobOutcome::Checked(CopyCheckResult { file, have })))
+        Ok(JobStepResult::Done(JobOutcome::Checked(CopyCheckResult { file, have })))
     }
 }
 
@@ -282,10 +284,10 @@ pub struct ReadBlockJob {
 }
 
 impl ReadBlockJob {
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let mut bytes = vec![0; self.len as usize];
         disk.open(&self.name)?.read_at(self.offset, &mut bytes)?;
-        Ok(Step::Done(JobOutcome::Read(bytes.into())))
+        Ok(JobStepResult::Done(JobOutcome::Read(bytes.into())))
     }
 }
 

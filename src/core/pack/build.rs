@@ -17,7 +17,8 @@ use super::blocks::BlockHasher;
 use super::output::PackOutputWriter;
 use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
 use super::{
-    Built, JobError, JobOutcome, Mark, MarkResult, STEP_BYTES, STEP_OBJECTS, Step, between,
+    FinishedBase, JobError, JobOutcome, JobStepResult, Mark, MarkResult, STEP_BYTES, STEP_OBJECTS,
+    between,
 };
 use crate::mutants::{self, Mutant};
 use crate::shelf::{
@@ -171,7 +172,7 @@ impl Build {
         let _ = disk.remove(&self.to);
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, BuildStage::Over) {
             BuildStage::Start(file) => {
                 let until = self.past.and_then(|past| past.state).map(|(seq, _)| seq);
@@ -187,13 +188,13 @@ impl Build {
             BuildStage::Map { base, stitch, shape, slot } => self.map(base, stitch, shape, slot)?,
             BuildStage::Hash { base, hash, reader, at } => {
                 match self.hash(base, hash, reader, at, disk)? {
-                    Ok(built) => return Ok(Step::Done(JobOutcome::Built(built))),
+                    Ok(built) => return Ok(JobStepResult::Done(JobOutcome::Built(built))),
                     Err(permille) => permille,
                 }
             }
             BuildStage::Over => panic!("a build that is over was stepped again"),
         };
-        Ok(Step::More { permille: self.of_all_passes(permille) })
+        Ok(JobStepResult::More { permille: self.of_all_passes(permille) })
     }
 
     /// The progress of a pass runs from 500 to 900 permille. The two passes of a restore get half of that each.
@@ -244,18 +245,18 @@ impl Build {
 
     fn mark(&mut self, mut mark: Mark, disk: &dyn Disk) -> Result<u32, JobError> {
         match mark.step(disk)? {
-            Step::Done(JobOutcome::Marked(marked)) => {
+            JobStepResult::Done(JobOutcome::Marked(marked)) => {
                 let MarkResult { kept, dead, history, .. } = marked;
                 let history = history.expect("this job has made the mark");
                 self.read = mark.moved();
                 self.begin_walk(BaseWriter::begin(history, Some(kept), dead, disk, &self.to)?);
                 Ok(500)
             }
-            Step::More { permille } => {
+            JobStepResult::More { permille } => {
                 self.stage = BuildStage::Mark(mark);
                 Ok(permille / 2)
             }
-            Step::Done(_) => panic!("a mark had another result"),
+            JobStepResult::Done(_) => panic!("a mark had another result"),
         }
     }
 
@@ -366,7 +367,7 @@ impl Build {
         mut reader: Reader,
         at: u64,
         disk: &dyn Disk,
-    ) -> Result<Result<Built, u32>, JobError> {
+    ) -> Result<Result<FinishedBase, u32>, JobError> {
         let piece = STEP_BYTES.min(reader.end() - at);
         let bytes = reader.bytes(at, piece as usize)?;
         hash.whole.update(bytes);
@@ -442,7 +443,7 @@ impl BaseWriter {
         generation: Option<Generation>,
         past: Option<RestoreBuildParams>,
         disk: &dyn Disk,
-    ) -> Result<Built, JobError> {
+    ) -> Result<FinishedBase, JobError> {
         let (cut, time_us) = past.map_or(self.history.tip(), |past| (past.cut, past.time_us));
         let mark = |past: RestoreBuildParams| {
             TxMeta::restore_mark(past.state.map_or(Seq(0), |(seq, _)| seq))
@@ -470,7 +471,7 @@ impl BaseWriter {
         }
         disk.sync_dir()?;
         let offset = self.out.end();
-        Ok(Built {
+        Ok(FinishedBase {
             generation: generation.unwrap_or_default(),
             base_hash: chain,
             base_len: offset,

@@ -23,7 +23,7 @@ const RECORDS_AT: u64 = 16;
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The objects of a file as of its end or an earlier seq.
-pub struct Objects {
+pub struct ObjectLocations {
     file: Arc<dyn DiskFile>,
     index: OidMap,
     records: IndexedRecordReader,
@@ -38,28 +38,28 @@ pub struct BaseLayout {
     pub unknown: Option<Oid>,
 }
 
-impl Objects {
+impl ObjectLocations {
     /// Reads a file up to its end or up to `moment`. `progress` is called with the bytes read and the total.
     pub fn of(
         file: Arc<dyn DiskFile>,
         moment: Option<Moment>,
         progress: &mut dyn FnMut(u64, u64),
-    ) -> Result<Objects, JobError> {
-        Objects::found_by(Scan::new(file, None)?.at_moment(moment), progress)
+    ) -> Result<ObjectLocations, JobError> {
+        ObjectLocations::found_by(Scan::new(file, None)?.at_moment(moment), progress)
     }
 
     /// Like `of`, but reads with the given scan, which must not have begun yet.
     pub fn found_by(
         mut scan: Scan,
         progress: &mut dyn FnMut(u64, u64),
-    ) -> Result<Objects, JobError> {
+    ) -> Result<ObjectLocations, JobError> {
         let (file, mut index) = (scan.file(), OidMap::new());
         while let Progress::More = scan.step(STEP_BYTES, &mut |found| place(&mut index, &found))? {
             progress(scan.position().0, scan.position().1);
         }
         let reached = scan.reached().unwrap_or_default();
         let records = IndexedRecordReader::new(file.clone(), reached.end);
-        Ok(Objects { file, index, records, reached })
+        Ok(ObjectLocations { file, index, records, reached })
     }
 
     /// The end of the last transaction that was read.
@@ -197,3 +197,7 @@ impl ByteRun<'_> {
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::BaseLayout as Laid;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ObjectLocations as Objects;

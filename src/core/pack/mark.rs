@@ -10,7 +10,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use super::walk::{HistoryScan, IndexedRecordReader, ReachabilityWalk};
-use super::{JobError, JobOutcome, STEP_BYTES, STEP_OBJECTS, Step, between};
+use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES, STEP_OBJECTS, between};
 use crate::shelf::DamageMap;
 use crate::storage::Disk;
 use crate::types::{Oid, Seq};
@@ -112,7 +112,7 @@ impl Mark {
         self.moved
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let permille = match std::mem::replace(&mut self.stage, MarkStage::Over) {
             MarkStage::Start => {
                 let history = match self.damage_map.take() {
@@ -127,13 +127,13 @@ impl Mark {
             MarkStage::ReadOn(history, reached) => self.continue_reading(history, reached)?,
             MarkStage::Close(history, reached, walk, records) => {
                 match self.close(history, reached, walk, records)? {
-                    Some(marked) => return Ok(Step::Done(JobOutcome::Marked(marked))),
+                    Some(marked) => return Ok(JobStepResult::Done(JobOutcome::Marked(marked))),
                     None => 950,
                 }
             }
             MarkStage::Over => panic!("a mark that is over was stepped again"),
         };
-        Ok(Step::More { permille })
+        Ok(JobStepResult::More { permille })
     }
 
     fn read(&mut self, mut history: Box<HistoryScan>) -> Result<u32, JobError> {

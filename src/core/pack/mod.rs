@@ -35,7 +35,7 @@ pub use mark::{Mark, MarkResult};
 pub use pace::Pace;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-pub use verify_blocks::{BlockVerdict, BlockVerifier, Proof};
+pub use verify_blocks::{BlockVerdict, BlockVerifier, HashCheckPlan};
 
 use crate::shelf::{
     DamageReportingError, IndexWriter, NewlySavedIndex, Opened, ShelfError, ShelfLoader, Verify,
@@ -83,7 +83,7 @@ pub enum Job {
 
 /// Greatest rates of jobs in bytes per second, read and written; 0: unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Rates {
+pub struct JobRateLimits {
     /// The limit for each job except scrubs.
     pub jobs: u64,
     /// The limit for a regular scrub. A scrub that other work waits for gets the limit for jobs.
@@ -91,7 +91,7 @@ pub struct Rates {
 }
 
 /// The result of one step.
-pub enum Step {
+pub enum JobStepResult {
     /// The job is not done. `permille` is an estimate for people.
     More {
         /// From 0 to 1000.
@@ -107,7 +107,7 @@ pub enum JobOutcome {
     /// The result of [`Job::Mark`].
     Marked(MarkResult),
     /// The result of [`Job::Build`].
-    Built(Built),
+    Built(FinishedBase),
     /// The result of [`Job::Open`].
     Opened(Box<Opened>),
     /// The result of [`Job::HashBlocksJob`].
@@ -128,7 +128,7 @@ pub enum JobOutcome {
 
 /// A new base, complete and durable under its temporary name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Built {
+pub struct FinishedBase {
     /// The generation that begins with this base.
     pub generation: Generation,
     /// Chain of the seal.
@@ -236,40 +236,40 @@ pub enum JobError {
 }
 
 impl Job {
-    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `Step::Done` or an error.
-    pub fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    /// Works for about 128 KiB or 1,000 objects. Must not be called again after `JobStepResult::Done` or an error.
+    pub fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         match self {
             Job::Mark(mark) => mark.step(disk),
             Job::Build(build) => build.step(disk),
             Job::Open(name) => {
                 *self = Job::Opening(Box::new(ShelfLoader::new(disk, name)?));
-                Ok(Step::More { permille: 0 })
+                Ok(JobStepResult::More { permille: 0 })
             }
             Job::Opening(opening) => Ok(match opening.step(STEP_BYTES)? {
-                Some(opened) => Step::Done(JobOutcome::Opened(Box::new(opened))),
-                None => Step::More { permille: opening.permille() },
+                Some(opened) => JobStepResult::Done(JobOutcome::Opened(Box::new(opened))),
+                None => JobStepResult::More { permille: opening.permille() },
             }),
             Job::List(list) => list.step(disk),
             Job::Check(check) => check.step(disk),
             Job::Read(read) => read.step(disk),
             Job::Verify { verify, .. } => Ok(match verify.step(disk, STEP_BYTES)? {
-                Some(verified) => Step::Done(JobOutcome::Verified(verified)),
-                None => Step::More { permille: verify.permille() },
+                Some(verified) => JobStepResult::Done(JobOutcome::Verified(verified)),
+                None => JobStepResult::More { permille: verify.permille() },
             }),
             Job::Judge(judge) => judge.step(disk),
             Job::Index(indexing) => Ok(match indexing.step(disk, STEP_BYTES)? {
-                Some(saved) => Step::Done(JobOutcome::Indexed(Box::new(saved))),
-                None => Step::More { permille: indexing.permille() },
+                Some(saved) => JobStepResult::Done(JobOutcome::Indexed(Box::new(saved))),
+                None => JobStepResult::More { permille: indexing.permille() },
             }),
             Job::Restore(work) => Ok(match work.step(disk)? {
-                Some(done) => Step::Done(JobOutcome::Restore(done)),
-                None => Step::More { permille: 0 },
+                Some(done) => JobStepResult::Done(JobOutcome::Restore(done)),
+                None => JobStepResult::More { permille: 0 },
             }),
         }
     }
 
     /// The rate that applies to this job.
-    pub fn rate(&self, rates: &Rates) -> u64 {
+    pub fn rate(&self, rates: &JobRateLimits) -> u64 {
         match self {
             Job::Verify { paced: true, .. } => rates.scrub,
             _ => rates.jobs,
@@ -299,7 +299,7 @@ impl Job {
     /// Runs to the end, for tools and tests.
     pub fn run(mut self, disk: &dyn Disk) -> Result<JobOutcome, JobError> {
         loop {
-            if let Step::Done(outcome) = self.step(disk)? {
+            if let JobStepResult::Done(outcome) = self.step(disk)? {
                 return Ok(outcome);
             }
         }
@@ -322,6 +322,10 @@ pub use self::{
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::BaseBlockHashes as Blocks;
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{FinishedBase as Built, JobRateLimits as Rates, JobStepResult as Step};
 
 #[cfg(test)]
 mod tests;

@@ -35,12 +35,12 @@ const NOWHERE: u64 = 1;
 
 /// The byte ranges of a file that are damaged, or cannot be distinguished from damaged ones.
 #[derive(Clone, Default)]
-pub(super) struct LostRanges {
+pub(super) struct UnverifiableByteRanges {
     /// The ranges, in ascending order.
     ranges: Vec<Range<u64>>,
 }
 
-impl LostRanges {
+impl UnverifiableByteRanges {
     /// Whether any byte of the record that begins at `offset` and has at least `len` bytes is lost.
     pub fn touches(&self, offset: u64, len: u64) -> bool {
         let first = self.ranges.partition_point(|range| range.end <= offset);
@@ -54,7 +54,7 @@ pub(super) struct DamageSkippingScan {
     /// A view of the file that returns the damaged blocks without verifying their checksums.
     file: Arc<dyn DiskFile>,
     stage: DamageScanStage,
-    lost: LostRanges,
+    lost: UnverifiableByteRanges,
     /// The greatest offset that was reached.
     at: u64,
 }
@@ -107,7 +107,13 @@ impl DamageSkippingScan {
             Arc::new(ReadOnly(FrozenDamage { file, blocks, len: damage_map.len }));
         let stage =
             DamageScanStage::Base(Box::new(Scan::up_to(file.clone(), damage_map.base.offset)));
-        Ok(DamageSkippingScan { damage_map, file, stage, lost: LostRanges::default(), at: 0 })
+        Ok(DamageSkippingScan {
+            damage_map,
+            file,
+            stage,
+            lost: UnverifiableByteRanges::default(),
+            at: 0,
+        })
     }
 
     /// The scan that continues after the damage. Its file must only be read where nothing is lost.
@@ -120,7 +126,7 @@ impl DamageSkippingScan {
     }
 
     /// Reads one part. Returns the lost ranges once all parts are read.
-    pub fn step(&mut self, index: &mut OidMap) -> Result<Option<LostRanges>, JobError> {
+    pub fn step(&mut self, index: &mut OidMap) -> Result<Option<UnverifiableByteRanges>, JobError> {
         self.stage = match std::mem::replace(&mut self.stage, DamageScanStage::Over) {
             DamageScanStage::Base(scan) => self.base(scan, index)?,
             DamageScanStage::BaseRecords { reader, at } => self.base_records(reader, at, index)?,

@@ -14,7 +14,7 @@ fn mark(disk: &MemDisk, mark: Mark) -> MarkResult {
     }
 }
 
-fn build(disk: &MemDisk, p: u64, f: u64) -> Result<Built, JobError> {
+fn build(disk: &MemDisk, p: u64, f: u64) -> Result<FinishedBase, JobError> {
     let build = Build::new("f".into(), Generation(2), Seq(p), Seq(f), "g".into());
     match Job::Build(build).run(disk)? {
         JobOutcome::Built(built) => Ok(built),
@@ -254,9 +254,9 @@ fn a_file_may_grow_during_a_mark() {
     let marked = loop {
         commit(&mut shelf, &[(4, b"", &[])]);
         match job.step(&disk).unwrap() {
-            Step::More { permille } => assert!(permille <= 1000),
-            Step::Done(JobOutcome::Marked(marked)) => break marked,
-            Step::Done(_) => panic!(),
+            JobStepResult::More { permille } => assert!(permille <= 1000),
+            JobStepResult::Done(JobOutcome::Marked(marked)) => break marked,
+            JobStepResult::Done(_) => panic!(),
         }
     };
     assert_eq!(marked.dead.iter().collect::<Vec<_>>(), [2, 3]);
@@ -275,7 +275,7 @@ fn bytes_are_counted_and_an_abandoned_build_removes_its_file() {
     commit(&mut shelf, &[(1, &large, &[])]);
     let mut job = Job::Build(Build::new("f".into(), Generation(2), Seq(2), Seq(2), "g".into()));
     let (mut moved, mut most) = (0, 0);
-    while let Step::More { .. } = job.step(&disk).unwrap() {
+    while let JobStepResult::More { .. } = job.step(&disk).unwrap() {
         assert!(job.moved() >= moved, "{moved} became {}", job.moved());
         most = most.max(job.moved() - moved);
         moved = job.moved();
@@ -286,7 +286,7 @@ fn bytes_are_counted_and_an_abandoned_build_removes_its_file() {
     assert!(most <= 7_000_000, "a step of {most} bytes can't be paced");
     let mut job = Job::Build(Build::new("f".into(), Generation(2), Seq(2), Seq(2), "h".into()));
     while !disk.exists("h").unwrap() {
-        assert!(matches!(job.step(&disk), Ok(Step::More { .. })));
+        assert!(matches!(job.step(&disk), Ok(JobStepResult::More { .. })));
     }
     job.abandon(&disk);
     assert!(!disk.exists("h").unwrap());
@@ -312,7 +312,7 @@ fn a_node_syncs_a_base_regularly_and_a_tool_at_the_end() {
             let step = job.step(&disk).unwrap();
             let written = if disk.exists("g").unwrap() { disk.contents("g") } else { Vec::new() };
             let durable = disk.crashed(Keep::Nothing, true);
-            if let Step::Done(_) = step {
+            if let JobStepResult::Done(_) = step {
                 assert!(durable.contents("g") == written, "it is done before it is durable");
                 return (written, unsynced_max);
             }
@@ -384,7 +384,9 @@ fn a_restore_refuses_a_base_that_has_other_bytes_than_its_second_pass() {
         let disk = MemDisk::new();
         let mut job = restore_of_many(&disk);
         // Until the first pass has written all.
-        while matches!(job.step(&disk).unwrap(), Step::More { permille } if permille < 700) {}
+        while matches!(job.step(&disk).unwrap(), JobStepResult::More { permille } if permille < 700)
+        {
+        }
         let file = disk.open("g").unwrap();
         file.write_at(offset, &[get(&disk, "g")[offset as usize] ^ 4]).unwrap();
         assert!(matches!(job.run(&disk), Err(JobError::BuildsDiffer)), "at {offset}");
@@ -395,7 +397,7 @@ fn a_restore_refuses_a_base_that_has_other_bytes_than_its_second_pass() {
 fn the_two_passes_of_a_restore_write_one_base_and_never_lose_progress() {
     let disk = MemDisk::new();
     let (mut job, mut before) = (restore_of_many(&disk), (0, 0));
-    while let Step::More { permille } = job.step(&disk).unwrap() {
+    while let JobStepResult::More { permille } = job.step(&disk).unwrap() {
         assert!(permille >= before.0 && job.moved() >= before.1, "after {before:?}");
         before = (permille, job.moved());
     }

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use super::blocks::BaseBlockHashes;
-use super::{JobError, JobOutcome, STEP_BYTES, Step};
-use crate::shelf::{Span, blocks_of};
+use super::{JobError, JobOutcome, JobStepResult, STEP_BYTES};
+use crate::shelf::{TransactionSpan, blocks_of};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::Chain;
@@ -45,13 +45,13 @@ enum ProofStep {
 /// What must be true for a part of a file, as a list of steps. It contains no data, so any bytes can be checked against
 /// it.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Proof {
+pub struct HashCheckPlan {
     items: VecDeque<ProofStep>,
 }
 
-impl Proof {
+impl HashCheckPlan {
     /// Adds the transactions of a span.
-    pub fn span(&mut self, span: &Span) {
+    pub fn span(&mut self, span: &TransactionSpan) {
         self.items.push_back(ProofStep::Begin(span.before));
         let mut from = span.from;
         for end in &span.ends {
@@ -130,12 +130,20 @@ pub struct BlockVerifier {
 impl BlockVerifier {
     /// Checks the file's own bytes. `doubtful`: offsets and lengths of the blocks that are read without their
     /// checksums.
-    pub fn of_ours(name: String, proof: Proof, doubtful: BTreeMap<u64, u64>) -> BlockVerifier {
+    pub fn of_ours(
+        name: String,
+        proof: HashCheckPlan,
+        doubtful: BTreeMap<u64, u64>,
+    ) -> BlockVerifier {
         BlockVerifier { ours: doubtful, ..BlockVerifier::of_theirs(name, proof, BTreeMap::new()) }
     }
 
     /// Checks the file with these blocks in place of its own.
-    pub fn of_theirs(name: String, proof: Proof, patches: BTreeMap<u64, Bytes>) -> BlockVerifier {
+    pub fn of_theirs(
+        name: String,
+        proof: HashCheckPlan,
+        patches: BTreeMap<u64, Bytes>,
+    ) -> BlockVerifier {
         BlockVerifier {
             name,
             file: None,
@@ -155,7 +163,7 @@ impl BlockVerifier {
         self.moved
     }
 
-    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<Step, JobError> {
+    pub(super) fn step(&mut self, disk: &dyn Disk) -> Result<JobStepResult, JobError> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => {
@@ -179,7 +187,7 @@ impl BlockVerifier {
                 HashCheckOutcome::Wrong => self.look_only(),
             }
         }
-        Ok(Step::More { permille: 0 })
+        Ok(JobStepResult::More { permille: 0 })
     }
 
     fn see_to(
@@ -298,12 +306,12 @@ impl BlockVerifier {
 
     /// Marks the check as failed, and reads the remaining ranges only to find other damaged blocks.
     fn look_only(&mut self) {
-        let rest = Proof { items: std::mem::take(&mut self.items) }.ranges();
+        let rest = HashCheckPlan { items: std::mem::take(&mut self.items) }.ranges();
         self.items = rest.into_iter().map(|(from, to)| ProofStep::Look { from, to }).collect();
         (self.wrong, self.at) = (true, None);
     }
 
-    fn done(&mut self, file: &dyn DiskFile) -> Step {
+    fn done(&mut self, file: &dyn DiskFile) -> JobStepResult {
         let right = !self.wrong;
         let mut judged =
             BlockVerdict { right, rot: std::mem::take(&mut self.rot), ..BlockVerdict::default() };
@@ -318,7 +326,7 @@ impl BlockVerifier {
                 judged.unvouched.push((*offset, bytes.clone()))
             }
         }
-        Step::Done(JobOutcome::Judged(judged))
+        JobStepResult::Done(JobOutcome::Judged(judged))
     }
 }
 

@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::skip_damage::{DamageSkippingScan, LostRanges};
+use super::skip_damage::{DamageSkippingScan, UnverifiableByteRanges};
 use super::{JobError, STEP_BYTES};
-use crate::shelf::{self, DamageMap, OidMap, Progress, Scan, ScanItem, ShelfError, Torn, u64_at};
+use crate::shelf::{
+    self, DamageMap, OidMap, Progress, Scan, ScanItem, ShelfError, TornTail, u64_at,
+};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Oid, Seq, Tip};
 
@@ -33,7 +35,7 @@ pub(super) struct HistoryScan {
     pub takes_foreign: bool,
     /// Reads a damaged file up to where `scan` begins.
     passage: Option<DamageSkippingScan>,
-    lost: LostRanges,
+    lost: UnverifiableByteRanges,
 }
 
 impl HistoryScan {
@@ -60,7 +62,7 @@ impl HistoryScan {
     }
 
     fn of(scan: Scan, wanted: Option<Seq>, passage: Option<DamageSkippingScan>) -> HistoryScan {
-        let (file, index, lost) = (scan.file(), OidMap::new(), LostRanges::default());
+        let (file, index, lost) = (scan.file(), OidMap::new(), UnverifiableByteRanges::default());
         HistoryScan {
             file,
             scan,
@@ -129,7 +131,7 @@ impl HistoryScan {
                 if let Some(offset) = end.foreign.filter(|_| !self.takes_foreign) {
                     return Err(ShelfError::ForeignTail { name: name(), offset }.into());
                 }
-                if let (None, Some(Torn { offset, len })) = (self.wanted, end.torn) {
+                if let (None, Some(TornTail { offset, len })) = (self.wanted, end.torn) {
                     return Err(ShelfError::Torn { name: name(), offset, len }.into());
                 }
                 if self.wanted.is_some() && self.scan.sealed().is_none() {
@@ -174,7 +176,7 @@ pub(super) struct IndexedRecordReader {
     blocks: Vec<CachedFileBlock>,
     /// The buffer for a record that spans several blocks.
     long: Vec<u8>,
-    lost: LostRanges,
+    lost: UnverifiableByteRanges,
     /// Bytes read so far.
     pub read: u64,
 }
@@ -196,7 +198,7 @@ impl IndexedRecordReader {
             end,
             blocks,
             long: Vec::new(),
-            lost: LostRanges::default(),
+            lost: UnverifiableByteRanges::default(),
             read: 0,
         }
     }

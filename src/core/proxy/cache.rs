@@ -25,7 +25,7 @@ const SHARE_MAX: u64 = 8;
 
 /// How far the feed has come.
 #[derive(Clone, Copy, Default)]
-pub struct Position {
+pub struct FeedPosition {
     pub seq: Seq,
     pub generation: Generation,
     pub acknowledged: Seq,
@@ -138,7 +138,7 @@ impl ProxyRecordCache {
 
 /// The state that a session reads: the proxy's position, its cache, and the answer to a load that has just arrived.
 pub struct SessionCacheView<'a> {
-    pub position: Position,
+    pub position: FeedPosition,
     pub cache: &'a ProxyRecordCache,
     pub arrived: Option<&'a LoadAnswer>,
     pub allows_local_sync: bool,
@@ -230,7 +230,7 @@ mod tests {
         };
         [0, 1, 2, 3, 4, 5, 6, 7, 7].into_iter().for_each(|oid| keep(&mut cache, oid, 100));
         SessionCacheView {
-            position: Position::default(),
+            position: FeedPosition::default(),
             cache: &cache,
             arrived: None,
             allows_local_sync: false,

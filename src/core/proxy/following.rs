@@ -5,7 +5,7 @@ use packmaster_proto::proxy::link_message::Kind;
 use packmaster_proto::replication::{Register, RegisterReply};
 use packmaster_proto::{proxy as pb, replication};
 
-use super::cache::Position;
+use super::cache::FeedPosition;
 use super::nodes::{ChosenNode, PendingWork};
 use super::{Proxy, ProxyLifecycle, ProxyRegistration, confirm};
 use crate::durus::{Answer, BLOCK_SESSION, CloseReason, RequestToMaster};
@@ -188,7 +188,7 @@ impl Proxy {
     fn follow(&mut self) {
         let Some(link) = self.nodes.followed() else { return };
         let ProxyRegistration { id, index, position, .. } = &self.enrollment;
-        let Position { seq, generation, chain, commit_id, proved_from, .. } =
+        let FeedPosition { seq, generation, chain, commit_id, proved_from, .. } =
             position.unwrap_or_default();
         let name = self.setup.name.clone();
         self.send(
@@ -402,7 +402,8 @@ impl Proxy {
             return Err(LinkError::OutOfOrder);
         }
         let (has_root, proved_from) = (gap.has_root, before.proved_from.max(Seq(gap.proved_from)));
-        let after = Position { seq, generation, has_root, commit_id: None, proved_from, ..before };
+        let after =
+            FeedPosition { seq, generation, has_root, commit_id: None, proved_from, ..before };
         if self.enrollment.position.replace(after).is_some() {
             slog::warn!(self.setup.log, "the node does not remember all changes since this proxy's position: clients \
                 will empty their caches"; "from_seq" => before.seq.0, "to_seq" => seq.0);

@@ -12,7 +12,7 @@ use roaring::RoaringTreemap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cache::Position;
+use super::cache::FeedPosition;
 use super::{Proxy, ProxyLifecycle, Setup};
 use crate::delays::HANDOVER_PATIENCE_MS;
 use crate::durus::{Access, RequestToMaster, SavedReferences, SavedSessions, SavedWaitingCommands};
@@ -99,7 +99,7 @@ impl Proxy {
         }
         let sent = self.unread_input();
         let own = &mut self.enrollment;
-        let Position { seq, generation, has_root, chain, commit_id, proved_from, .. } =
+        let FeedPosition { seq, generation, has_root, chain, commit_id, proved_from, .. } =
             own.position.unwrap_or_default();
         let notices = own.requests.iter().filter_map(|(id, ask)| match ask {
             RequestToMaster::FreeSession { session } => Some((id, Some(*session))),
@@ -177,7 +177,7 @@ impl Proxy {
         let own = &mut proxy.enrollment;
         let acknowledged = Seq(0);
         let position =
-            Position { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
+            FeedPosition { seq, generation, acknowledged, has_root, chain, commit_id, proved_from };
         (own.index, own.position) =
             (saved.enrolled, (generation > Generation(0)).then_some(position));
         own.block.restore(saved.free, saved.lent);

@@ -42,7 +42,7 @@ use packmaster_proto::control::Member;
 use slog::Logger;
 
 use self::block::ProxyOidPool;
-use self::cache::{LoadAnswer, Position, ProxyRecordCache, SessionCacheView};
+use self::cache::{FeedPosition, LoadAnswer, ProxyRecordCache, SessionCacheView};
 use self::confirm::SyncConfirmer;
 pub use self::handover::{HandoverError, SAVED_FORMAT};
 use self::loads::PendingLoads;
@@ -115,7 +115,7 @@ struct ProxyRegistration {
     id: BootId,
     /// The Raft index of the enrollment; 0 until a master has reported it.
     index: u64,
-    position: Option<Position>,
+    position: Option<FeedPosition>,
     sessions: Sessions,
     requests: UnansweredRequests,
     /// Answers that name a transaction after the position, by request. They wait for the feed, since only the feed's

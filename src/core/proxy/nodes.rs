@@ -57,7 +57,7 @@ pub struct NodeSelector {
     /// When a client has last sent a commit.
     last_commit: Option<Now>,
     watch: FollowedNodeWatchdog,
-    pub progress: Progress,
+    pub progress: AwaitedAnswerTimes,
     pub changes: u64,
 }
 
@@ -126,7 +126,7 @@ pub struct PendingWork {
 
 /// Since when the followed node owes an answer of the master, a record, or a transaction that another node has.
 #[derive(Default)]
-pub struct Progress {
+pub struct AwaitedAnswerTimes {
     answer: Option<Now>,
     record: Option<Now>,
     feed: Option<(Seq, Now)>,
@@ -139,7 +139,7 @@ pub struct Progress {
     is_starved: bool,
 }
 
-impl Progress {
+impl AwaitedAnswerTimes {
     pub fn on_answer(&mut self) {
         self.answer = None;
     }

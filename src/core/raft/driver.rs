@@ -33,7 +33,7 @@ use raft::{Config, RawNode, ReadOnlyOption, Ready, SnapshotStatus, StateRole, St
 use slog::{Logger, o};
 
 use super::convert;
-use super::log::Recovered;
+use super::log::OpenedLogContent;
 use super::mem::MemLog;
 use crate::mutants::{self, Mutant};
 use crate::plausible::{ImplausibleNumber, PeerClaimKind};
@@ -169,11 +169,11 @@ impl Driver {
     pub fn new(
         id: NodeId,
         founders: &[NodeId],
-        recovered: Recovered,
+        recovered: OpenedLogContent,
         election_ticks: usize,
         logger: &Logger,
     ) -> Result<Driver, DriverError> {
-        let Recovered { hard_state, entries, snapshot, .. } = recovered;
+        let OpenedLogContent { hard_state, entries, snapshot, .. } = recovered;
         let members = match &snapshot {
             None => convert::conf_state(founders, &[]),
             Some(snapshot) => {

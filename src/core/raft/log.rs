@@ -65,7 +65,7 @@ impl From<UnreadableRecord> for RaftLogError {
 
 /// The content of the log when it was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Recovered {
+pub struct OpenedLogContent {
     /// The newest term, vote and commit index.
     pub hard_state: RaftHardState,
     /// The entries, without gaps. The first entry follows the snapshot, or has index 1.
@@ -78,7 +78,7 @@ pub struct Recovered {
     pub repaired: Option<String>,
 }
 
-impl Recovered {
+impl OpenedLogContent {
     /// Whether the log has neither a snapshot nor entries.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.snapshot.is_none()
@@ -117,7 +117,7 @@ impl RaftLog {
 
     /// Reads a log that no node uses, without changing anything. `prefix` is put before the usual file names. None if
     /// there is no log.
-    pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<Recovered>, RaftLogError> {
+    pub fn look(disk: &dyn Disk, prefix: &str) -> Result<Option<OpenedLogContent>, RaftLogError> {
         let [a, b] = NAMES.map(|name| read(disk, &format!("{prefix}{name}")));
         let (a, b) = (a?, b?);
         if a.is_none() && b.is_none() {
@@ -125,12 +125,12 @@ impl RaftLog {
         }
         let LogImage { hard_state, snapshot, entries } = find(&a, &b)?.image;
         let entries = entries.into();
-        Ok(Some(Recovered { hard_state, entries, snapshot, fresh: false, repaired: None }))
+        Ok(Some(OpenedLogContent { hard_state, entries, snapshot, fresh: false, repaired: None }))
     }
 
     /// A placeholder for a log that is lost. It creates no files, so that the next start finds the old ones if somebody
     /// puts them back.
-    pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, Recovered) {
+    pub fn lost(disk: Arc<dyn Disk>) -> (RaftLog, OpenedLogContent) {
         let log = RaftLog {
             disk,
             files: Vec::new(),
@@ -142,11 +142,14 @@ impl RaftLog {
             failed: true,
             looks: 0,
         };
-        (log, Recovered { fresh: true, ..Default::default() })
+        (log, OpenedLogContent { fresh: true, ..Default::default() })
     }
 
     /// Creates a new log in place of a lost one. With `keep`, what is left of the lost one is kept for administrators.
-    pub fn anew(disk: Arc<dyn Disk>, keep: bool) -> Result<(RaftLog, Recovered), RaftLogError> {
+    pub fn anew(
+        disk: Arc<dyn Disk>,
+        keep: bool,
+    ) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
         for (name, aside) in NAMES.iter().zip(ASIDE) {
             match (disk.exists(name)?, keep) {
                 (true, true) => disk.rename(name, aside)?,
@@ -159,13 +162,13 @@ impl RaftLog {
     }
 
     /// Reads the log, repairs what one valid copy allows, and creates a new log if there is none.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<(RaftLog, Recovered), RaftLogError> {
+    pub fn open(disk: Arc<dyn Disk>) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
         let [a, b] = [read(&*disk, NAMES[0])?, read(&*disk, NAMES[1])?];
         let left_over = TEMPORARY.iter().try_fold(false, |any, name| Ok(any | disk.exists(name)?));
         let left_over: bool = left_over.map_err(RaftLogError::Disk)?;
         if a.is_none() && b.is_none() {
             let log = RaftLog::rewritten(disk, LogImage::default(), 1, 1)?;
-            return Ok((log, Recovered { fresh: true, ..Default::default() }));
+            return Ok((log, OpenedLogContent { fresh: true, ..Default::default() }));
         }
         let SelectedLog { generation, contents, image, newest } = find(&a, &b)?;
         let mut repaired = None;
@@ -192,7 +195,7 @@ impl RaftLog {
         };
         let LogImage { hard_state, snapshot, entries } = image;
         let entries = entries.into();
-        Ok((log, Recovered { hard_state, entries, snapshot, fresh: false, repaired }))
+        Ok((log, OpenedLogContent { hard_state, entries, snapshot, fresh: false, repaired }))
     }
 
     /// Appends a record durably. After an error, every later append fails.

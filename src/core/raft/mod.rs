@@ -38,4 +38,8 @@ pub(crate) mod test_disk;
 
 pub use driver::{BUSY, Driver, asks_for_vote};
 pub(crate) use driver::{DriverError, HEARTBEAT, RaftOutput};
-pub use log::{RaftLog, RaftLogError, Recovered};
+pub use log::{OpenedLogContent, RaftLog, RaftLogError};
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::OpenedLogContent as Recovered;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::replay_log;
-use crate::storage::table_file::{BadBlocks, Identity};
+use crate::storage::table_file::{BadBlocks, DataFileIdentity};
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile};
 
 /// Wraps the data directory of a recorded core. Jobs and disk tasks must use it too, since they open files for the
@@ -74,8 +74,8 @@ impl DiskFile for RecordedHandle<dyn DiskFile> {
         vouch(offset: u64, bytes: &[u8]);
         vouch_sums(sums: &BlockSums);
         forget_sums();
-        identify(of: Identity, base_end: u64);
-        believe_saved(of: Identity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
+        identify(of: DataFileIdentity, base_end: u64);
+        believe_saved(of: DataFileIdentity, end: u64, needed: &[Range<u64>]) -> Result<Option<Vec<u64>>, DiskError>;
         is_checked() -> bool;
         mend(offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
         write_at(offset: u64, data: &[u8]) -> Result<(), DiskError>;

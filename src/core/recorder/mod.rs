@@ -8,7 +8,7 @@
 //! that exceed this are not recorded, and a replay shows the gap. The state is recorded without the tables that grow
 //! with the database.
 //!
-//! A recording is `MAGIC`, and then frames: first a [`Head`], then the segments. A frame is its length (4 bytes,
+//! A recording is `MAGIC`, and then frames: first a [`RecordingHeader`], then the segments. A frame is its length (4 bytes,
 //! big-endian) and its content. A segment contains frames: the number of its first step with the state, and then one
 //! for each step. A step's frame has the time, the input, when to poll, the reads, and the checksum (4 bytes,
 //! big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of this build's types. The
@@ -26,7 +26,7 @@ pub use disk::recorded;
 pub use replay::{Outcome, Recording, ReplayError, Replayed, StepDescription};
 use serde::{Deserialize, Serialize};
 
-use crate::node::{Action, Core, Input, Poll};
+use crate::node::{Action, Core, Input, PollTiming};
 use crate::replay_log::{self, ReplayLog};
 use crate::types::Now;
 
@@ -46,7 +46,7 @@ const PANICKED: u32 = 0;
 
 /// Where a recording is from.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Head {
+pub struct RecordingHeader {
     /// The version of the program.
     pub version: String,
     /// The name of the node.
@@ -88,7 +88,7 @@ impl Recorder {
         core: &mut Core,
         now: Now,
         input: Input,
-        poll: Poll,
+        poll: PollTiming,
         out: &mut Vec<Action>,
     ) {
         self.steps += 1;
@@ -134,7 +134,7 @@ impl Recorder {
 
     /// The parts of everything that is kept, for [`file()`]. Nothing is copied. After a panic in a step, this must be
     /// called on the same thread, and the recording ends with that step.
-    pub fn recording(&mut self, head: &Head) -> Vec<Bytes> {
+    pub fn recording(&mut self, head: &RecordingHeader) -> Vec<Bytes> {
         self.end_step(PANICKED);
         self.end_segment();
         self.next_segment_us = 0;
@@ -209,3 +209,7 @@ fn end_frame(tape: &mut ReplayLog, at: usize) {
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::StepDescription as Shown;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::RecordingHeader as Head;

@@ -5,8 +5,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::{Buf, Bytes};
 use slog::Logger;
 
-use super::{Head, MAGIC, PANICKED, describe};
-use crate::node::{Core, Input, Poll};
+use super::{MAGIC, PANICKED, RecordingHeader, describe};
+use crate::node::{Core, Input, PollTiming};
 use crate::replay_log::{self, DivergencePanic};
 use crate::types::Now;
 
@@ -33,7 +33,7 @@ impl From<postcard::Error> for ReplayError {
 /// The content of a recording's file.
 pub struct Recording {
     /// Where the recording is from.
-    pub head: Head,
+    pub head: RecordingHeader,
     segments: Vec<Bytes>,
 }
 
@@ -133,7 +133,7 @@ impl Recording {
 
 fn step(core: &mut Core, mut bytes: Bytes) -> Result<(Outcome, StepDescription), ReplayError> {
     let sum = bytes.split_off(bytes.len().checked_sub(4).ok_or(ReplayError::Damaged)?).get_u32();
-    let (now, input, poll): (Now, Input, Poll) = replay_log::take(&mut bytes)?;
+    let (now, input, poll): (Now, Input, PollTiming) = replay_log::take(&mut bytes)?;
     let (told, is_routine, mut out) =
         (describe::input(&input), describe::is_routine(&input), Vec::new());
     replay_log::replay(bytes);

@@ -20,7 +20,7 @@ use super::pull::CopyRange;
 use super::state::ReplicaState;
 use super::{FileOffer, Replica, ReplicaError, SharedSource, SourceError, locked};
 use crate::admin::rfc3339;
-use crate::pack::layout::Objects;
+use crate::pack::layout::ObjectLocations;
 use crate::shelf::{
     CHAIN_RECORD_LEN, Kind, MAP_HEAD, MapShape, Moment, OffsetMap, PREFIX, SEAL_RECORD_LEN, Scan,
     ScanItem, ScanResumePoint, SealInfo, ShelfError, TxMeta, announced_len, hash_before, parse,
@@ -251,7 +251,7 @@ impl Replica {
             SameDatabaseEvidence::Objects => None,
         };
         let old = FilePrefix::of(have.file.clone(), have.reached.end);
-        let mut objects = Objects::of(old, until, &mut |_, _| {})?;
+        let mut objects = ObjectLocations::of(old, until, &mut |_, _| {})?;
         let file = self.disk.create(&self.part())?;
         let mut moved = fetch(source, onto, &*file, 0..16)?;
         moved += fetch(source, onto, &*file, map.start..map.end())?;

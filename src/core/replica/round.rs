@@ -12,7 +12,7 @@ use super::rebase::{RebasedFile, SameDatabaseEvidence, cut_of, seal_proof};
 use super::state::{ReplicaFile, ReplicaState};
 use super::watch::ReplicaChangeDetector;
 use super::{FileOffer, ReplicaError, SharedSource, SourceError, TAIL_BYTES, locked};
-use crate::shelf::{Hashing, Moment, Shelf, Torn, hash_before, trailing_zeros};
+use crate::shelf::{Hashing, Moment, Shelf, TornTail, hash_before, trailing_zeros};
 use crate::storage::Disk;
 use crate::types::Chain;
 
@@ -452,7 +452,12 @@ impl Replica {
             return Ok(None);
         }
         let name = format!("{}.cut-{from}", self.name);
-        Shelf::cut_torn(&*self.disk, &self.name, &Torn { offset: from, len: to - from }, &name)?;
+        Shelf::cut_torn(
+            &*self.disk,
+            &self.name,
+            &TornTail { offset: from, len: to - from },
+            &name,
+        )?;
         Ok(Some(name))
     }
 }

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::transfer::{Pacing, TransferCounter};
+use super::transfer::{TransferCounter, TransferSettings};
 use super::window::SendWindow;
 use crate::delays::{ANNOUNCE_US, PROBE_PAUSE_MS, PROBE_RETRY_MS, STALL_MS, STALL_MS_MAX};
 use crate::types::{Now, Seq, Tip};
@@ -124,7 +124,7 @@ pub struct FollowerProgress {
 
 impl FollowerProgress {
     /// A slave that probably has everything up to `guess`.
-    pub fn new(guess: Tip, pacing: Pacing, now: Now) -> FollowerProgress {
+    pub fn new(guess: Tip, pacing: TransferSettings, now: Now) -> FollowerProgress {
         FollowerProgress {
             state: ReplicationMode::Probing { asked: None, first: 1 },
             sent: guess,

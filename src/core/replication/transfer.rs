@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 2 << 30;
 
 /// How transfers are divided and paced. The simulator uses smaller numbers than production.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Pacing {
+pub struct TransferSettings {
     /// Bytes that may be on their way to one slave without an acknowledgement: at the start, at least and at most.
     /// `window` adapts the number to the connection.
     pub window_start: u64,
@@ -36,9 +36,9 @@ pub struct Pacing {
     pub rate_min: u64,
 }
 
-impl Default for Pacing {
-    fn default() -> Pacing {
-        Pacing {
+impl Default for TransferSettings {
+    fn default() -> TransferSettings {
+        TransferSettings {
             window_start: 256 << 10,
             window_min: 64 << 10,
             window_max: 16 << 20,
@@ -207,6 +207,10 @@ impl TransferCounter {
         self.bytes
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::TransferSettings as Pacing;
 
 #[cfg(test)]
 mod tests {

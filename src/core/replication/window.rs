@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::transfer::Pacing;
+use super::transfer::TransferSettings;
 use crate::types::Now;
 
 /// The window grows while acknowledged data has waited at most this long.
@@ -21,7 +21,7 @@ const FASTEST_VALID_MS: u64 = 10_000;
 /// The number of bytes that may be on their way to one slave, and the measurements that it depends on.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SendWindow {
-    pacing: Pacing,
+    pacing: TransferSettings,
     bytes: u64,
     /// The fastest acknowledgement since `since`, and the fastest one in the period before.
     fastest_ms: u64,
@@ -34,7 +34,7 @@ pub struct SendWindow {
 }
 
 impl SendWindow {
-    pub fn new(pacing: Pacing, now: Now) -> SendWindow {
+    pub fn new(pacing: TransferSettings, now: Now) -> SendWindow {
         SendWindow {
             pacing,
             bytes: pacing.window_start,
@@ -52,7 +52,7 @@ impl SendWindow {
         self.bytes
     }
 
-    pub(crate) fn pacing(&self) -> &Pacing {
+    pub(crate) fn pacing(&self) -> &TransferSettings {
         &self.pacing
     }
 
@@ -111,7 +111,7 @@ mod tests {
 
     /// Keeps a connection of this rate busy for `ms`. Returns the window at the end, and how long the last piece took.
     fn streamed(bytes_per_ms: u64, delay_ms: u64, ms: u64) -> (u64, u64) {
-        let mut window = SendWindow::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(TransferSettings::default(), at(0));
         let (mut now, mut free, mut in_flight) = (0, 0, 0);
         let mut queue = std::collections::VecDeque::new();
         while now < ms {
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn fast_and_long_connections_are_filled() {
-        assert_eq!(streamed(1_000_000, 1, 1000).0, Pacing::default().window_max);
+        assert_eq!(streamed(1_000_000, 1, 1000).0, TransferSettings::default().window_max);
         // 10 MB/s, and 200 ms until the answer arrives: at least 2 MB are on their way.
         assert!(streamed(10_000, 200, 10_000).0 >= 2_000_000);
     }
@@ -141,28 +141,28 @@ mod tests {
         for bytes_per_ms in [100, 1000, 10_000] {
             let (bytes, took_ms) = streamed(bytes_per_ms, 1, 60_000);
             assert!(took_ms <= 2000, "{bytes_per_ms} kB/s: {bytes} bytes, {took_ms} ms");
-            assert!(bytes >= Pacing::default().window_min);
+            assert!(bytes >= TransferSettings::default().window_min);
         }
     }
 
     #[test]
     fn the_window_starts_again_after_a_pause() {
-        let mut window = SendWindow::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(TransferSettings::default(), at(0));
         for _ in 0..100 {
             window.acknowledged(1 << 20, 16 << 20, at(0), at(1));
         }
         window.begins(at(2));
-        assert_eq!(window.bytes(), Pacing::default().window_max);
+        assert_eq!(window.bytes(), TransferSettings::default().window_max);
         window.begins(at(1 + IDLE_MS));
-        assert_eq!(window.bytes(), Pacing::default().window_start);
+        assert_eq!(window.bytes(), TransferSettings::default().window_start);
     }
 
     #[test]
     fn a_window_that_is_not_used_up_does_not_grow() {
-        let mut window = SendWindow::new(Pacing::default(), at(0));
+        let mut window = SendWindow::new(TransferSettings::default(), at(0));
         for ms in 0..1000 {
             window.acknowledged(1000, 1000, at(ms), at(ms + 1));
         }
-        assert_eq!(window.bytes(), Pacing::default().window_start);
+        assert_eq!(window.bytes(), TransferSettings::default().window_start);
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::reader::hash_before;
 use super::{
-    End, Kind, OidMap, Opened, Scan, ScanItem, SealInfo, ShelfError, ShelfLoader, Torn, TxMeta,
-    index_file, transaction,
+    Kind, OidMap, Opened, Scan, ScanItem, ScanResult, SealInfo, ShelfError, ShelfLoader, TornTail,
+    TxMeta, index_file, transaction,
 };
 use crate::storage::{BlockSums, Disk, DiskFile};
 use crate::types::{Chain, CommitId, Epoch, Generation, Oid, Seq, Tip};
@@ -30,7 +30,7 @@ pub struct Adopted {
 
 /// Checks all of `name`, and appends a seal durably.
 ///
-/// Errors: `AlreadyChained` if there is nothing to adopt, `Torn` if the file must be cut first (`cut_torn`), `Corrupt`
+/// Errors: `AlreadyChained` if there is nothing to adopt, `TornTail` if the file must be cut first (`cut_torn`), `Corrupt`
 /// and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
@@ -79,7 +79,10 @@ impl VerifiedFile {
     }
 }
 
-fn run(opening: &mut ShelfLoader, seen: &mut AdoptionScanSummary) -> Result<End, ShelfError> {
+fn run(
+    opening: &mut ShelfLoader,
+    seen: &mut AdoptionScanSummary,
+) -> Result<ScanResult, ShelfError> {
     loop {
         if let Some(end) = opening.advance(u64::MAX, |found| seen.note(found))? {
             return Ok(end);
@@ -115,10 +118,10 @@ fn seal(
     name: &str,
     scan: &mut Scan,
     seen: AdoptionScanSummary,
-    end: End,
+    end: ScanResult,
 ) -> Result<Adopted, ShelfError> {
     let (file, AdoptionScanSummary { base, twice, plain_transactions }) = (scan.file(), seen);
-    if let Some(Torn { offset, len }) = end.torn {
+    if let Some(TornTail { offset, len }) = end.torn {
         return Err(ShelfError::Torn { name: name.to_owned(), offset, len });
     }
     if scan.sealed().is_some() && end.foreign.is_none() {

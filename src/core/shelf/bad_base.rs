@@ -18,7 +18,7 @@ use super::suspect_blocks::DamageReportingError;
 use super::transaction::u64_at;
 use crate::mutants::{self, Mutant};
 use crate::storage::Disk;
-use crate::storage::table_file::Identity;
+use crate::storage::table_file::DataFileIdentity;
 
 /// A file with more damaged blocks is fetched again instead.
 const BLOCKS_MAX: usize = 4096;
@@ -43,7 +43,7 @@ fn open(disk: &dyn Disk, name: &str) -> Result<Option<Shelf>, ShelfError> {
     let Some(map) = OffsetMap::open(&file, base_end)? else { return Ok(None) };
     let mut opening = ShelfLoader::skipping_base(disk, name, &map)?;
     let Opened { shelf, torn: None } = opening.finish()? else { return Ok(None) };
-    let of = Identity { generation: shelf.generation(), base_hash: shelf.base_hash() };
+    let of = DataFileIdentity { generation: shelf.generation(), base_hash: shelf.base_hash() };
     let end = shelf.base_end();
     let Some(bad) = file.believe_saved(of, end, &[0..BASE_START, base_end..end])? else {
         return Ok(None);

@@ -33,7 +33,7 @@ use self::stream::{ChecksummingReader, ChecksummingWriter};
 use super::index::ObjectIndex;
 use super::offset_map::{MapShape, OffsetMap};
 use super::open::BaseSummary;
-use super::saved_places::{OffsetPageWriter, PAGE, PageDirectory, SavedRecordOffsets};
+use super::saved_places::{OffsetPageWriter, PAGE, PageOidsAndChecksums, SavedRecordOffsets};
 use super::store::{RECENT_MAX, RecentChains, Shelf};
 use super::transaction::{CHAIN_RECORD_LEN, Kind, SEAL_RECORD_LEN, TxMeta, parse_chain_record};
 use super::{ScanResumePoint, ShelfError};
@@ -118,7 +118,7 @@ fn encode(
     shelf: &Shelf,
     sums: &BlockSums,
     oids: &RoaringTreemap,
-) -> Result<(u64, PageDirectory, u64), DiskError> {
+) -> Result<(u64, PageOidsAndChecksums, u64), DiskError> {
     let (file, ends, map, index) = (shelf.file(), shelf.ends(), shelf.offset_map(), shelf.index());
     out.bytes(MAGIC)?;
     out.bytes(&ending_at::<SEAL_RECORD_LEN>(&*file, ends[0])?)?;
@@ -187,7 +187,7 @@ pub(super) fn read(
     let (base_records, garbage) = (from.number()?, from.number()?);
     let (used, unused) = (take_set(&mut from)?, take_set(&mut from)?);
     let oids = take_set(&mut from)?;
-    let (start, mut directory) = (from.position(), PageDirectory::default());
+    let (start, mut directory) = (from.position(), PageOidsAndChecksums::default());
     while let Some(page) = from.bytes(PAGE) {
         directory.add(page.try_into().ok()?);
     }

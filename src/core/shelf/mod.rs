@@ -63,19 +63,20 @@ pub use moment::Moment;
 pub use offset_map::{MAP_HEAD, MapShape, OffsetMap, SlotValueGenerator};
 pub use oid_map::OidMap;
 pub(crate) use open::ShelfLoader;
-pub use prefetch::{Prefetch, Prefetched};
+pub use prefetch::{UncachedReadRequest, UncachedReadResult};
 pub use reader::Reader;
 pub(crate) use reader::hash_before;
 pub use record_cache::RECORD_CACHE_BYTES;
 pub use repair::{Repaired, find_flipped_bit, repair, repair_uncut};
 pub(crate) use saved_places::is_lost_page;
 pub use scan::{
-    End, Hashing, PREFIX, Progress, Scan, ScanItem, ScanResumePoint, Torn, trailing_zeros,
+    Hashing, PREFIX, Progress, Scan, ScanItem, ScanResult, ScanResumePoint, TornTail,
+    trailing_zeros,
 };
 use serde::{Deserialize, Serialize};
 pub use store::{Opened, Shelf};
 pub(crate) use suspect_blocks::blocks_of;
-pub use suspect_blocks::{DamageReportingError, Span};
+pub use suspect_blocks::{DamageReportingError, TransactionSpan};
 pub use transaction::{
     BuiltTx, CHAIN_RECORD_LEN, ChainSoFar, Kind, PREAMBLE, ParsedTx, RecordAt, SEAL_RECORD_LEN,
     SealInfo, TxBuilder, TxMeta, announced_len, build, check_chain, check_record, parse,
@@ -200,3 +201,10 @@ pub use self::{
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{SavedIndexExtent as SavedIndex, SlotValueGenerator as Stitch};
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{
+    ScanResult as End, TornTail as Torn, UncachedReadRequest as Prefetch,
+    UncachedReadResult as Prefetched,
+};

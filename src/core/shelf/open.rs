@@ -8,10 +8,10 @@ use super::index::ObjectIndex;
 use super::index_file::{IndexFileContents, SavedIndexExtent};
 use super::offset_map::{MapShape, OffsetMap};
 use super::reader::hash_before;
-use super::scan::{End, Hashing, PREFIX, Progress, Scan, ScanItem, Torn};
+use super::scan::{Hashing, PREFIX, Progress, Scan, ScanItem, ScanResult, TornTail};
 use super::store::{LoadedShelfParts, Opened, RecentChains, Shelf, remember};
 use super::{ShelfError, TxMeta, transaction};
-use crate::storage::table_file::Identity;
+use crate::storage::table_file::DataFileIdentity;
 use crate::storage::{BlockSums, Disk, DiskError, DiskFile, disk_space};
 use crate::types::{Chain, Seq};
 
@@ -78,7 +78,7 @@ impl Shelf {
     pub fn cut_torn(
         disk: &dyn Disk,
         name: &str,
-        torn: &Torn,
+        torn: &TornTail,
         keep_as: &str,
     ) -> Result<(), ShelfError> {
         Shelf::keep_torn(disk, name, torn, keep_as)?;
@@ -91,7 +91,7 @@ impl Shelf {
     pub(crate) fn keep_torn(
         disk: &dyn Disk,
         name: &str,
-        torn: &Torn,
+        torn: &TornTail,
         keep_as: &str,
     ) -> Result<(), ShelfError> {
         let file = disk.open(name)?;
@@ -110,7 +110,7 @@ impl Shelf {
     }
 }
 
-fn copy_torn(file: &dyn DiskFile, torn: &Torn, kept: &dyn DiskFile) -> Result<(), DiskError> {
+fn copy_torn(file: &dyn DiskFile, torn: &TornTail, kept: &dyn DiskFile) -> Result<(), DiskError> {
     let mut done = 0;
     while done < torn.len {
         let mut piece = vec![0; (torn.len - done).min(COPY) as usize];
@@ -213,7 +213,7 @@ impl ShelfLoader {
         &mut self,
         budget: u64,
         mut visit: impl FnMut(&ScanItem<'_>),
-    ) -> Result<Option<End>, ShelfError> {
+    ) -> Result<Option<ScanResult>, ShelfError> {
         let ShelfLoader { scan, index, ends, recent, seal, .. } = self;
         let progress = scan.step(budget, &mut |found| {
             visit(&found);
@@ -243,7 +243,7 @@ impl ShelfLoader {
     }
 
     /// The second half of `step`, which builds the result when the scan has ended.
-    pub(super) fn opened(&mut self, end: End) -> Result<Opened, ShelfError> {
+    pub(super) fn opened(&mut self, end: ScanResult) -> Result<Opened, ShelfError> {
         if let Some(offset) = end.foreign {
             return Err(ShelfError::ForeignTail { name: self.name.clone(), offset });
         }
@@ -257,7 +257,7 @@ impl ShelfLoader {
             return Ok(None);
         };
         let len = self.scan.position().1 - tip.offset;
-        let torn = Some(Torn { offset: tip.offset, len }).filter(|torn| torn.len > 0);
+        let torn = Some(TornTail { offset: tip.offset, len }).filter(|torn| torn.len > 0);
         Ok(Some(Opened { shelf: self.shelf()?, torn }))
     }
 
@@ -267,7 +267,7 @@ impl ShelfLoader {
             return Err(ShelfError::Plain { name });
         };
         let file = self.scan.file();
-        file.identify(Identity { generation: info.generation, base_hash }, self.ends[0]);
+        file.identify(DataFileIdentity { generation: info.generation, base_hash }, self.ends[0]);
         let (opened_by, base) = self.skipped.take().unzip();
         let BaseSummary { map, records, unused } = base.unwrap_or_else(|| self.scanned_base());
         Ok(Shelf::from_parts(LoadedShelfParts {

@@ -2,7 +2,7 @@
 //!
 //! A step of the core never waits for the disk: a load of data that is not in memory fails with `DiskError::NotCached`.
 //! Then `Shelf::prefetch` collects what is known about the places of the objects, and another thread runs the
-//! [`Prefetch`]. When it is done, `Shelf::give` passes the result to the loads of one step. They look the objects up
+//! [`UncachedReadRequest`]. When it is done, `Shelf::give` passes the result to the loads of one step. They look the objects up
 //! again, and use a prefetched record only if it is at the place where the object is now. So changes in the meantime do
 //! no harm: objects that have moved are read or prefetched like others. Results from before a cut, or from another
 //! file, are dropped.
@@ -31,7 +31,7 @@ const LOAD_READ: u64 = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
 /// The description of what a prefetch must read.
-pub struct Prefetch {
+pub struct UncachedReadRequest {
     pub(super) name: String,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) map: OffsetMap,
@@ -46,9 +46,9 @@ pub struct Prefetch {
     pub(super) wanted: Vec<(Oid, Option<u64>)>,
 }
 
-/// The result of a [`Prefetch`].
+/// The result of a [`UncachedReadRequest`].
 #[derive(Default, Serialize, Deserialize)]
-pub struct Prefetched {
+pub struct UncachedReadResult {
     pub(super) lineage: Arc<()>,
     /// The places of objects according to the saved index, or else the base's offset map.
     pub(super) places: BTreeMap<Oid, Result<Option<u64>, DiskError>>,
@@ -56,11 +56,12 @@ pub struct Prefetched {
     pub(super) records: BTreeMap<(u64, Oid), Result<Bytes, ShelfError>>,
 }
 
-impl Prefetch {
+impl UncachedReadRequest {
     /// Reads everything, and waits for the disk. `turn` is called before each read, and may wait. It returns how many
     /// reads the disk may have at a time. More reads at a time finish sooner, but delay the sync of a commit.
-    pub fn run(self, turn: impl Fn() -> usize) -> Prefetched {
-        let mut read = Prefetched { lineage: self.lineage.clone(), ..Prefetched::default() };
+    pub fn run(self, turn: impl Fn() -> usize) -> UncachedReadResult {
+        let mut read =
+            UncachedReadResult { lineage: self.lineage.clone(), ..UncachedReadResult::default() };
         if !self.range.is_empty() {
             turn();
             // An error is ignored here: the read that needs the bytes will get the same error.
@@ -117,7 +118,7 @@ impl Prefetch {
         oid: Oid,
         offset: u64,
     ) -> Result<Bytes, ShelfError> {
-        let Prefetch { name, limit, indexed, .. } = self;
+        let UncachedReadRequest { name, limit, indexed, .. } = self;
         let place = RecordLocation { name, oid, offset, limit: *limit, indexed: *indexed };
         place.read_record(|len| {
             let read = reads.read(&*self.file, offset, len, *limit, MayWaitForDisk::Yes);
@@ -213,7 +214,7 @@ mod tests {
         shelf
     }
 
-    fn prefetch(shelf: &Shelf, oids: &[u64]) -> Prefetched {
+    fn prefetch(shelf: &Shelf, oids: &[u64]) -> UncachedReadResult {
         let oids: Vec<Oid> = oids.iter().copied().map(Oid).collect();
         shelf.prefetch(&oids, shelf.indexed()).run(|| 2)
     }

@@ -26,7 +26,7 @@ pub use saved::{FilePatches, RESTORED};
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
-use crate::storage::set_aside::{Piece, SetAsideFile};
+use crate::storage::set_aside::{SetAsideFile, SetAsidePiece};
 use crate::storage::{Disk, DiskFile};
 use crate::types::{Generation, Tip};
 
@@ -86,7 +86,7 @@ pub enum ReconstructJob {
     /// Finds the blocks of a copy that have other checksums.
     Compare {
         /// The files that make up the copy.
-        layers: Vec<Piece>,
+        layers: Vec<SetAsidePiece>,
         /// The range to compare. It begins at a block boundary.
         range: std::ops::Range<u64>,
         /// From [`ReconstructJob::Sums`].

@@ -17,7 +17,7 @@ use sha1::{Digest, Sha1};
 use super::scan::{Scan, ScanItem, ScanResumePoint};
 use super::store::Shelf;
 use super::transaction::{announced_len, check_chain, verify};
-use super::{End, ShelfError, Torn, blocks_of};
+use super::{ScanResult, ShelfError, TornTail, blocks_of};
 use crate::storage::block_repair::{BLOCK_LINE, BlockPatch, apply_patch, read_unchecked};
 use crate::storage::task::{DiskTask, TaskDone, perform};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
@@ -40,7 +40,7 @@ pub struct Repaired {
     /// Ranges that were written.
     pub written: Vec<Range<u64>>,
     /// A torn end that was cut off.
-    pub cut: Option<Torn>,
+    pub cut: Option<TornTail>,
     /// Files that contain the old bytes, in the same directory.
     pub kept: Vec<String>,
 }
@@ -95,7 +95,7 @@ fn repair_with(
         // Transactions of stock Durus are not damage, and the copy does not have them.
         let copy = copy.filter(|_| !scan.in_foreign());
         let right = match (&scanned, &proved) {
-            (Ok(End { torn: None, .. }), _) => return Ok(repaired),
+            (Ok(ScanResult { torn: None, .. }), _) => return Ok(repaired),
             (Ok(_) | Err(ShelfError::Corrupt { .. }), Some(reached)) => {
                 transaction(&file, reached, copy)?
             }
@@ -109,7 +109,7 @@ fn repair_with(
                 }
                 write(disk, &file, name, &right, &mut repaired.kept)?;
             }
-            (None, Ok(End { torn: Some(torn), .. })) if may_cut => {
+            (None, Ok(ScanResult { torn: Some(torn), .. })) if may_cut => {
                 let keep_as = free_name(disk, &format!("{name}.torn-{}", torn.offset))?;
                 Shelf::cut_torn(disk, name, &torn, &keep_as)?;
                 repaired.kept.push(keep_as);
@@ -526,7 +526,7 @@ mod tests {
         assert!(get(&disk, NAME) == right);
         put(&disk, NAME, torn);
         let repaired = repair(&disk, NAME, None).unwrap();
-        let Torn { offset, len } = repaired.cut.unwrap();
+        let TornTail { offset, len } = repaired.cut.unwrap();
         assert_eq!(offset + len, torn.len() as u64);
         assert!(get(&disk, NAME) == right[..offset as usize]);
         assert!(get(&disk, &repaired.kept[0]) == torn[offset as usize..]);

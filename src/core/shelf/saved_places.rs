@@ -21,12 +21,12 @@ type Page = [u8; PAGE];
 
 /// What is kept in memory for each page: its first oid and its checksum.
 #[derive(Default)]
-pub(super) struct PageDirectory {
+pub(super) struct PageOidsAndChecksums {
     firsts: Vec<u64>,
     sums: Vec<u32>,
 }
 
-impl PageDirectory {
+impl PageOidsAndChecksums {
     pub fn add(&mut self, page: &Page) {
         self.firsts.push(runs(page).next().map_or(0, |(first, _)| first));
         self.sums.push(crc::of(page));
@@ -40,7 +40,7 @@ pub struct SavedRecordOffsets {
     pub(super) file: Arc<dyn DiskFile>,
     /// Offset of the first page in the file.
     pub(super) start: u64,
-    pub(super) directory: PageDirectory,
+    pub(super) directory: PageOidsAndChecksums,
 }
 
 impl SavedRecordOffsets {
@@ -125,7 +125,7 @@ pub(super) struct OffsetPageWriter<F> {
     used: usize,
     /// Where the last run begins in the page, and its last oid.
     run: Option<(usize, u64)>,
-    directory: PageDirectory,
+    directory: PageOidsAndChecksums,
 }
 
 impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
@@ -135,7 +135,7 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
             page: [0; PAGE],
             used: 0,
             run: None,
-            directory: PageDirectory::default(),
+            directory: PageOidsAndChecksums::default(),
         }
     }
 
@@ -153,7 +153,7 @@ impl<F: FnMut(&[u8]) -> Result<(), DiskError>> OffsetPageWriter<F> {
         Ok(())
     }
 
-    pub fn finish(mut self) -> Result<PageDirectory, DiskError> {
+    pub fn finish(mut self) -> Result<PageOidsAndChecksums, DiskError> {
         if self.used > 0 {
             self.end_page()?;
         }

@@ -16,14 +16,14 @@ use super::transaction::{
     CHAIN_RECORD_LEN, Kind, RecordAt, SEAL_RECORD_LEN, SealInfo, TxError, TxMeta, check_chain,
     parse_chain_record, parse_into, parse_plain_into, u64_at,
 };
-use crate::milestones::{self, Pass};
+use crate::milestones::{self, WholeFilePassKind};
 use crate::storage::{BlockSums, DiskError, DiskFile};
 use crate::types::{Chain, Oid, Seq, Tip};
 
 mod base;
 mod end;
 
-pub use end::{End, Torn, trailing_zeros};
+pub use end::{ScanResult, TornTail, trailing_zeros};
 
 /// The first bytes of a shelf file.
 pub const PREFIX: &[u8; 8] = b"SHELF-1\n";
@@ -99,7 +99,7 @@ pub enum Progress {
     /// The scan has reached `stop_after`.
     Stopped,
     /// The scan has reached the end of the file.
-    End(End),
+    End(ScanResult),
 }
 
 /// The part of the file that a scan reads next.
@@ -339,11 +339,14 @@ impl Scan {
     }
 
     /// Runs to the end.
-    pub fn finish(&mut self, visit: &mut dyn FnMut(ScanItem<'_>)) -> Result<End, ShelfError> {
+    pub fn finish(
+        &mut self,
+        visit: &mut dyn FnMut(ScanItem<'_>),
+    ) -> Result<ScanResult, ShelfError> {
         loop {
             match self.step(u64::MAX, visit)? {
                 Progress::More => {}
-                Progress::Stopped => return Ok(End { torn: None, foreign: None }),
+                Progress::Stopped => return Ok(ScanResult { torn: None, foreign: None }),
                 Progress::End(end) => return Ok(end),
             }
         }
@@ -389,7 +392,7 @@ impl Scan {
 
     /// Hashes all bytes up to `to`, and moves there.
     fn accept(&mut self, to: u64) -> Result<(), ShelfError> {
-        milestones::passed(Pass::Verify, self.at, self.reader.end());
+        milestones::passed(WholeFilePassKind::Verify, self.at, self.reader.end());
         if let Some(whole) = &mut self.whole {
             let mut at = self.at;
             while at < to {
@@ -453,7 +456,7 @@ impl Scan {
     fn transaction(
         &mut self,
         visit: &mut dyn FnMut(ScanItem<'_>),
-    ) -> Result<Option<End>, ShelfError> {
+    ) -> Result<Option<ScanResult>, ShelfError> {
         if self.at == self.reader.end() {
             return self.end(None).map(Some);
         }
@@ -541,7 +544,7 @@ impl Scan {
         meta: TxMeta,
         tip: Tip,
         visit: &mut dyn FnMut(ScanItem<'_>),
-    ) -> Result<Option<End>, ShelfError> {
+    ) -> Result<Option<ScanResult>, ShelfError> {
         let offset = self.at;
         let Some((info, last)) = self.sealed.filter(|_| self.foreign.is_none()) else {
             return Err(self.corrupt("a chained transaction without a seal before it"));

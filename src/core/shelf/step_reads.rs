@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::ShelfError;
-use super::prefetch::Prefetched;
+use super::prefetch::UncachedReadResult;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Oid;
 
@@ -39,7 +39,7 @@ struct CachedRead {
     /// The offset of the last read. `bytes` holds its data, and is empty if nothing was read yet.
     offset: u64,
     bytes: Bytes,
-    prefetched: Option<Prefetched>,
+    prefetched: Option<UncachedReadResult>,
 }
 
 impl CachedRead {
@@ -55,7 +55,7 @@ impl StepReadCache {
     }
 
     /// Provides prefetched data for this step.
-    pub fn give(&self, prefetched: Prefetched) {
+    pub fn give(&self, prefetched: UncachedReadResult) {
         if let Some(kept) = &mut *self.lock() {
             kept.prefetched = Some(prefetched);
         }

@@ -22,7 +22,7 @@ use super::index_file::SavedIndexExtent;
 use super::offset_map::OffsetMap;
 use super::oid_map::OidMap;
 use super::record_cache::RecordCache;
-use super::scan::Torn;
+use super::scan::TornTail;
 use super::step_reads::StepReadCache;
 use super::suspect_blocks::SuspectBlocks;
 use super::transaction::{
@@ -150,7 +150,7 @@ pub struct Opened {
     /// The file with its index, up to its last complete transaction.
     pub shelf: Shelf,
     /// The file ends inside its last transaction. Call `Shelf::cut_torn` before anything is appended.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornTail>,
 }
 
 /// A transaction that has become visible.

@@ -3,7 +3,7 @@
 //! If a read of an open shelf returns wrong bytes, the offset of the 4 KiB block is recorded as a *suspect block*. It
 //! is kept here until the repair takes it, whatever the reader does with the error.
 //!
-//! A block can only be verified by hashes that are not in suspect blocks themselves. A `Span` consists of the
+//! A block can only be verified by hashes that are not in suspect blocks themselves. A `TransactionSpan` consists of the
 //! transactions that overlap some blocks, with the chain before the first one and the chain of the last one. Both
 //! chains are known from memory or from undamaged blocks. If the chain record of the last transaction is in the block
 //! itself, the span also includes the next transaction, and so on.
@@ -115,7 +115,7 @@ impl DamageReportingError for ShelfError {
 
 /// Consecutive transactions between two known chains.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Span {
+pub struct TransactionSpan {
     /// The offset at which the first transaction begins.
     pub from: u64,
     /// The chain before the first transaction.
@@ -149,7 +149,7 @@ impl Shelf {
 
     /// The smallest span whose chains verify the bytes `from..to`, as far as they are after the base. `bad` holds all
     /// suspect blocks, including those of these bytes. None if all bytes are in the base or after the tip.
-    pub fn span(&self, from: u64, to: u64, bad: &BTreeSet<u64>) -> Option<Span> {
+    pub fn span(&self, from: u64, to: u64, bad: &BTreeSet<u64>) -> Option<TransactionSpan> {
         let (from, to) = (from.max(self.base_end()), to.min(self.tip().offset));
         if from >= to {
             return None;
@@ -174,7 +174,7 @@ impl Shelf {
             }
         };
         let ends = replay_log::read(|| ends[before + 1..=nth(after.seq)].to_vec());
-        Some(Span { from: first.offset, before: first.chain, ends, after })
+        Some(TransactionSpan { from: first.offset, before: first.chain, ends, after })
     }
 
     /// The newest transaction that ends at `offset` or before and whose chain can be read.

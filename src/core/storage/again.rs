@@ -10,7 +10,7 @@
 //! read returns other bytes, the write ends with an error (`checked`).
 
 use super::{Disk, DiskError, DiskFile};
-use crate::milestones::{self, Pass};
+use crate::milestones::{self, WholeFilePassKind};
 use crate::mutants::{self, Mutant};
 
 /// Bytes read and written at a time.
@@ -29,7 +29,7 @@ pub fn write_again(file: &dyn DiskFile, from: u64, end: u64) -> Result<u64, Disk
             file.write_at(at, piece)?;
         }
         at += piece.len() as u64;
-        milestones::passed(Pass::WriteAgain, at - from, end - from);
+        milestones::passed(WholeFilePassKind::WriteAgain, at - from, end - from);
     }
     file.truncate(end)?;
     file.sync()?;

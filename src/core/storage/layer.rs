@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::table_file::{BadBlocks, Identity};
+use super::table_file::{BadBlocks, DataFileIdentity};
 use super::{BlockSums, Disk, DiskError, DiskFile};
 
 /// An operation on the directory of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Call<'a> {
+pub enum DirectoryOperation<'a> {
     /// `open`, `exists`, `list` or `read_link`.
     Read,
     /// `create`, with the name.
@@ -28,7 +28,7 @@ pub trait DiskLayer: Send + Sync {
     /// The disk below this layer.
     fn disk(&self) -> &dyn Disk;
     /// Runs before each call. If it returns an error, the call is not forwarded.
-    fn before(&self, _call: Call<'_>) -> Result<(), DiskError> {
+    fn before(&self, _call: DirectoryOperation<'_>) -> Result<(), DiskError> {
         Ok(())
     }
     /// May wrap each file that is opened or created.
@@ -86,39 +86,39 @@ pub trait FileLayer: Send + Sync {
 
 impl<L: DiskLayer> Disk for L {
     fn open(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.before(Call::Read)?;
+        self.before(DirectoryOperation::Read)?;
         Ok(self.wrap(self.disk().open(name)?))
     }
     fn create(&self, name: &str) -> Result<Arc<dyn DiskFile>, DiskError> {
-        self.before(Call::Create(name))?;
+        self.before(DirectoryOperation::Create(name))?;
         Ok(self.wrap(self.disk().create(name)?))
     }
     fn exists(&self, name: &str) -> Result<bool, DiskError> {
-        self.before(Call::Read)?;
+        self.before(DirectoryOperation::Read)?;
         self.disk().exists(name)
     }
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError> {
-        self.before(Call::Rename(from, to))?;
+        self.before(DirectoryOperation::Rename(from, to))?;
         self.disk().rename(from, to)
     }
     fn remove(&self, name: &str) -> Result<(), DiskError> {
-        self.before(Call::Remove(name))?;
+        self.before(DirectoryOperation::Remove(name))?;
         self.disk().remove(name)
     }
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        self.before(Call::Read)?;
+        self.before(DirectoryOperation::Read)?;
         self.disk().list()
     }
     fn sync_dir(&self) -> Result<(), DiskError> {
-        self.before(Call::SyncDir)?;
+        self.before(DirectoryOperation::SyncDir)?;
         self.on_sync_dir()
     }
     fn set_link(&self, name: &str, target: &str) -> Result<(), DiskError> {
-        self.before(Call::SetLink(name, target))?;
+        self.before(DirectoryOperation::SetLink(name, target))?;
         self.disk().set_link(name, target)
     }
     fn read_link(&self, name: &str) -> Result<Option<String>, DiskError> {
-        self.before(Call::Read)?;
+        self.before(DirectoryOperation::Read)?;
         self.disk().read_link(name)
     }
     fn under(&self) -> Option<&dyn Disk> {
@@ -163,7 +163,7 @@ impl<L: FileLayer> DiskFile for L {
     fn forget_sums(&self) {
         self.file().forget_sums();
     }
-    fn identify(&self, of: Identity, base_end: u64) {
+    fn identify(&self, of: DataFileIdentity, base_end: u64) {
         self.file().identify(of, base_end);
     }
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
@@ -171,7 +171,7 @@ impl<L: FileLayer> DiskFile for L {
     }
     fn believe_saved(
         &self,
-        of: Identity,
+        of: DataFileIdentity,
         end: u64,
         needed: &[Range<u64>],
     ) -> Result<Option<Vec<u64>>, DiskError> {
@@ -193,3 +193,7 @@ impl<L: FileLayer> DiskFile for L {
         self.on_sync()
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::DirectoryOperation as Call;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::layer::{Call, DiskLayer, FileLayer};
+use super::layer::{DirectoryOperation, DiskLayer, FileLayer};
 use super::mem::MemDisk;
 use super::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
@@ -50,11 +50,11 @@ impl DiskLayer for ShadowCheckedDisk {
         &self.under
     }
 
-    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
+    fn before(&self, call: DirectoryOperation<'_>) -> Result<(), DiskError> {
         let mut written = self.written.lock().unwrap();
-        if let Call::Create(name) = call {
+        if let DirectoryOperation::Create(name) = call {
             written.remove(name);
-        } else if let Call::Rename(from, to) = call
+        } else if let DirectoryOperation::Rename(from, to) = call
             && let Some(of) = written.remove(from)
         {
             written.insert(to.to_owned(), of);

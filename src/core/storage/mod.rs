@@ -40,7 +40,7 @@ pub mod view;
 pub mod whole;
 
 pub use block_table::BlockSums;
-use table_file::{BadBlocks, Identity};
+use table_file::{BadBlocks, DataFileIdentity};
 
 /// Why a disk operation has failed.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
@@ -189,7 +189,7 @@ pub trait DiskFile: Send + Sync {
     /// Discards all checksums of this file, for all its handles. The file must be verified again before it is used.
     fn forget_sums(&self) {}
     /// Records the generation and base that verification has shown this file to have. The base ends at `base_end`.
-    fn identify(&self, _of: Identity, _base_end: u64) {}
+    fn identify(&self, _of: DataFileIdentity, _base_end: u64) {}
     /// Finds damage in a file whose chain is wrong: the blocks that have other bytes than when the file's table was
     /// last saved (`table_file`). None if there is no table. Reads the whole file.
     fn bad_blocks(&self) -> Result<Option<BadBlocks>, DiskError> {
@@ -201,7 +201,7 @@ pub trait DiskFile: Send + Sync {
     /// file, or if a block in `needed` does not match.
     fn believe_saved(
         &self,
-        _of: Identity,
+        _of: DataFileIdentity,
         _end: u64,
         _needed: &[Range<u64>],
     ) -> Result<Option<Vec<u64>>, DiskError> {

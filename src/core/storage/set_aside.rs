@@ -6,7 +6,7 @@
 //!
 //! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
 //! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,
-//! big-endian). The first line has the fields of [`SetAsideFile`] in their order, and each further line is a [`Piece`].
+//! big-endian). The first line has the fields of [`SetAsideFile`] in their order, and each further line is a [`SetAsidePiece`].
 
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ use crate::types::{Chain, Epoch, Generation};
 
 /// A file that has the bytes of a data file from `offset` on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Piece {
+pub struct SetAsidePiece {
     /// The place of its first byte in the data file.
     pub offset: u64,
     /// Its name in the data directory.
@@ -42,20 +42,20 @@ pub struct SetAsideFile {
     /// The file's name. The part before the pieces is still there.
     pub file: String,
     /// What was put aside, oldest first. The first piece reaches to `end`. Others follow if the rest was damaged again.
-    pub pieces: Vec<Piece>,
+    pub pieces: Vec<SetAsidePiece>,
 }
 
 impl SetAsideFile {
     /// The files that make up the data file. Where they overlap, the earlier one counts.
-    pub fn layers(&self) -> Vec<Piece> {
-        let rest = Piece { offset: 0, name: self.file.clone() };
+    pub fn layers(&self) -> Vec<SetAsidePiece> {
+        let rest = SetAsidePiece { offset: 0, name: self.file.clone() };
         self.pieces.iter().cloned().chain([rest]).collect()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let SetAsideFile { generation, epoch, end, synced, is_all, file, pieces } = self;
         let mut text = format!("{} {} {end} {synced} {is_all} {file}\n", generation.0, epoch.0);
-        for Piece { offset, name } in pieces {
+        for SetAsidePiece { offset, name } in pieces {
             text += &format!("{offset} {name}\n");
         }
         let sum = crc32c::crc32c(text.as_bytes());
@@ -75,9 +75,9 @@ impl SetAsideFile {
         let (is_all, file) = (words.next()?.parse().ok()?, words.next()?.to_owned());
         let piece = |line: &str| {
             let (offset, name) = line.split_once(' ')?;
-            Some(Piece { offset: offset.parse().ok()?, name: name.to_owned() })
+            Some(SetAsidePiece { offset: offset.parse().ok()?, name: name.to_owned() })
         };
-        let pieces: Vec<Piece> = lines.map(piece).collect::<Option<_>>()?;
+        let pieces: Vec<SetAsidePiece> = lines.map(piece).collect::<Option<_>>()?;
         (!pieces.is_empty()).then_some(SetAsideFile {
             generation,
             epoch,
@@ -113,7 +113,7 @@ fn find(disk: &dyn Disk, loss: &LossBound) -> Result<Option<SetAsideFile>, DiskE
             && let Some(generation) = known.or(generation_of(file))
         {
             let (epoch, end, file) = (loss.epoch, bound.offset, file.to_owned());
-            let pieces = vec![Piece { offset, name }];
+            let pieces = vec![SetAsidePiece { offset, name }];
             return Ok(Some(SetAsideFile {
                 generation,
                 epoch,
@@ -160,7 +160,7 @@ mod tests {
             synced: 900,
             is_all: true,
             file: "g00000001.durus".into(),
-            pieces: vec![Piece { offset: 800, name: name.into() }],
+            pieces: vec![SetAsidePiece { offset: 800, name: name.into() }],
         }
     }
 

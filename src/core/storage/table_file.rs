@@ -49,7 +49,7 @@ pub fn is_table(name: &str) -> bool {
 
 /// The data file to which a table belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
+pub struct DataFileIdentity {
     /// The generation that the file's seal names.
     pub generation: Generation,
     /// The chain of that seal.
@@ -60,7 +60,7 @@ pub struct Identity {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BadBlocks {
     /// The file for which the table was saved.
-    pub of: Identity,
+    pub of: DataFileIdentity,
     /// The table contains nothing about bytes from this offset on.
     pub known_to: u64,
     /// Offsets of the changed blocks, ascending.
@@ -72,7 +72,7 @@ const LISTED_MAX: usize = 20;
 
 impl fmt::Display for BadBlocks {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Identity { generation, base_hash } = self.of;
+        let DataFileIdentity { generation, base_hash } = self.of;
         let count = self.offsets.len();
         write!(
             out,
@@ -88,13 +88,13 @@ impl fmt::Display for BadBlocks {
 
 /// A table as read from the disk.
 pub(super) struct SavedChecksumTable {
-    pub of: Identity,
+    pub of: DataFileIdentity,
     /// Checksums by block; None: the chunk is damaged.
     sums: Vec<Option<u32>>,
 }
 
 /// The bytes of a table.
-fn encode(of: Identity, sums: &[u32]) -> Vec<u8> {
+fn encode(of: DataFileIdentity, sums: &[u32]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD + 4 * sums.len() + 4 * sums.len().div_ceil(CHUNK));
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&of.generation.0.to_be_bytes());
@@ -138,14 +138,14 @@ fn decode(bytes: &[u8]) -> Option<SavedChecksumTable> {
         let of = |nth: usize| known.get(nth).filter(|_| is_sound);
         sums.extend((0..left).map(|nth| of(nth).map(|sum| u32::from_be_bytes(*sum))));
     }
-    Some(SavedChecksumTable { of: Identity { generation, base_hash }, sums })
+    Some(SavedChecksumTable { of: DataFileIdentity { generation, base_hash }, sums })
 }
 
 /// Writes the table of a data file. When it returns, content and name are durable.
 pub(super) fn write(
     disk: &dyn Disk,
     data: &str,
-    of: Identity,
+    of: DataFileIdentity,
     sums: &[u32],
 ) -> Result<(), DiskError> {
     whole::write(disk, &name_of(data), &encode(of, sums))
@@ -200,12 +200,17 @@ impl SavedChecksumTable {
     }
 }
 
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::DataFileIdentity as Identity;
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::storage::mem::MemDisk;
 
-    const OF: Identity = Identity { generation: Generation(7), base_hash: Chain([3; 20]) };
+    const OF: DataFileIdentity =
+        DataFileIdentity { generation: Generation(7), base_hash: Chain([3; 20]) };
 
     #[test]
     fn a_table_finds_the_changed_blocks() {

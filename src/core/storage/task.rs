@@ -1,6 +1,6 @@
 //! All changes of the data file and the files beside it, as values.
 //!
-//! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a `Performer`.
+//! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a `DiskTaskExecutor`.
 //! Because of the order, a promise is durable only after everything that was appended before it. A failed task is never
 //! repeated: the contents of the disk are unknown until the file is read again.
 
@@ -132,22 +132,22 @@ pub enum TaskDone {
     Looked(file_check::FileCheckFindings),
 }
 
-/// Executes one batch of tasks; see [`Performer`].
+/// Executes one batch of tasks; see [`DiskTaskExecutor`].
 pub fn perform(
     disk: &dyn Disk,
     tasks: Vec<(u64, DiskTask)>,
 ) -> Vec<(u64, Result<TaskDone, DiskError>)> {
-    Performer::default().perform(disk, tasks)
+    DiskTaskExecutor::default().perform(disk, tasks)
 }
 
 /// Executes batches of tasks in order. After the first failure, no further task is tried, in later batches either: a
 /// write after a failed one would leave a gap.
 #[derive(Default)]
-pub struct Performer {
+pub struct DiskTaskExecutor {
     broken: Option<String>,
 }
 
-impl Performer {
+impl DiskTaskExecutor {
     /// Whether a task has failed.
     pub fn is_broken(&self) -> bool {
         self.broken.is_some()
@@ -366,6 +366,10 @@ fn cut_back(
     }
     file.sync()
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::DiskTaskExecutor as Performer;
 
 #[cfg(test)]
 mod tests {

@@ -44,7 +44,7 @@ fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
 pub(crate) mod testing {
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    use crate::storage::layer::{Call, DiskLayer};
+    use crate::storage::layer::{DirectoryOperation, DiskLayer};
     use crate::storage::mem::MemDisk;
     use crate::storage::{Disk, DiskError};
 
@@ -72,7 +72,7 @@ pub(crate) mod testing {
             &self.disk
         }
 
-        fn before(&self, _: Call<'_>) -> Result<(), DiskError> {
+        fn before(&self, _: DirectoryOperation<'_>) -> Result<(), DiskError> {
             let left = self.left.load(Ordering::Relaxed);
             self.left.store(left.saturating_sub(1), Ordering::Relaxed);
             if left == 1 {

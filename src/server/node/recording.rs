@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use packmaster_core::admin::{data_reply, done_reply, refusal};
-use packmaster_core::node::{Action, Core, Input, Poll};
+use packmaster_core::node::{Action, Core, Input, PollTiming};
 use packmaster_core::recorder;
-use packmaster_core::recorder::{Head, Recorder};
+use packmaster_core::recorder::{Recorder, RecordingHeader};
 use packmaster_core::types::Now;
-use packmaster_core::work::Work;
+use packmaster_core::work::StepCostCounters;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::admin::{AdminReply, AdminRequest, Record};
 use packmaster_proto::control::Process;
@@ -124,7 +124,11 @@ impl RecordedCore {
 
     fn recording(&mut self, reason: &str) -> Vec<Bytes> {
         let version = env!("CARGO_PKG_VERSION").into();
-        self.recorder.recording(&Head { version, node: self.node.clone(), reason: reason.into() })
+        self.recorder.recording(&RecordingHeader {
+            version,
+            node: self.node.clone(),
+            reason: reason.into(),
+        })
     }
 
     /// Answers requests for the configuration or a recording. None if the request is for the core.
@@ -163,7 +167,13 @@ impl RecordedCore {
     }
 
     /// Runs one step of the core, and saves a recording after a panic or a logged error. Returns false after a panic.
-    fn try_step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) -> bool {
+    fn try_step(
+        &mut self,
+        now: Now,
+        input: Input,
+        poll: PollTiming,
+        out: &mut Vec<Action>,
+    ) -> bool {
         IN_STEP.set(true);
         let ran = catch_unwind(AssertUnwindSafe(|| {
             self.recorder.step(&mut self.core, now, input, poll, out)
@@ -180,7 +190,7 @@ impl RecordedCore {
 }
 
 impl Machine for RecordedCore {
-    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>) {
+    fn step(&mut self, now: Now, input: Input, poll: PollTiming, out: &mut Vec<Action>) {
         if let Input::Admin { request, message } = &input
             && let Some(reply) = self.answer(message, now)
         {
@@ -199,7 +209,7 @@ impl Machine for RecordedCore {
         self.recorder.prepare();
     }
 
-    fn work(&self) -> Work {
+    fn work(&self) -> StepCostCounters {
         self.core.work()
     }
 }
@@ -241,11 +251,11 @@ mod tests {
             begin(&config, &process, (FormationRule::Never, [1; 16]), None, &|| (), clock, &log)
                 .unwrap();
         let mut core = RecordedCore::new(begun.core, &config, &process, log.clone());
-        assert!(core.try_step(clock.now(), Input::Tick, Poll::Now, &mut Vec::new()));
+        assert!(core.try_step(clock.now(), Input::Tick, PollTiming::Now, &mut Vec::new()));
         assert!(!core.try_step(
             clock.now(),
             Input::RaftDone { number: 77, result: Ok(()) },
-            Poll::Now,
+            PollTiming::Now,
             &mut Vec::new()
         ));
         let file = recorder::file(&core.recording("test"));
@@ -275,10 +285,10 @@ mod tests {
                 conn: packmaster_core::types::ConnId(1),
                 bytes: vec![0; 100_000].into(),
             };
-            recorder.step(&mut begun.core, now, input, Poll::Now, &mut Vec::new());
+            recorder.step(&mut begun.core, now, input, PollTiming::Now, &mut Vec::new());
             recorder.prepare();
         }
-        let file = recorder::file(&recorder.recording(&Head::default()));
+        let file = recorder::file(&recorder.recording(&RecordingHeader::default()));
         let done = Recording::parse(file.into()).unwrap().replay(&log, &mut |_| {}).unwrap();
         assert_eq!((done.steps, done.outcome), (2, Outcome::Same));
     }

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use packmaster_core::node::io::{Action, Input, Poll};
+use packmaster_core::node::io::{Action, Input, PollTiming};
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{BootId, ConnId, NodeId, Now};
 use packmaster_proto::admin::{AdminReply, AdminRequest};
@@ -55,7 +55,7 @@ struct Echo {
 }
 
 impl Machine for Echo {
-    fn step(&mut self, _: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+    fn step(&mut self, _: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
         let event = match input {
             Input::PeerUp { peer } => Event::Up(peer),
             Input::PeerDown { peer, refused } => Event::Down { peer, refused },

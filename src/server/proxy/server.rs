@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use packmaster_core::durus::BLOCK_OIDS_MAX;
-use packmaster_core::node::io::{Action, Input, Poll, SMALL_COMMIT_BYTES_MAX};
+use packmaster_core::node::io::{Action, Input, PollTiming, SMALL_COMMIT_BYTES_MAX};
 use packmaster_core::proxy::{HandoverError, Proxy, Setup};
 use packmaster_core::types::Now;
 use packmaster_proto::proxy::link_message::Kind;
@@ -91,7 +91,7 @@ struct ProxyDriver {
 }
 
 impl Machine for ProxyDriver {
-    fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+    fn step(&mut self, now: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
         if matches!(input, Input::Tick) {
             self.proxy.set_refused_by_other_cluster(self.dialer.is_refused_by_other_cluster());
         }

@@ -13,7 +13,7 @@ use std::thread::Builder;
 use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::Input;
-use packmaster_core::shelf::Prefetch;
+use packmaster_core::shelf::UncachedReadRequest;
 use packmaster_core::types::ConnId;
 
 use super::reactor::InputSender;
@@ -88,10 +88,10 @@ impl DiskSyncActivity {
 }
 
 /// The queue of the reading threads. They end when it is dropped.
-pub type Readers = Sender<(ConnId, Prefetch)>;
+pub type Readers = Sender<(ConnId, UncachedReadRequest)>;
 
 pub fn start(to_core: &InputSender, syncs: &Arc<DiskSyncActivity>) -> io::Result<Readers> {
-    let (queue, queued) = mpsc::channel::<(ConnId, Prefetch)>();
+    let (queue, queued) = mpsc::channel::<(ConnId, UncachedReadRequest)>();
     let queued = Arc::new(Mutex::new(queued));
     let busy = Arc::new(AtomicUsize::new(0));
     for number in 1..=READERS {

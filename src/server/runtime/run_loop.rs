@@ -7,9 +7,9 @@
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use packmaster_core::node::io::{Action, Input, Poll};
+use packmaster_core::node::io::{Action, Input, PollTiming};
 use packmaster_core::types::Now;
-use packmaster_core::work::Work;
+use packmaster_core::work::StepCostCounters;
 use packmaster_proto::admin::admin_request::Verb;
 use packmaster_proto::control::peer_message::Kind;
 use slog::{Logger, debug, warn};
@@ -30,14 +30,14 @@ const SLOW_STEP: Duration = Duration::from_millis(100);
 
 /// What the loop drives: the core, or a substitute in tests.
 pub trait Machine {
-    fn step(&mut self, now: Now, input: Input, poll: Poll, out: &mut Vec<Action>);
+    fn step(&mut self, now: Now, input: Input, poll: PollTiming, out: &mut Vec<Action>);
     /// The time at which the loop must run the step for `Tick`, in the time of `Now::mono_us`; `u64::MAX`: never.
     fn deadline(&self) -> u64;
     /// All actions have been passed on, so work that is done now delays none of them.
     fn on_flushed(&mut self) {}
     /// The work of the last step.
-    fn work(&self) -> Work {
-        Work::default()
+    fn work(&self) -> StepCostCounters {
+        StepCostCounters::default()
     }
 }
 
@@ -132,7 +132,7 @@ pub fn run<M: Machine, E>(
             now = step(machine, now, input, poll);
         }
         if now.mono_us >= machine.deadline() {
-            step(machine, now, Input::Tick, Poll::Now);
+            step(machine, now, Input::Tick, PollTiming::Now);
         }
         for action in out.drain(..) {
             if let ControlFlow::Break(end) = outlet.dispatch(action) {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     impl Machine for Notes {
-        fn step(&mut self, now: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+        fn step(&mut self, now: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
             self.seen.push(kind(&input));
             match input {
                 Input::Tick => {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Mutex;
 
 use packmaster_core::admin::render::bytes;
-use packmaster_core::milestones::Pass;
+use packmaster_core::milestones::WholeFilePassKind;
 
 use super::systemd;
 use crate::system::lock;
@@ -16,7 +16,7 @@ static STAGE: Mutex<Stage> = Mutex::new(Stage::Preparing);
 pub(crate) enum Stage {
     Preparing,
     /// A pass over the file, with the bytes that are done and the total bytes.
-    Passing(Pass, u64, u64),
+    Passing(WholeFilePassKind, u64, u64),
     /// Waiting for something that only others can provide.
     Waiting(String),
 }
@@ -29,7 +29,7 @@ pub(crate) fn preparing() {
     *lock(&STAGE) = Stage::Preparing;
 }
 
-pub(crate) fn passing(pass: Pass, done: u64, total: u64) {
+pub(crate) fn passing(pass: WholeFilePassKind, done: u64, total: u64) {
     *lock(&STAGE) = Stage::Passing(pass, done, total);
 }
 
@@ -48,11 +48,11 @@ pub(crate) fn show() {
     }
 }
 
-pub(crate) fn doing(pass: Pass) -> &'static str {
+pub(crate) fn doing(pass: WholeFilePassKind) -> &'static str {
     match pass {
-        Pass::Copy => "importing the file",
-        Pass::Verify => "verifying the data file",
-        Pass::WriteAgain => "syncing the data file",
+        WholeFilePassKind::Copy => "importing the file",
+        WholeFilePassKind::Verify => "verifying the data file",
+        WholeFilePassKind::WriteAgain => "syncing the data file",
     }
 }
 

@@ -15,9 +15,9 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use packmaster_core::node::io::Input;
-use packmaster_core::pack::{Job, JobError, JobOutcome, Pace, Rates, Step};
+use packmaster_core::pack::{Job, JobError, JobOutcome, JobRateLimits, JobStepResult, Pace};
 use packmaster_core::storage::checked::CheckedDisk;
-use packmaster_core::storage::task::{DiskTask, Performer};
+use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::RaftRecord;
 use slog::{Logger, info, warn};
@@ -88,7 +88,7 @@ pub fn disk(
     to_core: InputSender,
     syncs: Arc<DiskSyncActivity>,
 ) -> io::Result<Worker<Vec<(u64, DiskTask)>>> {
-    let mut performer = Performer::default();
+    let mut performer = DiskTaskExecutor::default();
     let work = move |tasks: Receiver<Vec<(u64, DiskTask)>>| {
         let mut several = false;
         while let Ok(mut batch) = tasks.recv() {
@@ -167,7 +167,7 @@ pub fn tables(disk: Arc<CheckedDisk>, log: Logger) -> io::Result<Worker<()>> {
 pub struct Jobs {
     disk: Arc<dyn Disk>,
     to_core: InputSender,
-    rates: Arc<RwLock<Rates>>,
+    rates: Arc<RwLock<JobRateLimits>>,
     running: HashMap<u64, (Arc<AtomicBool>, JoinHandle<()>)>,
     nice_policy: Arc<NiceFailureLogger>,
 }
@@ -205,7 +205,7 @@ impl Jobs {
         Ok(())
     }
 
-    pub fn set_rates(&self, rates: Rates) {
+    pub fn set_rates(&self, rates: JobRateLimits) {
         *self.rates.write().expect("nobody panics while it holds this") = rates;
     }
 
@@ -253,7 +253,7 @@ struct RunningJob {
     job: Job,
     disk: Arc<dyn Disk>,
     to_core: InputSender,
-    rates: Arc<RwLock<Rates>>,
+    rates: Arc<RwLock<JobRateLimits>>,
     cancelled: Arc<AtomicBool>,
     pace: Pace,
     began: Instant,
@@ -301,7 +301,7 @@ impl RunningJob {
                 return ControlFlow::Continue(());
             }
             match job.step(&**disk) {
-                Ok(Step::More { permille }) => {
+                Ok(JobStepResult::More { permille }) => {
                     if priority == Priority::Low {
                         quantum.yield_if_over();
                     }
@@ -311,7 +311,7 @@ impl RunningJob {
                         to_core.put(Input::JobProgress { job: *number, permille, moved });
                     }
                 }
-                Ok(Step::Done(outcome)) => break Ok(outcome),
+                Ok(JobStepResult::Done(outcome)) => break Ok(outcome),
                 Err(error) => break Err(error),
             }
         };
@@ -334,7 +334,7 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use bytes::Bytes;
-    use packmaster_core::node::io::{Action, Poll};
+    use packmaster_core::node::io::{Action, PollTiming};
     use packmaster_core::pack::Mark;
     use packmaster_core::storage::layer::FileLayer;
     use packmaster_core::storage::mem::MemDisk;
@@ -353,7 +353,7 @@ mod tests {
     }
 
     impl Machine for Collect {
-        fn step(&mut self, _: Now, input: Input, _: Poll, out: &mut Vec<Action>) {
+        fn step(&mut self, _: Now, input: Input, _: PollTiming, out: &mut Vec<Action>) {
             match input {
                 Input::DiskDone { task, result } => self.done.push((task, result.is_ok())),
                 Input::RaftDone { number, result } => self.done.push((number, result.is_ok())),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use packmaster_core::shelf::{
-    End, Kind, OffsetMap, OidMap, RecordAt, Scan, ScanItem, ShelfError, TxMeta,
+    Kind, OffsetMap, OidMap, RecordAt, Scan, ScanItem, ScanResult, ShelfError, TxMeta,
 };
 use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, Epoch, Generation, Oid, Seq};
@@ -66,7 +66,7 @@ impl DamageScanFindings {
         let torn = end.as_ref().and_then(|end| end.torn.as_ref()).map(|torn| torn.offset);
         let mut at = match (survey.stamps.last(), &end) {
             (None, _) => 0,
-            (Some(_), Some(End { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
+            (Some(_), Some(ScanResult { foreign: Some(_), .. })) => torn.unwrap_or(source.len()),
             (Some(last), _) => last.end,
         };
         let mut prover = TransactionVerifier::new(source);
@@ -98,7 +98,7 @@ impl DamageScanFindings {
     /// Collects what an ordinary scan verifies. Also returns how the file ends, unless it is corrupt.
     fn scan(
         source: &Arc<DamagedFileReader>,
-    ) -> Result<(DamageScanFindings, Option<End>), ShelfError> {
+    ) -> Result<(DamageScanFindings, Option<ScanResult>), ShelfError> {
         let mut survey = DamageScanFindings::default();
         // Transactions of stock Durus after a seal count only if no damage follows.
         let mut foreign: Vec<(u64, Vec<RecordAt>)> = Vec::new();

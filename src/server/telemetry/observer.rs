@@ -13,7 +13,7 @@ use commits::CommitTracer;
 use decisions::DecisionLogger;
 use packmaster_core::control::DecisionKind;
 use packmaster_core::milestones;
-use packmaster_core::milestones::{Command, Milestone};
+use packmaster_core::milestones::{DurusCommandKind, Milestone};
 use packmaster_core::types::Now;
 use prometheus_client::metrics::histogram::Histogram;
 pub use proxied::PendingMeasures;
@@ -84,14 +84,14 @@ impl Observer {
         }
         let Observer { to, commits, decisions, .. } = self;
         match milestone {
-            Milestone::Answered(Command::Load(objects), since) => {
+            Milestone::Answered(DurusCommandKind::Load(objects), since) => {
                 to.measures.load.observe(seconds(since, ended));
                 to.measures.loads.inc_by(objects as u64);
             }
-            Milestone::Answered(Command::Sync, since) => {
+            Milestone::Answered(DurusCommandKind::Sync, since) => {
                 to.measures.sync.observe(seconds(since, ended))
             }
-            Milestone::Answered(Command::Commit(id, seq), since) => {
+            Milestone::Answered(DurusCommandKind::Commit(id, seq), since) => {
                 commits.on_answered(id, seq, (since, ended), to)
             }
             Milestone::Proxied(measured) => {
@@ -127,7 +127,7 @@ pub use self::PendingMeasures as Unreported;
 #[cfg(test)]
 mod tests {
     use packmaster_core::control::Reason;
-    use packmaster_core::milestones::Decided;
+    use packmaster_core::milestones::DecisionMilestone;
     use packmaster_core::types::{BootId, CommitId, Seq};
 
     use super::*;
@@ -183,11 +183,11 @@ mod tests {
             let reason = Some(Reason::MasterDead);
             (
                 0,
-                Milestone::Decided(Box::new(Decided {
+                Milestone::Decided(Box::new(DecisionMilestone {
                     what: "fence".into(),
                     wall_us,
                     reason,
-                    ..Decided::default()
+                    ..DecisionMilestone::default()
                 })),
             )
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use packmaster_core::durus::Limits;
 use packmaster_core::node::{Action, FIRST, Input, Setup, Timing, start};
 use packmaster_core::raft::RaftLog;
-use packmaster_core::replication::transfer::Pacing;
+use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::shelf;
 use packmaster_core::shelf::{Kind, Shelf, TxMeta};
 use packmaster_core::storage::Disk;
@@ -187,7 +187,7 @@ pub fn setup(disk: &Arc<dyn Disk>) -> Setup {
         invalidations_at_once: 256,
         large_commit_bytes: 1 << 20,
         fetch_bytes_per_s_max: None,
-        pacing: Pacing::default(),
+        pacing: TransferSettings::default(),
         kept: Arc::new([]),
         disk: disk.clone(),
         log: slog::Logger::root(slog::Discard, slog::o!()),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use packmaster_core::raft::{RaftLog, Recovered};
+use packmaster_core::raft::{OpenedLogContent, RaftLog};
 use packmaster_core::storage::Disk;
 use packmaster_proto::control::{RaftEntry, RaftHardState, RaftRecord, RaftSnapshot};
 
@@ -110,8 +110,8 @@ fn compacted() -> Vec<RaftRecord> {
 }
 
 /// The expected state after each number of records.
-fn states(records: &[RaftRecord]) -> Vec<Recovered> {
-    let mut states = vec![Recovered::default()];
+fn states(records: &[RaftRecord]) -> Vec<OpenedLogContent> {
+    let mut states = vec![OpenedLogContent::default()];
     for record in records {
         let mut state = states.last().cloned().unwrap_or_default();
         if let Some(snapshot) = &record.snapshot {
@@ -230,12 +230,12 @@ fn check(
     disk: &Arc<dyn Disk>,
     crash: &Crash,
     before: u64,
-    states: &[Recovered],
+    states: &[OpenedLogContent],
 ) -> anyhow::Result<u64> {
     let (_, recovered) = RaftLog::open(disk.clone())?;
     let least = crash.acked.max(before);
     ensure!(!recovered.fresh || least == 0, "the log had {least} records, but starts empty");
-    let found = Recovered { repaired: None, fresh: false, ..recovered };
+    let found = OpenedLogContent { repaired: None, fresh: false, ..recovered };
     // If two numbers of records lead to the same state, the greater one counts.
     let Some(number) = states.iter().rposition(|state| *state == found) else {
         bail!("the log has a state that was never written: {found:?}");
@@ -244,7 +244,10 @@ fn check(
     // The repair is complete: both copies are equal, and the next start repairs nothing.
     let (_, again) = RaftLog::open(disk.clone())?;
     ensure!(again.repaired.is_none(), "the log was repaired a second time: {:?}", again.repaired);
-    ensure!(again == Recovered { fresh: false, ..found }, "the second start read another state");
+    ensure!(
+        again == OpenedLogContent { fresh: false, ..found },
+        "the second start read another state"
+    );
     ensure!(read(&**disk, A)? == read(&**disk, B)?, "the copies differ");
     Ok(number as u64)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use packmaster_core::storage::layer::{Call, DiskLayer, FileLayer};
+use packmaster_core::storage::layer::{DirectoryOperation, DiskLayer, FileLayer};
 use packmaster_core::storage::{Disk, DiskError, DiskFile};
 
 const DIRECTORY: &str = "sync the directory";
@@ -71,13 +71,13 @@ impl DiskLayer for WatchedDisk {
         &*self.inner
     }
 
-    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
+    fn before(&self, call: DirectoryOperation<'_>) -> Result<(), DiskError> {
         self.notes.note(match call {
-            Call::Create(name) => format!("create {name}"),
-            Call::Rename(from, to) => format!("rename {from} to {to}"),
-            Call::Remove(name) => format!("remove {name}"),
-            Call::SetLink(name, target) => format!("link {name} to {target}"),
-            Call::Read | Call::SyncDir => return Ok(()),
+            DirectoryOperation::Create(name) => format!("create {name}"),
+            DirectoryOperation::Rename(from, to) => format!("rename {from} to {to}"),
+            DirectoryOperation::Remove(name) => format!("remove {name}"),
+            DirectoryOperation::SetLink(name, target) => format!("link {name} to {target}"),
+            DirectoryOperation::Read | DirectoryOperation::SyncDir => return Ok(()),
         });
         Ok(())
     }

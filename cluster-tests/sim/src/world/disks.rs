@@ -2,7 +2,7 @@
 //! operation after a simulated delay.
 
 use packmaster_core::node::Input;
-use packmaster_core::pack::{Job, Step};
+use packmaster_core::pack::{Job, JobStepResult};
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::{DiskTask, TaskDone};
 
@@ -166,7 +166,7 @@ impl World {
         }
         self.look(node);
         let result = match step {
-            Ok(Step::More { permille }) => {
+            Ok(JobStepResult::More { permille }) => {
                 let moved = work.moved();
                 self.put(node, Input::JobProgress { job, permille, moved });
                 self.process(node).jobs.insert(job, (work, pace));
@@ -174,7 +174,7 @@ impl World {
                 self.at(after, Event::JobStep { node, life, job });
                 return;
             }
-            Ok(Step::Done(outcome)) => Ok(outcome),
+            Ok(JobStepResult::Done(outcome)) => Ok(outcome),
             Err(error) => {
                 self.trace.line(format_args!("n{} job {job} failed: {error}", node + 1));
                 work.abandon(&*disk);

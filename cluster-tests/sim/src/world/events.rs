@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use packmaster_core::node::Action;
-use packmaster_core::shelf::Prefetch;
+use packmaster_core::shelf::UncachedReadRequest;
 use packmaster_core::storage::DiskError;
 use packmaster_core::storage::task::TaskDone;
 use packmaster_core::types::ConnId;
@@ -65,7 +65,7 @@ pub(super) enum Event {
         node: usize,
         life: u64,
         conn: ConnId,
-        read: Prefetch,
+        read: UncachedReadRequest,
     },
     Start {
         node: usize,

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use packmaster_core::node::io::LANES;
 use packmaster_core::node::{Core, Input};
-use packmaster_core::pack::{Job, Pace, Rates};
+use packmaster_core::pack::{Job, JobRateLimits, Pace};
 use packmaster_core::raft::RaftLog;
 use packmaster_core::recorder::Recorder;
-use packmaster_core::storage::task::{DiskTask, Performer};
+use packmaster_core::storage::task::{DiskTask, DiskTaskExecutor};
 use packmaster_core::types::Now;
 use packmaster_proto::control::RaftRecord;
 
@@ -32,12 +32,12 @@ pub(super) struct Process {
     /// Number of tasks that are being written. Later tasks wait until all of these are done, as in `runtime::threads`.
     pub(super) batch: usize,
     pub(super) disk_busy: bool,
-    pub(super) performer: Performer,
+    pub(super) performer: DiskTaskExecutor,
     pub(super) records: VecDeque<(u64, RaftRecord)>,
     pub(super) raft_busy: bool,
     pub(super) jobs: BTreeMap<u64, (Job, Pace)>,
     /// The rates of these jobs, in bytes per second.
-    pub(super) job_rates: Rates,
+    pub(super) job_rates: JobRateLimits,
     /// The client of each connection.
     pub(super) conns: BTreeMap<u64, usize>,
     /// What has arrived on connections that the node does not read at present.

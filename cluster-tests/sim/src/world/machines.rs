@@ -5,7 +5,7 @@
 //! there are no faults. The large commit must take about the time that its bytes take. The small ones must not wait
 //! long, and there must be no election.
 
-use packmaster_core::node::{Action, Input, Poll};
+use packmaster_core::node::{Action, Input, PollTiming};
 use packmaster_core::types::Now;
 use packmaster_proto::control::Lane;
 
@@ -72,7 +72,7 @@ impl Round {
         process: &mut Process,
         now: Now,
         input: Input,
-        poll: Poll,
+        poll: PollTiming,
         out: &mut Vec<Action>,
     ) {
         let Process { recorder, core, .. } = process;

@@ -8,11 +8,11 @@ use packmaster_core::datadir::{identity, rescue};
 use packmaster_core::delays::FOUND_AFTER_MS;
 use packmaster_core::durus::{INVALIDATIONS_AT_ONCE, LARGE_COMMIT_BYTES, Limits};
 use packmaster_core::node::{Setup, Timing, start};
-use packmaster_core::pack::Rates;
-use packmaster_core::recorder::{Head, Outcome, Recorder, Recording, recorded};
-use packmaster_core::replication::transfer::Pacing;
+use packmaster_core::pack::JobRateLimits;
+use packmaster_core::recorder::{Outcome, Recorder, Recording, RecordingHeader, recorded};
+use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::storage::checked::CheckedDisk;
-use packmaster_core::storage::task::{CURRENT, Performer};
+use packmaster_core::storage::task::{CURRENT, DiskTaskExecutor};
 use packmaster_core::storage::{Disk, synced};
 use packmaster_core::types::{BootId, NodeId, Now};
 
@@ -28,7 +28,7 @@ const BAD_BASE: &str = "the file's base is damaged, and what comes after it is w
 const BY_INDEX: &str = "the data file is opened by its saved index";
 
 /// Files have at most some hundred kilobytes, so windows and pieces are small too.
-const SIM_PACING: Pacing = Pacing {
+const SIM_PACING: TransferSettings = TransferSettings {
     window_start: 4 << 10,
     window_min: 1 << 10,
     window_max: 64 << 10,
@@ -217,11 +217,11 @@ impl World {
             tasks: Vec::new(),
             batch: 0,
             disk_busy: false,
-            performer: Performer::default(),
+            performer: DiskTaskExecutor::default(),
             records: VecDeque::new(),
             raft_busy: false,
             jobs: BTreeMap::new(),
-            job_rates: Rates::default(),
+            job_rates: JobRateLimits::default(),
             conns: BTreeMap::new(),
             unread: BTreeMap::new(),
         });
@@ -318,7 +318,9 @@ impl World {
     /// Checks that a recording has everything on which the steps of the core depend.
     pub(super) fn check_replay(&mut self, node: usize) {
         let Some(process) = &mut self.hosts[node].process else { return };
-        let file = packmaster_core::recorder::file(&process.recorder.recording(&Head::default()));
+        let file = packmaster_core::recorder::file(
+            &process.recorder.recording(&RecordingHeader::default()),
+        );
         let (log, mut last) = (slog::Logger::root(slog::Discard, slog::o!()), None);
         let recording = Recording::parse(file.into()).expect("a recording can be parsed");
         let done = recording.replay(&log, &mut |step| last = Some((step.input, step.actions)));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use packmaster_core::node::{Action, Input, Poll};
+use packmaster_core::node::{Action, Input, PollTiming};
 use packmaster_core::pack::Pace;
 use packmaster_core::replication::quorum::Durability;
 use packmaster_proto::admin;
@@ -73,7 +73,7 @@ impl World {
             // A real round may end after any input, since it takes only what has arrived.
             let next = process.inbox.front().filter(|_| !self.rng.chance(ROUND_ENDS_PERMILLE));
             let poll = input.poll_before(next);
-            shared_polls += u64::from(poll == Poll::Later);
+            shared_polls += u64::from(poll == PollTiming::Later);
             round.step(process, at, input, poll, &mut out);
         }
         if shared_polls > 0 {
@@ -109,7 +109,7 @@ impl World {
         }
         let at = clocks.at(now + round.took_us, started_us);
         if at.mono_us >= process.core.deadline() {
-            round.step(process, at, Input::Tick, Poll::Now, &mut out);
+            round.step(process, at, Input::Tick, PollTiming::Now, &mut out);
         }
         process.round_us = if round.is_felt() { round.took_us } else { 0 };
         if round.is_felt() {

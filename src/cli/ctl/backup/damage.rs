@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use packmaster_core::admin::model::{DamagedBlockUse, Status};
+use packmaster_core::admin::model::{DamageExaminationStatus, Status};
 use packmaster_server::errln;
 
 use crate::client::Client;
@@ -36,7 +36,10 @@ pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
                         RepairWaitOutcome::NoDamage
                     };
                 };
-                if matches!(content, DamagedBlockUse::Needed | DamagedBlockUse::Unknown) {
+                if matches!(
+                    content,
+                    DamageExaminationStatus::Needed | DamageExaminationStatus::Unknown
+                ) {
                     return RepairWaitOutcome::Stays(way_on(content));
                 }
                 if last.replace(content).is_none() {
@@ -44,7 +47,7 @@ pub(super) fn wait(client: &Client) -> RepairWaitOutcome {
                         "the file is damaged: waiting for its repair, or for a pack that removes the damage"
                     );
                 }
-                if content == DamagedBlockUse::Examining || status.pack.is_some() {
+                if content == DamageExaminationStatus::Examining || status.pack.is_some() {
                     busy = Instant::now();
                 }
             }
@@ -64,7 +67,7 @@ pub(super) fn advice(client: &Client) -> Option<&'static str> {
 }
 
 /// What the damaged blocks of the master's current file hold. No other node has more of that file.
-fn content(status: &Status) -> Option<DamagedBlockUse> {
+fn content(status: &Status) -> Option<DamageExaminationStatus> {
     let generation = status.generation.as_ref()?.number;
     let master = status.master.as_deref();
     let nodes = status.nodes.iter().filter(|node| master.is_none_or(|name| name == node.name));
@@ -72,16 +75,18 @@ fn content(status: &Status) -> Option<DamagedBlockUse> {
     damage.find(|bad| bad.generation == generation).map(|bad| bad.content)
 }
 
-fn way_on(content: DamagedBlockUse) -> &'static str {
+fn way_on(content: DamageExaminationStatus) -> &'static str {
     match content {
-        DamagedBlockUse::Garbage => {
+        DamageExaminationStatus::Garbage => {
             "The damaged blocks hold only garbage. Pack, and then try again.\nnext: packmaster ctl pack --wait"
         }
-        DamagedBlockUse::Needed => {
+        DamageExaminationStatus::Needed => {
             "The damaged blocks may hold live objects. `packmaster ctl status` shows whether a node or a backup can \
              repair them. If none can:\nnext: packmaster ctl salvage"
         }
-        DamagedBlockUse::Repairing | DamagedBlockUse::Examining | DamagedBlockUse::Unknown => {
+        DamageExaminationStatus::Repairing
+        | DamageExaminationStatus::Examining
+        | DamageExaminationStatus::Unknown => {
             "The file is damaged. If the damage affects only garbage, a pack removes it: try again afterwards.\nnext: \
              packmaster ctl status"
         }

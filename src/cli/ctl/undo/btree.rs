@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use packmaster_core::admin::top::class_of;
-use packmaster_core::pack::layout::Objects;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::shelf::refs;
 use packmaster_core::types::Oid;
 
@@ -51,7 +51,7 @@ struct BTreeParentGraph {
 }
 
 impl BTreeParentGraph {
-    fn of(present: &mut Objects, classes: &BTreeSet<String>) -> Result<BTreeParentGraph> {
+    fn of(present: &mut ObjectLocations, classes: &BTreeSet<String>) -> Result<BTreeParentGraph> {
         // Sorted in the order of the file, which is read over the network.
         let mut oids = Vec::from_iter(present.oids());
         oids.sort_by_cached_key(|oid| present.place(*oid));
@@ -92,8 +92,8 @@ impl BTreeParentGraph {
 pub(super) fn check(
     undo: &mut UndoAnalysis,
     classes: &BTreeSet<String>,
-    earlier: &mut Objects,
-    present: &mut Objects,
+    earlier: &mut ObjectLocations,
+    present: &mut ObjectLocations,
 ) -> Result<()> {
     let shape = BTreeParentGraph::of(present, classes)?;
     let mut pending =

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use packmaster_core::shelf;
-use packmaster_core::shelf::{Adopted, Shelf, ShelfError, Torn};
+use packmaster_core::shelf::{Adopted, Shelf, ShelfError, TornTail};
 use packmaster_core::storage::Disk;
 use packmaster_core::types::Seq;
 use packmaster_server::disk::posix::PosixDisk;
@@ -20,7 +20,7 @@ pub fn adopt(file: &Path, cut_torn: bool) -> Result<()> {
     let adopted = match shelf::adopt(&disk, name) {
         Err(ShelfError::Torn { offset, len, .. }) if cut_torn => {
             let keep_as = format!("{name}.torn-{offset}");
-            Shelf::cut_torn(&disk, name, &Torn { offset, len }, &keep_as)?;
+            Shelf::cut_torn(&disk, name, &TornTail { offset, len }, &keep_as)?;
             errln!("{len} bytes from offset {offset} on were cut off and kept as {keep_as}");
             match shelf::adopt(&disk, name) {
                 Err(ShelfError::AlreadyChained { .. }) => {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use anyhow::Result;
-use packmaster_core::pack::layout::Objects;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::types::Oid;
 use packmaster_server::errln;
 use packmaster_server::terminal::EscapingWriter;
@@ -75,8 +75,8 @@ pub fn diff(args: &Args) -> Result<()> {
 }
 
 fn compare(
-    old: &mut Objects,
-    new: &mut Objects,
+    old: &mut ObjectLocations,
+    new: &mut ObjectLocations,
     tell: &mut dyn FnMut(Oid, Change, String) -> Result<()>,
 ) -> Result<()> {
     let mut oids: Vec<Oid> = old.oids().chain(new.oids()).collect();
@@ -133,7 +133,7 @@ mod tests {
         let objects = |name: &str, bytes: Vec<u8>| {
             let file = disk.create(name).unwrap();
             file.write_at(0, &bytes).unwrap();
-            Objects::of(file, None, &mut |_, _| {}).unwrap()
+            ObjectLocations::of(file, None, &mut |_, _| {}).unwrap()
         };
         let a = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nA\n.", &[]), (2, b"gone", &[])];
         let b = &[(0, &b"root"[..], &[][..]), (1, b"\x80\x02cm\nB\n.", &[]), (3, b"new", &[])];

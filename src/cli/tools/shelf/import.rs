@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use indicatif::HumanBytes;
-use packmaster_core::pack::{Build, Built};
+use packmaster_core::pack::{Build, FinishedBase};
 use packmaster_core::shelf::{MapShape, PREFIX, check_record, refs};
 use packmaster_core::storage::{Disk, DiskFile};
 use packmaster_core::types::Oid;
@@ -58,7 +58,7 @@ pub fn import(args: &Args) -> Result<()> {
 }
 
 /// Creates a plain file with the objects of `source`. The file gets its name when it is complete and durable.
-pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<Built> {
+pub fn write(source: &str, disk: &dyn Disk, name: &str) -> Result<FinishedBase> {
     let loose = format!("{name}.loose");
     let built = gather(source, disk, &loose)
         .and_then(|()| finish(Build::plain(loose.clone(), part(name)), disk, name));
@@ -218,7 +218,7 @@ impl ImportFile {
 mod tests {
     use std::fs;
 
-    use packmaster_core::pack::layout::Objects;
+    use packmaster_core::pack::layout::ObjectLocations;
     use packmaster_core::shelf::testing::{plain_file, record};
 
     use super::*;
@@ -255,7 +255,7 @@ mod tests {
         let disk = MemDisk::new();
         let bytes = plain_file(&[(0, b"root", &[2]), (1, b"garbage", &[]), (2, b"two", &[0])], &[]);
         disk.create("f")?.write_at(0, &bytes)?;
-        let objects = Objects::of(disk.open("f")?, None, &mut |_, _| {})?;
+        let objects = ObjectLocations::of(disk.open("f")?, None, &mut |_, _| {})?;
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         let address = listener.local_addr()?.to_string();
         std::thread::spawn(move || serve::run(&listener, objects, "a test"));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::shelf::{Kind, RecordAt, ScanItem, Torn, TxMeta};
+use packmaster_core::shelf::{Kind, RecordAt, ScanItem, TornTail, TxMeta};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Tip;
 use packmaster_server::terminal::EscapingWriter;
@@ -164,7 +164,7 @@ pub fn log(args: &Args) -> Result<()> {
     print(rows.iter(), args.output)?;
     // Everything that could be read is shown before an error.
     let (_, end) = scanned?;
-    if let Some(Torn { offset, len }) = end.torn {
+    if let Some(TornTail { offset, len }) = end.torn {
         bail!("the file ends with an incomplete transaction: {len} bytes from offset {offset} on");
     }
     Ok(())

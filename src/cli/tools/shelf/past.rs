@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use packmaster_core::admin::rfc3339;
-use packmaster_core::pack::layout::Objects;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::shelf::{Moment, Scan, ScanResumePoint};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Seq;
@@ -93,17 +93,17 @@ pub(crate) fn check_reached(moment: Moment, reached: &ScanResumePoint) -> Result
 }
 
 /// Reads the objects of a file as of the point in time `at`.
-pub fn open(file: &Path, at: &PointInTime) -> Result<Objects> {
+pub fn open(file: &Path, at: &PointInTime) -> Result<ObjectLocations> {
     let objects = objects(open_read_only(file)?, at.moment())?;
     at.check(file, objects.reached())?;
     Ok(objects)
 }
 
 /// Reads the objects of an open file, up to a point in time or to its end.
-pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<Objects> {
+pub(crate) fn objects(file: Arc<dyn DiskFile>, moment: Option<Moment>) -> Result<ObjectLocations> {
     let bar = progress_bar();
     let scan = Scan::new(file, None)?.expecting_chain()?.hashed_by(HashBehind::start());
-    let objects = Objects::found_by(scan.at_moment(moment), &mut |done, whole| {
+    let objects = ObjectLocations::found_by(scan.at_moment(moment), &mut |done, whole| {
         bar.set_length(whole);
         bar.set_position(done);
     })?;
@@ -127,7 +127,7 @@ fn no_such_moment(file: &Path) -> Result<String> {
 }
 
 /// Describes the state that was read: "seq 12 of 2026-12-19T14:00:00Z", or the part of that which is known.
-pub fn describe(objects: &Objects) -> String {
+pub fn describe(objects: &ObjectLocations) -> String {
     let reached = objects.reached();
     match (reached.sealed, rfc3339(reached.time_us)) {
         (Some((_, tip)), Some(time)) => format!("seq {} of {time}", tip.seq),

@@ -13,7 +13,9 @@ use std::thread;
 
 use anyhow::Result;
 use indicatif::ProgressBar;
-use packmaster_core::shelf::{End, Progress, Scan, ScanItem, check_chain, split_transactions};
+use packmaster_core::shelf::{
+    Progress, Scan, ScanItem, ScanResult, check_chain, split_transactions,
+};
 use packmaster_core::storage::{DiskError, DiskFile};
 use packmaster_core::types::{Chain, Tip};
 use packmaster_server::system::lock;
@@ -29,7 +31,7 @@ const STEP_BYTES: u64 = 4 << 20;
 /// The result of verifying a whole file.
 pub struct FileVerificationResult {
     pub scan: Scan,
-    pub end: End,
+    pub end: ScanResult,
     /// The parts that do not match their hashes, in the order of the file.
     pub bad: Vec<Mismatch>,
 }
@@ -105,7 +107,7 @@ fn read(
     seals: &Sender<HashMessage>,
     runs: &Sender<TransactionRun>,
     visit: &mut dyn FnMut(ScanItem<'_>),
-) -> Result<End> {
+) -> Result<ScanResult> {
     let mut run = TransactionRun { range: 0..0, before: Chain::ZERO };
     // Sending fails if a thread has ended with an error, which is reported when it is joined.
     let hand_out = |run: &mut TransactionRun, tip: &Tip| {

@@ -17,7 +17,7 @@ use packmaster_core::durus::wire::{
     Command, INVALID, KEY_ERROR, OKAY, PROTOCOL_VERSION, put_record_header,
 };
 use packmaster_core::durus::{Limits, wire};
-use packmaster_core::pack::layout::Objects;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::types::Oid;
 use packmaster_server::system::lock;
 use packmaster_server::{errln, outln};
@@ -41,7 +41,7 @@ pub struct Args {
 
 /// What all clients share.
 struct ServerState {
-    objects: Mutex<Objects>,
+    objects: Mutex<ObjectLocations>,
     /// Oids for new objects of clients, which are never stored.
     next_oid: AtomicU64,
     has_refused: AtomicBool,
@@ -54,13 +54,13 @@ pub fn serve(args: &Args) -> Result<()> {
 }
 
 /// Reports what is served and where, and serves it until the process exits.
-pub fn run(listener: &TcpListener, objects: Objects, whose: &str) -> Result<()> {
+pub fn run(listener: &TcpListener, objects: ObjectLocations, whose: &str) -> Result<()> {
     let (what, address) = (past::describe(&objects), listener.local_addr()?);
     outln!("{whose} as of {what}, read-only, at {address}");
     accept(listener, objects)
 }
 
-fn accept(listener: &TcpListener, objects: Objects) -> Result<()> {
+fn accept(listener: &TcpListener, objects: ObjectLocations) -> Result<()> {
     let next_oid = objects.oids().last().map_or(0, |oid| oid.0 + 1).into();
     let has_refused = AtomicBool::new(false);
     let served = Arc::new(ServerState { objects: Mutex::new(objects), next_oid, has_refused });
@@ -168,7 +168,7 @@ mod tests {
         commit(&mut shelf, &[(0, b"root", &[1]), (1, b"as it was", &[])]);
         commit(&mut shelf, &[(1, b"as it is", &[]), (2, b"new", &[])]);
         let then = Some(Moment::Seq(Seq(1)));
-        let objects = Objects::of(shelf.file(), then, &mut |_, _| {}).unwrap();
+        let objects = ObjectLocations::of(shelf.file(), then, &mut |_, _| {}).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || accept(&listener, objects));

@@ -10,7 +10,8 @@ use indicatif::ProgressBar;
 use packmaster_core::admin::rfc3339;
 use packmaster_core::admin::shell::quoted;
 use packmaster_core::shelf::{
-    End, OffsetMap, Scan, ScanItem, Shelf, ShelfError, Torn, announced_len, find_flipped_bit, parse,
+    OffsetMap, Scan, ScanItem, ScanResult, Shelf, ShelfError, TornTail, announced_len,
+    find_flipped_bit, parse,
 };
 use packmaster_core::storage::checked::CheckedDisk;
 use packmaster_core::storage::{CHECK_BLOCK, Disk, DiskFile};
@@ -119,8 +120,8 @@ fn examined(file: &Arc<dyn DiskFile>, bar: &ProgressBar) -> Result<Examined> {
 }
 
 /// The state of a file in a few words, and what to do with it.
-fn diagnose(scan: &Scan, end: &End) -> (String, Option<SuggestedRemedy>) {
-    if let Some(Torn { offset, len }) = &end.torn {
+fn diagnose(scan: &Scan, end: &ScanResult) -> (String, Option<SuggestedRemedy>) {
+    if let Some(TornTail { offset, len }) = &end.torn {
         let what = format!(
             "incomplete, {len} bytes from offset {offset} on are an unfinished transaction"
         );

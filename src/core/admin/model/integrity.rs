@@ -46,13 +46,13 @@ pub struct RotStatus {
     /// Blocks where the file was right and the stored checksum was wrong.
     pub vouched_blocks: u64,
     /// Damaged blocks that are not repaired yet, by generation.
-    pub unrepaired: Vec<Unrepaired>,
+    pub unrepaired: Vec<UnrepairedBlocks>,
 }
 
 /// All unrepaired blocks of 4 KiB in one data file of a node. They need not be adjacent, and the reason is that of the
 /// first one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Unrepaired {
+pub struct UnrepairedBlocks {
     /// The generation of the damaged file.
     pub generation: u64,
     /// Offset of the first of these blocks, in bytes.
@@ -65,13 +65,13 @@ pub struct Unrepaired {
     pub waits_for: Vec<String>,
     /// What the blocks hold.
     #[serde(default)]
-    pub content: DamagedBlockUse,
+    pub content: DamageExaminationStatus,
 }
 
 /// What damaged blocks hold. A node examines that when no other node can repair them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DamagedBlockUse {
+pub enum DamageExaminationStatus {
     /// The repair is still expected to succeed.
     Repairing,
     /// The examination runs.
@@ -86,7 +86,7 @@ pub enum DamagedBlockUse {
     Unknown,
 }
 
-impl Unrepaired {
+impl UnrepairedBlocks {
     /// As a sentence for people.
     pub fn text(&self) -> String {
         let blocks = match self.blocks {

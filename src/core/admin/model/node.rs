@@ -69,7 +69,7 @@ pub struct NodeStatus {
     pub version: String,
     /// The formats that the node supports; `null` if it has not reported them, as with version 0.1.0.
     #[serde(default)]
-    pub formats: Option<Formats>,
+    pub formats: Option<SupportedVersions>,
     /// Where clients and other nodes reach it.
     pub addresses: Addresses,
     /// The node was seen recently enough to count as answering.
@@ -141,7 +141,7 @@ pub struct NodeStatus {
 
 /// The protocol versions and the data format that a node's binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Formats {
+pub struct SupportedVersions {
     /// The oldest version of the protocol between nodes that it speaks.
     pub protocol_oldest: u32,
     /// The newest version of that protocol that it speaks.

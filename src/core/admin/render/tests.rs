@@ -2,8 +2,8 @@ use super::*;
 use crate::admin::glance;
 use crate::admin::history::{Decision, History};
 use crate::admin::model::{
-    GenerationStatus, IfMasterDied, Loser, NodeStatus, OddityStatus, PackNode, PackStatus, Phase,
-    Status, Verdict,
+    GenerationStatus, IfMasterDied, NodeStatus, OddityStatus, PackNode, PackStatus,
+    PassedOverCandidate, Phase, Status, Verdict,
 };
 
 /// The status with its broken lines joined. Each of them must fit.
@@ -59,7 +59,10 @@ fn three() -> Status {
         if_master_died: IfMasterDied {
             winner: Some("n2".into()),
             transactions_at_risk: 0,
-            others: vec![Loser { name: "n3".into(), why: "it is shutting down".into() }],
+            others: vec![PassedOverCandidate {
+                name: "n3".into(),
+                why: "it is shutting down".into(),
+            }],
         },
         nodes: vec![node("n1"), node("n2"), node("n3")],
         next: vec!["packmaster ctl pack".into()],

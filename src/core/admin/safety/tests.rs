@@ -9,7 +9,7 @@ use prost::Message;
 use super::*;
 use crate::admin::view::LastBeat;
 use crate::control::State;
-use crate::failover::election::{ElectionOutcome, Report, decide};
+use crate::failover::election::{ElectionOutcome, VoterPositionReport, decide};
 use crate::replication::wire;
 use crate::types::BootId;
 
@@ -109,8 +109,8 @@ fn situation(dice: &mut Dice) -> ClusterView {
 }
 
 /// What the node of this heartbeat would report.
-fn report(member: &Member, beat: &Beat) -> Report {
-    Report {
+fn report(member: &Member, beat: &Beat) -> VoterPositionReport {
+    VoterPositionReport {
         epoch: Epoch(8),
         boot: BootId(beat.boot),
         position: wire::position("position", beat.position.as_ref()).expect("valid"),
@@ -140,7 +140,7 @@ fn elected(view: &ClusterView) -> Option<String> {
         let heard = &view.heard[&NodeId(member.id)];
         (heard.age_ms < view.silence_ms).then(|| (NodeId(member.id), report(member, &heard.beat)))
     });
-    let reports: BTreeMap<NodeId, Report> = reports.collect();
+    let reports: BTreeMap<NodeId, VoterPositionReport> = reports.collect();
     match decide(&state, state.fencing().expect("fenced"), &reports, true) {
         ElectionOutcome::Elect(elect) => Some(view.name(NodeId(elect.master))),
         ElectionOutcome::Wait | ElectionOutcome::Blocked(_) | ElectionOutcome::Alarm(_) => None,

@@ -4,7 +4,7 @@ use slog::o;
 
 use super::*;
 use crate::shelf::testing::commit;
-use crate::storage::layer::{Call, DiskLayer};
+use crate::storage::layer::{DirectoryOperation, DiskLayer};
 use crate::storage::mem::MemDisk;
 use crate::types::Oid;
 
@@ -19,8 +19,8 @@ impl DiskLayer for KilledDisk {
         &self.disk
     }
 
-    fn before(&self, call: Call<'_>) -> Result<(), DiskError> {
-        if call != Call::Read {
+    fn before(&self, call: DirectoryOperation<'_>) -> Result<(), DiskError> {
+        if call != DirectoryOperation::Read {
             let mut left = self.left.lock().unwrap();
             *left = left.checked_sub(1).ok_or_else(|| DiskError::Io {
                 verb: "change",

@@ -7,10 +7,10 @@ use super::*;
 use crate::replication::wire::Position;
 use crate::types::{BootId, Chain, Generation, Seq, Tip};
 
-fn report(epoch: u64, boot: u64, may_be_master: bool) -> Report {
+fn report(epoch: u64, boot: u64, may_be_master: bool) -> VoterPositionReport {
     let chain = |fill| Chain(bytes20(fill)[..].try_into().unwrap());
     let tip = Tip { epoch: Epoch(1), seq: Seq(9), offset: 900, chain: chain(3) };
-    Report {
+    VoterPositionReport {
         epoch: Epoch(epoch),
         boot: BootId(boot),
         position: Position { generation: Generation(1), base_hash: chain(1), tip },
@@ -36,7 +36,7 @@ fn a_node_that_is_shutting_down_is_asked_again_after_its_restart() {
         fixture.beat(id).promised = 2;
     }
     fixture.decide();
-    let damaged = Report { quarantined: Some("damaged".into()), ..report(2, 3, true) };
+    let damaged = VoterPositionReport { quarantined: Some("damaged".into()), ..report(2, 3, true) };
     fixture.controller.on_report(NodeId(3), damaged);
     fixture.controller.on_report(NodeId(1), report(2, 1, false));
     fixture.controller.on_report(NodeId(2), report(2, 2, false));

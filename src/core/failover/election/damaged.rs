@@ -3,19 +3,19 @@
 
 use std::collections::BTreeMap;
 
-use super::{QuorumProof, Report, is_sound, name, order};
+use super::{QuorumProof, VoterPositionReport, is_sound, name, order};
 use crate::control::State;
 use crate::mutants::{self, Mutant};
 use crate::replication::quorum::majority;
 use crate::replication::wire::Position;
 use crate::types::{BootId, NodeId, Tip};
 
-type CountedReports<'a> = BTreeMap<NodeId, &'a Report>;
+type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
 
 /// Looks for a proof without a majority of clean reports (see `election`).
 pub(super) fn enough(
     state: &State,
-    reports: &BTreeMap<NodeId, Report>,
+    reports: &BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> Option<QuorumProof> {
     let needed = majority(state.voters().len());
@@ -44,14 +44,14 @@ pub(super) fn enough(
 }
 
 fn recovering<'a>(
-    reports: &'a BTreeMap<NodeId, Report>,
+    reports: &'a BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'a>,
-) -> impl Iterator<Item = (NodeId, &'a Report)> {
+) -> impl Iterator<Item = (NodeId, &'a VoterPositionReport)> {
     let others = reports.iter().filter(|(id, _)| !counted.contains_key(id));
     others.filter(|(_, report)| report.recovering).map(|(id, report)| (*id, report))
 }
 
-fn bound_of(report: &Report) -> Option<Position> {
+fn bound_of(report: &VoterPositionReport) -> Option<Position> {
     if mutants::broken(Mutant::UnknownBoundCounts) {
         Some(report.bound.unwrap_or(report.position))
     } else {
@@ -85,7 +85,7 @@ fn greatest(counted: &CountedReports<'_>) -> Option<Tip> {
 /// being in any undamaged file, what each node reports, and what the administrator can do.
 pub(super) fn blocked(
     state: &State,
-    reports: &BTreeMap<NodeId, Report>,
+    reports: &BTreeMap<NodeId, VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> Option<String> {
     if counted.len() == reports.len() || reports.len() < majority(state.voters().len()) {
@@ -124,7 +124,7 @@ pub(super) fn blocked(
 fn reported_by(
     state: &State,
     id: NodeId,
-    report: Option<&Report>,
+    report: Option<&VoterPositionReport>,
     counted: &CountedReports<'_>,
 ) -> String {
     let name = name(state, id);
@@ -134,13 +134,13 @@ fn reported_by(
         Some(report) if counted.contains_key(&id) => {
             format!("{name} has everything up to {}", at(&report.position.tip))
         }
-        Some(Report { recovering: true, bound: Some(bound), .. }) => {
+        Some(VoterPositionReport { recovering: true, bound: Some(bound), .. }) => {
             format!("{name}'s damaged file went up to {}", at(&bound.tip))
         }
-        Some(Report { recovering: true, .. }) => {
+        Some(VoterPositionReport { recovering: true, .. }) => {
             format!("it is unknown how far {name}'s lost file went")
         }
-        Some(Report { quarantined: Some(quarantine), .. }) => {
+        Some(VoterPositionReport { quarantined: Some(quarantine), .. }) => {
             format!("{name} does not vote ({})", quarantine.in_short())
         }
         Some(_) => format!("{name} does not have the current generation yet"),

@@ -13,11 +13,11 @@ fn fenced() -> (State, Fencing) {
     (fixture.state, fence)
 }
 
-fn report(state: &State, seq: u64, bad_from: Option<u64>) -> Report {
+fn report(state: &State, seq: u64, bad_from: Option<u64>) -> VoterPositionReport {
     let current = state.generation().expect("agreed");
     let chain = Chain([seq as u8; 20]);
     let tip = Tip { epoch: Epoch(1), seq: Seq(seq), offset: 100 * seq, chain };
-    Report {
+    VoterPositionReport {
         epoch: Epoch(2),
         boot: BootId(1),
         position: Position { generation: current.number, base_hash: current.base_hash, tip },
@@ -83,11 +83,11 @@ fn the_first_epoch_is_above_all_epochs_of_the_file() {
     let low = fence(&mut state, 1, 1);
     let (known, _) = fenced();
     let told = |epoch: u64, file: u64| {
-        let mut report = Report { epoch: Epoch(epoch), ..report(&known, 5, None) };
+        let mut report = VoterPositionReport { epoch: Epoch(epoch), ..report(&known, 5, None) };
         report.position.tip.epoch = Epoch(file);
         report
     };
-    let blank = |epoch: u64| Report { blank: true, ..told(epoch, 0) };
+    let blank = |epoch: u64| VoterPositionReport { blank: true, ..told(epoch, 0) };
     let reports = |epoch: u64, file: u64| {
         BTreeMap::from([
             (NodeId(1), blank(epoch)),

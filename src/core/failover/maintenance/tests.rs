@@ -1,6 +1,6 @@
 use packmaster_proto::control::NodeDrain;
 
-use super::super::election::{ElectionOutcome, Report, decide};
+use super::super::election::{ElectionOutcome, VoterPositionReport, decide};
 use super::super::fixture::ControllerFixture;
 use super::*;
 use crate::replication::wire::Position;
@@ -94,7 +94,7 @@ fn a_promote_when_idle_waits_while_clients_commit() {
 fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
     let report = |seq: u64| {
         let tip = Tip { epoch: Epoch(1), seq: Seq(seq), offset: seq, chain: Chain([3; 20]) };
-        Report {
+        VoterPositionReport {
             epoch: Epoch(2),
             boot: BootId(7),
             position: Position { generation: Generation(1), base_hash: Chain([1; 20]), tip },
@@ -111,8 +111,8 @@ fn a_node_that_is_passed_over_gives_the_floor_and_is_the_last_resort() {
     for arrange in [ControllerFixture::drain, ControllerFixture::pause_for_an_hour] {
         for (reason, other, winner) in [
             (Reason::MasterDead, report(8), 3),
-            (Reason::MasterDead, Report { failing: true, ..report(9) }, 2),
-            (Reason::MasterDead, Report { may_be_master: false, ..report(9) }, 2),
+            (Reason::MasterDead, VoterPositionReport { failing: true, ..report(9) }, 2),
+            (Reason::MasterDead, VoterPositionReport { may_be_master: false, ..report(9) }, 2),
             (Reason::NotOpened, report(8), 2),
             (Reason::NotOpened, report(9), 3),
         ] {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delays::CONTROLLER_EVERY_US;
 use crate::failover::controller::{Controller, ControllerAction, PromoteRequest, preflight};
-use crate::failover::election::Report;
+use crate::failover::election::VoterPositionReport;
 use crate::node::state::{Context, consensus, members};
 use crate::types::{Epoch, NodeId};
 
@@ -52,7 +52,7 @@ impl ControllerRunner {
         self.controller.on_state_changed();
     }
 
-    pub(in crate::node) fn on_report(&mut self, from: NodeId, report: Report) {
+    pub(in crate::node) fn on_report(&mut self, from: NodeId, report: VoterPositionReport) {
         self.controller.on_report(from, report);
     }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::Refusal;
 use crate::delays::SCRUB_AGAIN_MS;
 use crate::node::state::{Action, Context, JobDone, JobPurpose, jobs, local_file, members};
-use crate::pack::{Job, JobError, JobOutcome, Rates};
+use crate::pack::{Job, JobError, JobOutcome, JobRateLimits};
 use crate::shelf::{INDEX, ShelfError, Verify, VerifySummary};
 use crate::types::{Generation, Now, Seq, Tip};
 
@@ -36,7 +36,7 @@ pub(in crate::node) struct ScrubScheduler {
     /// The last pass has found a damaged block, with this error. The next pass begins when the block is repaired.
     waits: Option<String>,
     /// The rates that were last sent to the shell.
-    rates: Option<Rates>,
+    rates: Option<JobRateLimits>,
     /// This process has not verified the file up to this transaction.
     owed: Option<Seq>,
     /// Why this process exits as soon as the saved index is removed.
@@ -99,7 +99,7 @@ impl ScrubScheduler {
 
     /// Sends the rates to the shell, which does not know the cluster's settings.
     fn tell_rates(&mut self, cx: &mut Context) {
-        let rates = Rates { jobs: cx.settings.rate, scrub: cx.settings.scrub_rate };
+        let rates = JobRateLimits { jobs: cx.settings.rate, scrub: cx.settings.scrub_rate };
         if self.rates != Some(rates) {
             self.rates = Some(rates);
             cx.out.push(Action::JobRates(rates));

@@ -98,8 +98,8 @@ fn writes_that_finish_in_one_round_are_acknowledged_once() {
 #[test]
 fn only_traffic_shares_a_poll() {
     let traffic = || from_master(pb::Append::default());
-    assert_eq!(traffic().poll_before(Some(&traffic())), Poll::Later);
-    assert_eq!(traffic().poll_before(None), Poll::Now);
-    assert_eq!(traffic().poll_before(Some(&Input::Stop)), Poll::Now);
-    assert_eq!(Input::Stop.poll_before(Some(&traffic())), Poll::Now);
+    assert_eq!(traffic().poll_before(Some(&traffic())), PollTiming::Later);
+    assert_eq!(traffic().poll_before(None), PollTiming::Now);
+    assert_eq!(traffic().poll_before(Some(&Input::Stop)), PollTiming::Now);
+    assert_eq!(Input::Stop.poll_before(Some(&traffic())), PollTiming::Now);
 }

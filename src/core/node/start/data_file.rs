@@ -8,7 +8,7 @@ use crate::shelf::reconstruct::flipped_bit;
 use crate::shelf::{self, Hashing, Opened, Shelf, ShelfError};
 use crate::storage::block_repair::read_unchecked;
 use crate::storage::loss::{self, LossBound};
-use crate::storage::set_aside::{self, Piece, SetAsideFile};
+use crate::storage::set_aside::{self, SetAsideFile, SetAsidePiece};
 use crate::storage::task::{CURRENT, FIRST, RECOVERING, generation_of};
 use crate::storage::{Disk, DiskError, DiskFile, promise, synced};
 use crate::types::{Epoch, Generation, Now, Tip};
@@ -114,7 +114,7 @@ pub(super) fn open_current(
         let len = file.len()?;
         let (end, bound) = how_far(&name, &*file, len, noted)?;
         let loss = LossBound { epoch: promised, generation, end, bound };
-        let piece = torn.as_ref().map(|_| Piece { offset: tip.offset, name: keep_as });
+        let piece = torn.as_ref().map(|_| SetAsidePiece { offset: tip.offset, name: keep_as });
         note_loss(
             &**disk,
             loss,
@@ -208,7 +208,7 @@ fn note_loss(
     disk: &dyn Disk,
     loss: LossBound,
     found: &DamagedFileAtStart<'_>,
-    piece: Option<Piece>,
+    piece: Option<SetAsidePiece>,
 ) -> Result<(), DiskError> {
     let Some(piece) = piece else { return loss::write(disk, loss) };
     let mut kept = set_aside::read(disk)?.unwrap_or(SetAsideFile {
@@ -308,7 +308,7 @@ fn begin_anew(
         let (end, bound) = how_far(name, &*file, len, noted)?;
         let fresh = || format!("orphans/{name}-damaged-{}", now.wall_us);
         keep_as = Some(unused_name(disk, name)?.unwrap_or_else(fresh));
-        let piece = keep_as.clone().map(|name| Piece { offset: 0, name });
+        let piece = keep_as.clone().map(|name| SetAsidePiece { offset: 0, name });
         let found = DamagedFileAtStart { name, generation, len, noted };
         note_loss(disk, LossBound { end, bound, ..unknown }, &found, piece)?;
     } else {

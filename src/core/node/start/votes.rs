@@ -6,7 +6,7 @@ use super::{StartError, members};
 use crate::control::{Member, State};
 use crate::mutants::{self, Mutant};
 use crate::node::state::Setup;
-use crate::raft::{RaftLog, RaftLogError, Recovered};
+use crate::raft::{OpenedLogContent, RaftLog, RaftLogError};
 use crate::storage::promise::{self, PromiseError};
 use crate::storage::task::{AMNESIAC, CONFIRMED, CURRENT, REJOINING};
 use crate::storage::{Disk, DiskError};
@@ -15,7 +15,7 @@ use crate::types::Epoch;
 /// What the Raft log and the files beside it say about this node's part in the cluster.
 pub(super) struct RecoveredVotingState {
     /// The content of the Raft log.
-    pub recovered: Recovered,
+    pub recovered: OpenedLogContent,
     /// The members in the configuration, with which Raft began.
     pub founders: Vec<Member>,
     pub lost: MissingFiles,
@@ -107,7 +107,7 @@ fn begin_raft_log_anew(
     keep: bool,
     why: &str,
     log: &slog::Logger,
-) -> Result<(RaftLog, Recovered), StartError> {
+) -> Result<(RaftLog, OpenedLogContent), StartError> {
     if !marked {
         disk.create(REJOINING)?.sync()?;
         disk.sync_dir()?;

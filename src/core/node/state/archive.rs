@@ -15,7 +15,7 @@ use crate::types::Now;
 
 /// What the shell has reported about the archive and about backups.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Archive {
+pub struct ArchiveReportState {
     /// The shell's last report, and when it came.
     report: Option<(ArchiveReport, Now)>,
     backup_wall_us: u64,

@@ -12,10 +12,11 @@ use slog::Logger;
 use crate::clock::ClusterClockEstimator;
 use crate::control::{Settings, State};
 use crate::node::state::local_file::{AcknowledgedPosition, Tasks};
-use crate::node::state::members::Members;
+use crate::node::state::members::UnconfirmedMembership;
 use crate::node::state::stop::Shutdown;
 use crate::node::state::{
-    Action, Consensus, Damage, DiskTaskPurpose, Event, Jobs, LocalFile, Losses, Peers, Setup, Voter,
+    Action, Consensus, Damage, DiskTaskPurpose, Event, Jobs, LocalFile, Peers, Setup,
+    UnreportedCutTails, Voter,
 };
 use crate::replication::requests::{self, ReplyEnvelope, RequestEnvelope};
 use crate::storage::task::DiskTask;
@@ -63,15 +64,15 @@ pub struct Context {
     pub raft: Consensus,
     pub voter: Voter,
     pub peers: Peers,
-    pub members: Members,
+    pub members: UnconfirmedMembership,
     pub file: LocalFile,
     pub acknowledged: AcknowledgedPosition,
-    pub losses: Losses,
+    pub losses: UnreportedCutTails,
     pub damage: Damage,
     pub tasks: Tasks,
     pub jobs: Jobs,
-    pub archive: super::archive::Archive,
-    pub releases: super::way_back::Releases,
+    pub archive: super::archive::ArchiveReportState,
+    pub releases: super::way_back::ReleasedRestoreStates,
     pub stopping: Shutdown,
     pub own: Queues,
 }

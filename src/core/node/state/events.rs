@@ -5,7 +5,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::failover::controller::PromoteRequest;
-use crate::failover::election::Report;
+use crate::failover::election::VoterPositionReport;
 use crate::replication::wire::Position;
 use crate::shelf::Shelf;
 use crate::types::{Epoch, NodeId, Seq, Tip};
@@ -40,7 +40,7 @@ pub enum Event {
     /// The current file was put back under its name, and must be verified.
     VerifyAgain,
     /// On the Raft leader: a voter has reported its position.
-    Reported(NodeId, Box<Report>),
+    Reported(NodeId, Box<VoterPositionReport>),
     /// On the Raft leader: an administrator wants another master, and knew of this epoch.
     PromoteAsked(PromoteRequest, Epoch),
     /// On the master: commits must wait until the given node has all transactions and is elected.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::durus::{Access, SessionAction};
 use crate::pack;
-use crate::shelf::{Prefetch, Prefetched};
+use crate::shelf::{UncachedReadRequest, UncachedReadResult};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, TaskDone};
 use crate::types::{ConnId, LinkId, NodeId};
@@ -122,12 +122,12 @@ pub enum Input {
         /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
-    /// Answers `Action::Prefetch`.
+    /// Answers `Action::UncachedReadRequest`.
     Prefetched {
         /// The client that waits for the objects.
         conn: ConnId,
         /// What the other thread has read.
-        read: Prefetched,
+        read: UncachedReadResult,
     },
     /// A request of an administrator or a tool.
     Admin {
@@ -248,12 +248,12 @@ pub enum Action {
         /// The key of the limit that was exceeded, if this is the reason.
         limit: Option<&'static str>,
     },
-    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by `Prefetched`.
+    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by `UncachedReadResult`.
     Prefetch {
         /// The client that waits for the objects.
         conn: ConnId,
         /// Which records to read, and from which file.
-        read: Prefetch,
+        read: UncachedReadRequest,
     },
     /// Send a message between a proxy and a node. It is lost only together with the link.
     LinkSend {
@@ -306,7 +306,7 @@ pub enum Action {
         job: u64,
     },
     /// From now on, all jobs keep to these rates for reading and writing (`pack::Pace`).
-    JobRates(pack::Rates),
+    JobRates(pack::JobRateLimits),
     /// Drop this value on another thread. Freeing an index of millions of objects takes longer than a step may.
     Free(Box<dyn Send>),
     /// Exit the process, and log the reason.
@@ -325,7 +325,7 @@ pub enum Action {
 
 /// When the core polls its handlers after an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Poll {
+pub enum PollTiming {
     /// At the end of this step.
     Now,
     /// At the end of a later step of the same round. So the commits of a round share one append for each slave, and its
@@ -337,11 +337,11 @@ impl Input {
     /// Returns when to poll the handlers after this input, if `next` is the following input of this round. Only the
     /// traffic of loads and commits shares a poll. Every other input finds the handlers up to date, and has its effects
     /// at once.
-    pub fn poll_before(&self, next: Option<&Input>) -> Poll {
+    pub fn poll_before(&self, next: Option<&Input>) -> PollTiming {
         if self.is_traffic() && next.is_some_and(Input::is_traffic) {
-            Poll::Later
+            PollTiming::Later
         } else {
-            Poll::Now
+            PollTiming::Now
         }
     }
 

@@ -32,7 +32,7 @@ pub enum IgnoreReason {
 
 /// What this node has heard of nodes, disks and addresses that the replicated state does not have.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Members {
+pub struct UnconfirmedMembership {
     /// Members that run on another disk than the cluster knows under their id. Nothing else that they say counts.
     other_disks: BTreeMap<NodeId, UnexpectedMemberDisk>,
     /// Members whose last heartbeat came from this cluster's successor after a rescue. They may have kept their disks.
@@ -74,7 +74,7 @@ pub struct ReportedMemberAddress {
     pub heard: Now,
 }
 
-impl Members {
+impl UnconfirmedMembership {
     getters!(ref newcomers: BTreeMap<NodeId, (MemberMessage, Now)>);
     getters!(ref hinted: BTreeMap<NodeId, MemberMessage>);
 

@@ -37,12 +37,12 @@ pub mod way_back;
 pub use consensus::Consensus;
 pub use context::{BadMessage, Context, HandlerResult, LoopbackMessage, bad};
 pub use events::{Event, MastershipInfo, RebasedFile};
-pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, Poll};
+pub use io::{Action, Input, LOADED_WINDOW_BYTES, LOADS_MAX, PollTiming};
 pub use jobs::{GenerationJob, JobDone, JobPurpose, Jobs};
 pub use local_file::{
     BlockListState, Damage, DamageAssessment, DamageRelevance, DiskTaskPurpose, FETCH_BYTES_MAX,
-    LocalFile, Losses, NextGenerationFile, Piece, RepairBlocker, ServedFile, VisibleExtent,
-    cut_before, rechain_onto,
+    LocalFile, NextGenerationFile, Piece, RepairBlocker, ServedFile, UnreportedCutTails,
+    VisibleExtent, cut_before, rechain_onto,
 };
 pub use members::IgnoreReason;
 pub use peers::Peers;

@@ -10,7 +10,7 @@ use crate::durus;
 use crate::failover::controller::Timing;
 use crate::node::state::FETCH_BYTES_MAX;
 use crate::node::state::local_file::FOLLOW_BYTES;
-use crate::replication::transfer::Pacing;
+use crate::replication::transfer::TransferSettings;
 use crate::storage::Disk;
 use crate::storage::file_check::ConstantFile;
 use crate::types::{BootId, NodeId};
@@ -69,7 +69,7 @@ pub struct Setup {
     /// Greatest rate at which a base is fetched, in bytes per second. None: no limit.
     pub fetch_bytes_per_s_max: Option<u64>,
     /// How transactions are divided and paced on their way to slaves.
-    pub pacing: Pacing,
+    pub pacing: TransferSettings,
     /// Small files that never change, and are recreated if they are removed.
     pub kept: Arc<[ConstantFile]>,
     /// The data directory.
@@ -107,7 +107,7 @@ impl Setup {
             invalidations_at_once: durus::INVALIDATIONS_AT_ONCE,
             large_commit_bytes: durus::LARGE_COMMIT_BYTES,
             fetch_bytes_per_s_max: None,
-            pacing: Pacing::default(),
+            pacing: TransferSettings::default(),
             kept: Arc::new([]),
             disk,
             log: crate::replay_log::no_log(),

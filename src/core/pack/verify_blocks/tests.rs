@@ -17,9 +17,9 @@ fn written() -> (ShadowCheckedDisk, Shelf) {
     (disk, shelf)
 }
 
-fn proof(shelf: &Shelf, from: u64, to: u64) -> Proof {
+fn proof(shelf: &Shelf, from: u64, to: u64) -> HashCheckPlan {
     let bad = blocks_of(from, to).collect();
-    let mut proof = Proof::default();
+    let mut proof = HashCheckPlan::default();
     proof.span(&shelf.span(from, to, &bad).unwrap());
     proof
 }
@@ -32,7 +32,7 @@ fn judged(disk: &ShadowCheckedDisk, judge: BlockVerifier) -> BlockVerdict {
     }
 }
 
-fn of_ours(disk: &ShadowCheckedDisk, proof: Proof, blocks: &[u64]) -> BlockVerdict {
+fn of_ours(disk: &ShadowCheckedDisk, proof: HashCheckPlan, blocks: &[u64]) -> BlockVerdict {
     let doubtful = blocks.iter().map(|block| (*block, CHECK_BLOCK)).collect();
     judged(disk, BlockVerifier::of_ours(NAME.into(), proof, doubtful))
 }
@@ -105,9 +105,9 @@ fn a_base_is_checked_by_its_blocks_or_as_a_whole() {
     let mut lister = BlockHasher::new(64);
     lister.push(&bytes[..end as usize]);
     let blocks = Arc::new(lister.finish());
-    let mut by_blocks = Proof::default();
+    let mut by_blocks = HashCheckPlan::default();
     by_blocks.blocks(&blocks, [0].into_iter());
-    let mut whole = Proof::default();
+    let mut whole = HashCheckPlan::default();
     whole.base(begin, end, shelf.base_hash());
     for (at, right) in [(None, true), (Some(2), false), (Some(begin + 30), false)] {
         if let Some(at) = at {

@@ -125,7 +125,7 @@ fn a_node_of_another_cluster_is_not_even_the_last_choice() {
 #[test]
 fn a_stored_commit_that_waits_for_every_voter_leaves_the_proxy_ready() {
     for is_oldest_stored in [false, true] {
-        let mut progress = Progress::default();
+        let mut progress = AwaitedAnswerTimes::default();
         let oldest = [Some(1), None];
         let pending = PendingWork {
             is_registered: true,

@@ -5,7 +5,7 @@
 
 use crate::delays::NODE_SILENT_MS;
 use crate::failover::silence::WorstDelay;
-use crate::failover::watch::{PeerActivity, Watch, WatchAction};
+use crate::failover::watch::{MasterSilenceWatch, PeerActivity, WatchAction};
 use crate::types::{LinkId, NodeId, Now};
 
 /// The least delay of an answer that the proxy allows for.
@@ -14,7 +14,7 @@ const DELAY_MS_MIN: u64 = 15;
 /// Probes the followed node while clients wait for it, and decides when the node is overdue.
 #[derive(Default)]
 pub(super) struct FollowedNodeWatchdog {
-    watch: Watch,
+    watch: MasterSilenceWatch,
     /// The followed link, if its node sends pulses.
     watched: Option<LinkId>,
     /// The round trips of the last seconds.

@@ -23,15 +23,15 @@ fn snapshot(index: u64) -> RaftRecord {
     RaftRecord { snapshot: Some(snapshot), ..Default::default() }
 }
 
-fn open(disk: &TestDisk) -> Result<(RaftLog, Recovered), RaftLogError> {
+fn open(disk: &TestDisk) -> Result<(RaftLog, OpenedLogContent), RaftLogError> {
     RaftLog::open(Arc::new(disk.clone()))
 }
 
 /// Creates a log of records 1 to `count`. Returns the expected content after each number of records.
-fn log_of(disk: &TestDisk, count: u64) -> Vec<Recovered> {
+fn log_of(disk: &TestDisk, count: u64) -> Vec<OpenedLogContent> {
     let (mut log, recovered) = open(disk).unwrap();
     assert!(recovered.fresh);
-    let mut states = vec![Recovered::default()];
+    let mut states = vec![OpenedLogContent::default()];
     for n in 1..=count {
         log.append(&record(n)).unwrap();
         states.push(of(&log.image));
@@ -39,13 +39,13 @@ fn log_of(disk: &TestDisk, count: u64) -> Vec<Recovered> {
     states
 }
 
-fn of(image: &LogImage) -> Recovered {
+fn of(image: &LogImage) -> OpenedLogContent {
     let LogImage { hard_state, snapshot, entries } = image.clone();
-    Recovered { hard_state, snapshot, entries: entries.into(), fresh: false, repaired: None }
+    OpenedLogContent { hard_state, snapshot, entries: entries.into(), fresh: false, repaired: None }
 }
 
 /// Opens the log, ignores what was repaired, and checks that it is intact and can be appended to.
-fn recover(disk: &TestDisk) -> Result<Recovered, RaftLogError> {
+fn recover(disk: &TestDisk) -> Result<OpenedLogContent, RaftLogError> {
     let (mut log, mut recovered) = open(disk)?;
     assert!(!recovered.fresh);
     recovered.repaired = None;

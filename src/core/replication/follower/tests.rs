@@ -3,8 +3,13 @@ use crate::types::{Chain, Epoch};
 
 const LONG: u64 = 10 << 20;
 
-fn pacing() -> Pacing {
-    Pacing { window_start: 1000, window_min: 1000, window_max: 1000, ..Pacing::default() }
+fn pacing() -> TransferSettings {
+    TransferSettings {
+        window_start: 1000,
+        window_min: 1000,
+        window_max: 1000,
+        ..TransferSettings::default()
+    }
 }
 
 fn tip(seq: u64) -> Tip {
@@ -131,7 +136,7 @@ fn has(incoming: u64, number: u64) -> AppendAck {
 }
 
 fn with_pieces() -> FollowerProgress {
-    let pacing = Pacing { piece_min: 250, piece_max: 250, ..pacing() };
+    let pacing = TransferSettings { piece_min: 250, piece_max: 250, ..pacing() };
     let mut slave = FollowerProgress { window: SendWindow::new(pacing, at(0)), ..streamed_to() };
     assert_eq!(pieces(&mut slave, long_tip(6), 0), [(0, 250), (250, 250), (500, 250), (750, 250)]);
     slave

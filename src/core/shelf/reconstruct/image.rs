@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Patches, ReconstructTarget};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
-use crate::storage::set_aside::Piece;
+use crate::storage::set_aside::SetAsidePiece;
 use crate::storage::view::{ReadOnly, View};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 
@@ -14,10 +14,12 @@ pub(super) fn of(
     damaged: &ReconstructTarget,
 ) -> Result<Arc<dyn DiskFile>, DiskError> {
     let layers = match damaged {
-        ReconstructTarget::InUse { name, .. } => vec![Piece { offset: 0, name: name.clone() }],
+        ReconstructTarget::InUse { name, .. } => {
+            vec![SetAsidePiece { offset: 0, name: name.clone() }]
+        }
         ReconstructTarget::Kept(kept) => {
             // Only the first piece shows how the file ended, so no other layer may stand in for it.
-            let Piece { offset, name } = kept.pieces[0].clone();
+            let SetAsidePiece { offset, name } = kept.pieces[0].clone();
             let wanted = kept.end.saturating_sub(offset);
             if disk.open(&name)?.len()? != wanted {
                 return Err(DiskError::Short { name, offset: 0, wanted });
@@ -31,11 +33,11 @@ pub(super) fn of(
 /// Joins layers: each byte comes from the first layer that has it, or else is zero. `end` defaults to the layers' end.
 pub(super) fn join(
     disk: &dyn Disk,
-    layers: &[Piece],
+    layers: &[SetAsidePiece],
     end: Option<u64>,
 ) -> Result<Arc<dyn DiskFile>, DiskError> {
     let mut opened = Vec::new();
-    for Piece { offset, name } in layers {
+    for SetAsidePiece { offset, name } in layers {
         let file = match disk.open(name) {
             Err(DiskError::Missing { .. }) => continue,
             file => file?,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::mixtures::{self, MixtureStrategy};
 use super::{FilePatches, MergeOutcome, Patches, ReconstructTarget, image};
-use crate::shelf::{End, Kind, Progress, Scan, ScanItem, ScanResumePoint, ShelfError};
+use crate::shelf::{Kind, Progress, Scan, ScanItem, ScanResult, ScanResumePoint, ShelfError};
 use crate::storage::block_repair::{apply_patches, read_unchecked};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile};
 use crate::types::{Chain, Tip};
@@ -90,8 +90,10 @@ impl Merge {
         });
         let is_torn = match progress {
             Ok(Progress::More | Progress::Stopped) => return Ok(None),
-            Ok(Progress::End(End { torn: None, foreign: None })) => return self.finish().map(Some),
-            Ok(Progress::End(End { foreign, .. })) => foreign.is_none(),
+            Ok(Progress::End(ScanResult { torn: None, foreign: None })) => {
+                return self.finish().map(Some);
+            }
+            Ok(Progress::End(ScanResult { foreign, .. })) => foreign.is_none(),
             Err(ShelfError::Io(error)) => return Err(error.into()),
             Err(_) => false,
         };

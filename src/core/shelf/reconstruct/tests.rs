@@ -44,7 +44,7 @@ fn kept(ours: &[u8]) -> SetAsideFile {
         synced: ours.len() as u64,
         is_all: true,
         file: NAME.into(),
-        pieces: vec![Piece { offset: 0, name: PIECE.into() }],
+        pieces: vec![SetAsidePiece { offset: 0, name: PIECE.into() }],
     }
 }
 

@@ -26,7 +26,7 @@ pub(super) const SECTOR: u64 = 512;
 
 /// An incomplete transaction at the end of a file: `len` bytes from `offset`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Torn {
+pub struct TornTail {
     /// Where it begins, which is the end of the complete transactions.
     pub offset: u64,
     /// Bytes from there to the end of the file.
@@ -35,9 +35,9 @@ pub struct Torn {
 
 /// The result of a scan without an error.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct End {
+pub struct ScanResult {
     /// None if the file ends with a complete transaction.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornTail>,
     /// Stock Durus has appended transactions from this offset on, and no later seal covers them.
     pub foreign: Option<u64>,
 }
@@ -45,7 +45,11 @@ pub struct End {
 impl Scan {
     /// Decides whether the file is torn or corrupt at `at`, where an invalid transaction begins. `end` is the end of
     /// that transaction, or None if it would lie beyond the end of the file.
-    pub(super) fn classify_end(&mut self, end: Option<u64>, why: &str) -> Result<End, ShelfError> {
+    pub(super) fn classify_end(
+        &mut self,
+        end: Option<u64>,
+        why: &str,
+    ) -> Result<ScanResult, ShelfError> {
         let from = self.foreign.or(self.last_empty).unwrap_or(self.at);
         if holds_chain_record(&self.file, from, self.reader.end())? {
             return Err(self.corrupt(why));
@@ -72,7 +76,7 @@ impl Scan {
     }
 
     /// Ends the scan. `torn` is the offset at which an incomplete last transaction begins, if there is one.
-    pub(super) fn end(&mut self, torn: Option<u64>) -> Result<End, ShelfError> {
+    pub(super) fn end(&mut self, torn: Option<u64>) -> Result<ScanResult, ShelfError> {
         // After a seal, a crash can leave empty transactions in a file that had already grown. They contain nothing to
         // adopt.
         let (foreign, torn) = match self.foreign {
@@ -80,8 +84,8 @@ impl Scan {
             foreign => (foreign, torn),
         };
         let end = self.reader.end();
-        let torn = torn.map(|offset| Torn { offset, len: end - offset });
-        Ok(End { torn, foreign })
+        let torn = torn.map(|offset| TornTail { offset, len: end - offset });
+        Ok(ScanResult { torn, foreign })
     }
 }
 

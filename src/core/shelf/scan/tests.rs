@@ -28,7 +28,7 @@ fn sample() -> (Vec<u8>, Vec<u64>) {
     (get(&disk, "f"), ends)
 }
 
-fn open(bytes: &[u8]) -> Result<(u64, Option<Torn>), ShelfError> {
+fn open(bytes: &[u8]) -> Result<(u64, Option<TornTail>), ShelfError> {
     let disk = MemDisk::new();
     put(&disk, "f", bytes);
     let opened = Shelf::open(&disk, "f")?;
@@ -42,7 +42,7 @@ fn a_tail_cut_at_any_byte_is_torn() {
     let [.., before, end] = ends[..] else { panic!() };
     assert_eq!(open(&bytes[..before as usize]).unwrap(), (before, None));
     for len in before + 1..end {
-        let torn = Torn { offset: before, len: len - before };
+        let torn = TornTail { offset: before, len: len - before };
         assert_eq!(open(&bytes[..len as usize]).unwrap(), (before, Some(torn)), "cut at {len}");
     }
 }
@@ -79,7 +79,7 @@ fn a_zeroed_length_is_corruption_if_the_chain_record_is_complete() {
     bad[last..last + 8].fill(0);
     assert!(matches!(open(&bad), Err(ShelfError::Corrupt { .. })));
     bad.truncate(bytes.len() - 1);
-    let torn = Torn { offset: ends[2], len: bad.len() as u64 - ends[2] };
+    let torn = TornTail { offset: ends[2], len: bad.len() as u64 - ends[2] };
     assert_eq!(open(&bad).unwrap(), (ends[2], Some(torn)));
 }
 
@@ -88,7 +88,7 @@ fn zeros_at_the_end_are_a_torn_end() {
     let (mut bytes, ends) = sample();
     for zeros in 1..40 {
         bytes.push(0);
-        let torn = Torn { offset: ends[3], len: zeros };
+        let torn = TornTail { offset: ends[3], len: zeros };
         assert_eq!(open(&bytes).unwrap(), (ends[3], Some(torn)));
     }
 }
@@ -320,7 +320,7 @@ fn an_unused_file_is_hashed_if_it_ends_in_a_chain_record() {
         assert!(scan(&bytes[..*end as usize]).whole_hash().is_some(), "up to {end}");
     }
     let (seal, end) = sealed_at(&bytes).unwrap();
-    assert_eq!(end, End { torn: None, foreign: None });
+    assert_eq!(end, ScanResult { torn: None, foreign: None });
     for plain in [&bytes[..seal], &bytes[..seal - 8], &b"SHELF-1\n"[..], b""] {
         assert!(scan(plain).whole_hash().is_none());
     }

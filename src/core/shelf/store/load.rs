@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Shelf;
 use crate::replay_log;
 use crate::shelf::ShelfError;
-use crate::shelf::prefetch::{Prefetch, Prefetched, RecordLocation};
+use crate::shelf::prefetch::{RecordLocation, UncachedReadRequest, UncachedReadResult};
 use crate::shelf::record_cache::RecordCache;
 use crate::shelf::step_reads::MayWaitForDisk;
 use crate::storage::DiskError;
@@ -109,7 +109,7 @@ impl Shelf {
 
     /// Collects what loads of these objects would have to wait for, as of transaction `seq` if that state is known.
     /// Another thread reads it.
-    pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> Prefetch {
+    pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
         let before = self.before.as_ref().filter(|before| before.knows(seq));
         let place = |oid| match before.and_then(|before| before.place(oid, seq)) {
             Some(place) => place,
@@ -117,7 +117,7 @@ impl Shelf {
         };
         let limit = self.written();
         let wanted = oids.iter().map(|oid| (*oid, place(*oid)));
-        Prefetch {
+        UncachedReadRequest {
             name: self.name.clone(),
             file: self.file.clone(),
             map: self.map.clone(),
@@ -131,8 +131,8 @@ impl Shelf {
     }
 
     /// Prepares a prefetch by which another thread brings `range` into the page cache, as far as it is in the file.
-    pub fn prefetch_range(&self, range: Range<u64>) -> Prefetch {
-        Prefetch {
+    pub fn prefetch_range(&self, range: Range<u64>) -> UncachedReadRequest {
+        UncachedReadRequest {
             range: range.start..range.end.min(self.written()),
             ..self.prefetch(&[], self.indexed)
         }
@@ -149,7 +149,7 @@ impl Shelf {
 
     /// Provides prefetched data for the loads of this step. Ignored if it belongs to another file, or if this one was
     /// cut back since, because the bytes at the same offsets may be different.
-    pub fn give(&self, prefetched: Prefetched) {
+    pub fn give(&self, prefetched: UncachedReadResult) {
         if replay_log::read(|| Arc::ptr_eq(&prefetched.lineage, &self.lineage)) {
             self.step_reads.give(prefetched);
         }

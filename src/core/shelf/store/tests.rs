@@ -281,7 +281,7 @@ fn the_verified_part_of_a_damaged_file_can_be_opened() {
         assert_eq!(opened.shelf.tip(), *before);
         assert_eq!(
             opened.torn,
-            Some(Torn { offset: before.offset, len: good.len() as u64 - before.offset })
+            Some(TornTail { offset: before.offset, len: good.len() as u64 - before.offset })
         );
         if at == tips[2].offset + 40 {
             assert_eq!(opened.shelf.load(Oid(2)).unwrap().unwrap(), record(2, &[2], &[]));

@@ -9,7 +9,7 @@ use super::FailedCheckCounts;
 use super::table::FileChecksumState;
 use crate::mutants::{self, Mutant};
 use crate::storage::block_table::{BlockSums, PartialBlockChecksum, outside};
-use crate::storage::table_file::{self, BadBlocks, Identity};
+use crate::storage::table_file::{self, BadBlocks, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError, DiskFile, crc};
 use crate::work;
 
@@ -324,7 +324,7 @@ impl DiskFile for CheckedFile {
         self.table.begin_anew();
     }
 
-    fn identify(&self, of: Identity, base_end: u64) {
+    fn identify(&self, of: DataFileIdentity, base_end: u64) {
         self.table.identify(of, base_end);
     }
 
@@ -335,7 +335,7 @@ impl DiskFile for CheckedFile {
 
     fn believe_saved(
         &self,
-        of: Identity,
+        of: DataFileIdentity,
         end: u64,
         needed: &[Range<u64>],
     ) -> Result<Option<Vec<u64>>, DiskError> {

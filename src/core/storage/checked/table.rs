@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::storage::block_table::BlockChecksumTable;
-use crate::storage::table_file::{self, Identity};
+use crate::storage::table_file::{self, DataFileIdentity};
 use crate::storage::{CHECK_BLOCK, Disk, DiskError};
 
 /// A table is saved again if this many more blocks are known, or an eighth of the saved number, or if the base is
@@ -30,7 +30,7 @@ pub(super) struct FileChecksumState {
 #[derive(Clone, Copy, Default)]
 struct SavedTableExtent {
     /// The identity of the file; None if it is not verified yet.
-    of: Option<Identity>,
+    of: Option<DataFileIdentity>,
     /// Number of blocks that contain the base and its seal. The table should be saved when all of them are known.
     base_blocks: u64,
     blocks: u64,
@@ -102,7 +102,7 @@ impl FileChecksumState {
     }
 
     /// Records the identity of the file and the end of its base, after the file was verified.
-    pub fn identify(&self, of: Identity, base_end: u64) {
+    pub fn identify(&self, of: DataFileIdentity, base_end: u64) {
         let mut saving = self.saving();
         (saving.of, saving.base_blocks) = (Some(of), base_end.div_ceil(CHECK_BLOCK));
     }

@@ -354,7 +354,7 @@ fn reads_during_appends_are_correct() {
 
 #[test]
 fn tables_are_saved_and_removed_with_their_files() {
-    use crate::storage::table_file::Identity;
+    use crate::storage::table_file::DataFileIdentity;
     use crate::types::{Chain, Generation};
 
     let (disk, mem) = disk();
@@ -363,7 +363,7 @@ fn tables_are_saved_and_removed_with_their_files() {
     file.write_at(0, &content).unwrap();
     file.sync().unwrap();
     assert_eq!(disk.save_tables(true).unwrap(), 0, "the file is not verified yet");
-    let of = Identity { generation: Generation(1), base_hash: Chain([1; 20]) };
+    let of = DataFileIdentity { generation: Generation(1), base_hash: Chain([1; 20]) };
     file.identify(of, 0);
     assert_eq!(disk.save_tables(false).unwrap(), 1);
     assert_eq!(disk.save_tables(true).unwrap(), 0, "nothing has changed");

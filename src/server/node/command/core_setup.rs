@@ -10,7 +10,7 @@ use packmaster_core::node::io::SMALL_COMMIT_BYTES_MAX;
 use packmaster_core::node::{Core, FETCH_BYTES_MAX, FOLLOW_BYTES, Setup, StartError, start_with};
 use packmaster_core::raft::RaftLog;
 use packmaster_core::recorder::recorded;
-use packmaster_core::replication::transfer::Pacing;
+use packmaster_core::replication::transfer::TransferSettings;
 use packmaster_core::shelf::{INDEX_BYTES_MIN, Shelf, ShelfError};
 use packmaster_core::types::{BootId, NodeId};
 use packmaster_proto::control;
@@ -138,7 +138,7 @@ fn setup(
         invalidations_at_once: INVALIDATIONS_AT_ONCE,
         large_commit_bytes: LARGE_COMMIT_BYTES,
         fetch_bytes_per_s_max: Some(config.limits.fetch_bytes_per_s_max).filter(|max| *max > 0),
-        pacing: Pacing::default(),
+        pacing: TransferSettings::default(),
         // `mark_born` writes this before the node runs.
         kept: Arc::new(identity::kept(&config.cluster, config.node, *known)),
         disk: recorded(disk.clone()),

@@ -4,7 +4,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use packmaster_core::control::Reason;
-use packmaster_core::milestones::Conflict;
+use packmaster_core::milestones::ConflictCause;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -99,7 +99,7 @@ impl Default for Measures {
             latency: Mutex::default(),
         };
         // Create all counters now: Prometheus sees no increase in a counter that appears with its first event.
-        use Conflict::*;
+        use ConflictCause::*;
         for why in [Write, Read, Packed, TooOld, Aborted, StaleLoad] {
             measures.conflict(why);
         }
@@ -118,14 +118,14 @@ impl Measures {
         self.steps.get_or_create_owned(&[("input", input)])
     }
 
-    pub fn conflict(&self, why: Conflict) -> Counter {
+    pub fn conflict(&self, why: ConflictCause) -> Counter {
         let reason = match why {
-            Conflict::Write => "write",
-            Conflict::Read => "read",
-            Conflict::Packed => "packed",
-            Conflict::TooOld => "too_old",
-            Conflict::Aborted => "aborted",
-            Conflict::StaleLoad => "stale_load",
+            ConflictCause::Write => "write",
+            ConflictCause::Read => "read",
+            ConflictCause::Packed => "packed",
+            ConflictCause::TooOld => "too_old",
+            ConflictCause::Aborted => "aborted",
+            ConflictCause::StaleLoad => "stale_load",
         };
         self.conflicts.get_or_create_owned(&[("reason", reason)])
     }

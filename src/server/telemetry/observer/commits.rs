@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use packmaster_core::milestones::Conflict;
+use packmaster_core::milestones::ConflictCause;
 use packmaster_core::types::{CommitId, Now, Seq};
 use slog::debug;
 
@@ -53,7 +53,7 @@ impl CommitTracer {
         self.is_master = true;
     }
 
-    pub fn on_conflict(&mut self, id: CommitId, why: Conflict, to: &TelemetrySinks) {
+    pub fn on_conflict(&mut self, id: CommitId, why: ConflictCause, to: &TelemetrySinks) {
         self.arrived.remove(&id);
         to.measures.conflict(why).inc();
     }

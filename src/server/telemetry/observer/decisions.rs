@@ -1,7 +1,7 @@
 //! Logs each decision, and follows elections. On every node, an election's `trace` is its fence's time and epoch.
 
 use packmaster_core::control::{DecisionKind, Reason};
-use packmaster_core::milestones::Decided;
+use packmaster_core::milestones::DecisionMilestone;
 use packmaster_core::types::Now;
 
 use super::TelemetrySinks;
@@ -21,7 +21,7 @@ pub(super) struct DecisionLogger {
 struct ElectionTrace {
     trace: u128,
     reason: Reason,
-    fence: Decided,
+    fence: DecisionMilestone,
     /// When this node applied the fence and the choice of the master, by its wall clock.
     fenced_us: u64,
     elected_us: u64,
@@ -32,7 +32,7 @@ impl DecisionLogger {
         DecisionLogger { node: node.to_owned(), started_wall_us, election: None }
     }
 
-    pub fn on_decided(&mut self, decided: &Decided, now: Now, to: &TelemetrySinks) {
+    pub fn on_decided(&mut self, decided: &DecisionMilestone, now: Now, to: &TelemetrySinks) {
         let kind = DecisionKind::of(&decided.what);
         if kind == DecisionKind::Fence {
             self.election = Some(ElectionTrace {
@@ -78,7 +78,7 @@ impl DecisionLogger {
     }
 }
 
-fn log(decided: &Decided, election: Option<&ElectionTrace>, to: &TelemetrySinks) {
+fn log(decided: &DecisionMilestone, election: Option<&ElectionTrace>, to: &TelemetrySinks) {
     let mut log = to.log.clone();
     if let Some(ElectionTrace { trace, reason, .. }) = election {
         log =
@@ -96,7 +96,7 @@ fn log(decided: &Decided, election: Option<&ElectionTrace>, to: &TelemetrySinks)
 }
 
 impl ElectionTrace {
-    fn export(&self, opened: &Decided, is_master: bool, now: Now, to: &TelemetrySinks) {
+    fn export(&self, opened: &DecisionMilestone, is_master: bool, now: Now, to: &TelemetrySinks) {
         let Some(traces) = &to.traces else { return };
         let put = |name, wall_us| {
             let attributes = vec![

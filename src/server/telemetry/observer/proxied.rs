@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use packmaster_core::milestones::{Command, Conflict, Milestone};
+use packmaster_core::milestones::{ConflictCause, DurusCommandKind, Milestone};
 use packmaster_core::types::Now;
 use packmaster_proto::proxy::{Durations, Measured};
 use prometheus_client::metrics::histogram::Histogram;
@@ -26,20 +26,22 @@ impl PendingMeasures {
         let mut sums = lock(&self.0);
         let sums = sums.get_or_insert_default();
         match *milestone {
-            Milestone::Answered(Command::Load(objects), since) => {
+            Milestone::Answered(DurusCommandKind::Load(objects), since) => {
                 add(&mut sums.loads, micros(since, now));
                 let objects = u32::try_from(objects).unwrap_or(u32::MAX);
                 sums.loaded_objects = sums.loaded_objects.saturating_add(objects);
             }
-            Milestone::Answered(Command::Sync, since) => add(&mut sums.syncs, micros(since, now)),
-            Milestone::Answered(Command::Commit(_, Some(_)), since) => {
+            Milestone::Answered(DurusCommandKind::Sync, since) => {
+                add(&mut sums.syncs, micros(since, now))
+            }
+            Milestone::Answered(DurusCommandKind::Commit(_, Some(_)), since) => {
                 add(&mut sums.commits, micros(since, now));
                 sums.slowest_commit_us = sums.slowest_commit_us.max(micros(since, now));
             }
-            Milestone::Conflict(_, Conflict::Aborted) => {
+            Milestone::Conflict(_, ConflictCause::Aborted) => {
                 sums.aborted = sums.aborted.saturating_add(1)
             }
-            Milestone::Conflict(_, Conflict::StaleLoad) => {
+            Milestone::Conflict(_, ConflictCause::StaleLoad) => {
                 sums.stale_loads = sums.stale_loads.saturating_add(1)
             }
             // The master counts the other conflicts.
@@ -69,8 +71,8 @@ pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
     observe(&measured.syncs, &measures.sync);
     measures.commits.inc_by(commits);
     measures.loads.inc_by(measured.loaded_objects.into());
-    measures.conflict(Conflict::Aborted).inc_by(measured.aborted.into());
-    measures.conflict(Conflict::StaleLoad).inc_by(measured.stale_loads.into());
+    measures.conflict(ConflictCause::Aborted).inc_by(measured.aborted.into());
+    measures.conflict(ConflictCause::StaleLoad).inc_by(measured.stale_loads.into());
     measures.note_slowest(measured.slowest_commit_us);
     if !is_master {
         let sums = measured.commits.iter().map(|bucket| bucket.sum_us);
@@ -104,13 +106,14 @@ mod tests {
     fn a_node_counts_each_command_of_a_proxy_in_its_bucket() {
         let (unreported, measures) = (PendingMeasures::default(), Measures::default());
         let at = |mono_us| Now { mono_us, wall_us: 0 };
-        let commit = |seq| Milestone::Answered(Command::Commit(CommitId::NONE, seq), at(0));
+        let commit =
+            |seq| Milestone::Answered(DurusCommandKind::Commit(CommitId::NONE, seq), at(0));
         for us in [200_000, 240_000, 260_000] {
             unreported.add(&commit(Some(Seq(1))), at(us));
         }
         unreported.add(&commit(None), at(1));
-        unreported.add(&Milestone::Answered(Command::Load(7), at(0)), at(5));
-        unreported.add(&Milestone::Conflict(CommitId::NONE, Conflict::Aborted), at(0));
+        unreported.add(&Milestone::Answered(DurusCommandKind::Load(7), at(0)), at(5));
+        unreported.add(&Milestone::Conflict(CommitId::NONE, ConflictCause::Aborted), at(0));
         count(&unreported.take().unwrap(), false, &measures);
         assert_eq!(unreported.take(), None);
         let text = Exposition::default().text(&measures);

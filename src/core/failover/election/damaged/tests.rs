@@ -6,7 +6,7 @@ use packmaster_proto::control as pb;
 use packmaster_proto::control::command::Kind;
 use packmaster_proto::control::{Elect, Reason};
 
-use super::super::{ElectionOutcome, Report, decide};
+use super::super::{ElectionOutcome, VoterPositionReport, decide};
 use crate::control::{ApplyOutcome, State, command};
 use crate::failover::controller::ControllerAction;
 use crate::failover::fixture::{ControllerFixture, NIGHT_US, bytes20};
@@ -23,8 +23,8 @@ fn at(epoch: u64, seq: u64) -> Position {
 }
 
 /// A report of a process that was never elected.
-fn clean(seq: u64) -> Report {
-    Report {
+fn clean(seq: u64) -> VoterPositionReport {
+    VoterPositionReport {
         epoch: Epoch(2),
         boot: BootId(50),
         position: at(1, seq),
@@ -39,10 +39,10 @@ fn clean(seq: u64) -> Report {
     }
 }
 
-fn damaged(bound: Option<u64>) -> Report {
+fn damaged(bound: Option<u64>) -> VoterPositionReport {
     let bound = bound.map(|seq| Position { generation: Generation(0), ..at(1, seq) });
     let quarantined = Some("recovering: its file was damaged".into());
-    Report { recovering: true, quarantined, bound, ..clean(2) }
+    VoterPositionReport { recovering: true, quarantined, bound, ..clean(2) }
 }
 
 /// Epoch 2 is fenced. Process 1 of node 1 was elected in epoch 1.
@@ -53,21 +53,21 @@ fn fenced(nodes: u64) -> State {
     fixture.state
 }
 
-fn verdict(reports: &[(u64, Report)]) -> ElectionOutcome {
+fn verdict(reports: &[(u64, VoterPositionReport)]) -> ElectionOutcome {
     let state = fenced(3);
-    let reports: BTreeMap<NodeId, Report> =
+    let reports: BTreeMap<NodeId, VoterPositionReport> =
         reports.iter().map(|(id, report)| (NodeId(*id), report.clone())).collect();
     decide(&state, state.fencing().unwrap(), &reports, true)
 }
 
-fn elected(reports: &[(u64, Report)]) -> Elect {
+fn elected(reports: &[(u64, VoterPositionReport)]) -> Elect {
     match verdict(reports) {
         ElectionOutcome::Elect(elect) => elect,
         other => panic!("{other:?}"),
     }
 }
 
-fn blocked(reports: &[(u64, Report)]) -> String {
+fn blocked(reports: &[(u64, VoterPositionReport)]) -> String {
     match verdict(reports) {
         ElectionOutcome::Blocked(why) => why,
         other => panic!("{other:?}"),
@@ -109,23 +109,24 @@ fn missing_transactions_block_the_election_and_are_named() {
 
 #[test]
 fn the_report_of_the_last_elected_process_is_enough_while_it_runs() {
-    let lives = Report { boot: BootId(1), ..clean(9) };
-    let both = |first: Report| [(1, first), (2, damaged(None))];
+    let lives = VoterPositionReport { boot: BootId(1), ..clean(9) };
+    let both = |first: VoterPositionReport| [(1, first), (2, damaged(None))];
     let elect = elected(&both(lives.clone()));
     assert_eq!((elect.master, elect.lives, &elect.reported[..]), (1, 1, &[1][..]));
     blocked(&both(clean(9)));
     // It has not begun its epoch, so it may lack what the election found.
     let position = at(0, 9);
-    blocked(&both(Report { position, ..lives.clone() }));
+    blocked(&both(VoterPositionReport { position, ..lives.clone() }));
     // No node would ever acknowledge anything.
     assert_eq!(verdict(&[(1, lives.clone())]), ElectionOutcome::Wait);
-    let forgotten = Report { quarantined: Some("its Raft log is gone".into()), ..clean(9) };
+    let forgotten =
+        VoterPositionReport { quarantined: Some("its Raft log is gone".into()), ..clean(9) };
     blocked(&[(1, lives), (2, forgotten)]);
 }
 
 #[test]
 fn half_of_the_voters_are_enough_while_another_one_recovers() {
-    let voters_elected = |nodes, reports: &[Report]| {
+    let voters_elected = |nodes, reports: &[VoterPositionReport]| {
         let (state, reports) =
             (fenced(nodes), (1..).map(NodeId).zip(reports.iter().cloned()).collect());
         match decide(&state, state.fencing().unwrap(), &reports, true) {
@@ -148,7 +149,8 @@ fn nodes_that_can_still_report_are_waited_for() {
 
 #[test]
 fn the_state_refuses_an_election_by_too_few() {
-    let whole = elected(&[(1, Report { boot: BootId(1), ..clean(9) }), (2, damaged(None))]);
+    let whole =
+        elected(&[(1, VoterPositionReport { boot: BootId(1), ..clean(9) }), (2, damaged(None))]);
     let apply = |change: &dyn Fn(&mut Elect)| {
         let mut state = fenced(3);
         let mut elect = whole.clone();

@@ -20,7 +20,7 @@ use crate::node::state::{
 };
 use crate::replication::requests::{ReplyEnvelope, RequestEnvelope, put_still_cached};
 use crate::replication::wire;
-use crate::shelf::{Prefetched, Shelf};
+use crate::shelf::{Shelf, UncachedReadResult};
 use crate::types::{ConnId, Epoch, NodeId, Now, Oid, Seq};
 
 /// The committed state of this node, as sessions see it.
@@ -321,7 +321,7 @@ impl Clients {
     }
 
     /// Continues a session after the objects that it needs were read from the disk.
-    pub fn on_prefetched(&mut self, conn: ConnId, read: Prefetched, cx: &mut Context) {
+    pub fn on_prefetched(&mut self, conn: ConnId, read: UncachedReadResult, cx: &mut Context) {
         if !self.serving {
             let mut actions = Vec::new();
             self.sessions.prefetched_for_later(conn, &mut actions);

@@ -7,7 +7,9 @@ use packmaster_proto::control::CommitLatency;
 use packmaster_proto::proxy::Ping;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::top::{COUNT_MS_MAX, Counts, NodeTop, ROWS_MAX, TopClient, TopObject, class_of};
+use crate::admin::top::{
+    ActivityCounts, COUNT_MS_MAX, NodeTop, ROWS_MAX, TopClient, TopObject, class_of,
+};
 use crate::admin::{data_reply, refusal};
 use crate::durus::activity::ActivityCounters;
 use crate::milestones::{self, Milestone};
@@ -67,7 +69,7 @@ impl Clients {
         let (row, clients) = counting.proxies.entry(link).or_default();
         *clients = ping.clients.min(u32::MAX.into());
         row.from = Some(format!("proxy {name}"));
-        row.counts += Counts {
+        row.counts += ActivityCounts {
             commits: counted.commits.into(),
             conflicts: counted.conflicts.into(),
             loads: counted.loads.into(),
@@ -94,7 +96,7 @@ impl Clients {
             ..NodeTop::default()
         };
         for (conn, client) in activity.clients {
-            let counts = Counts {
+            let counts = ActivityCounts {
                 commits: client.commits,
                 conflicts: client.conflicts,
                 loads: client.loads,
@@ -146,8 +148,11 @@ fn objects(activity: &ActivityCounters, cx: &Context) -> Vec<TopObject> {
             None
         };
         read_bytes += record.as_ref().map_or(0, |record| record.len());
-        let counts =
-            Counts { commits: writes.of(oid), conflicts: conflicts.of(oid), loads: loads.of(oid) };
+        let counts = ActivityCounts {
+            commits: writes.of(oid),
+            conflicts: conflicts.of(oid),
+            loads: loads.of(oid),
+        };
         TopObject { oid: oid.0, class: record.and_then(|record| class_of(&record)), counts }
     });
     described.collect()

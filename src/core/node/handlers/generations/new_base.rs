@@ -17,13 +17,15 @@ use crate::control::GenerationRecord;
 use crate::node::handlers::generations::base_fetch::partial_name;
 use crate::node::handlers::generations::{building_name, file_name, file_of_base};
 use crate::node::state::{Context, DiskTaskPurpose, GenerationJob, JobDone, jobs, local_file};
-use crate::pack::{BaseBlockHashes, Build, Built, Job, JobError, JobOutcome, RestoreBuildParams};
+use crate::pack::{
+    BaseBlockHashes, Build, FinishedBase, Job, JobError, JobOutcome, RestoreBuildParams,
+};
 use crate::shelf::{Shelf, ShelfError};
 use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
-/// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
+/// The stage that a new base has reached. `FinishedBase` waits until the base is known to be the agreed one. The other stages
 /// wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
 pub enum NewBaseStage {
@@ -33,7 +35,7 @@ pub enum NewBaseStage {
     /// The base is complete, and still has the temporary name of its job.
     Built {
         file: String,
-        built: Built,
+        built: FinishedBase,
     },
     /// The disk is renaming the base to its final name. `removed`: the objects that the base no longer contains.
     Naming {
@@ -170,7 +172,7 @@ impl NewBaseStage {
     /// Gives the built base its final name, now that it is known to be the agreed one.
     pub fn agreed(
         file: String,
-        built: Built,
+        built: FinishedBase,
         generation: Generation,
         cx: &mut Context,
     ) -> NewBaseStage {

@@ -12,7 +12,7 @@ mod restore;
 
 use packmaster_proto::control::command::Kind as CommandKind;
 use packmaster_proto::control::{PackBase, PackReady, PackTurn};
-use progress::Progress;
+use progress::PackJobProgress;
 use serde::{Deserialize, Serialize};
 
 use crate::control::{BuiltBase, Pack, Seal};
@@ -24,7 +24,7 @@ use crate::node::state::{
     Context, Event, HandlerResult, MastershipInfo, NextGenerationFile, consensus, jobs, local_file,
     members,
 };
-use crate::pack::{Built, JobError};
+use crate::pack::{FinishedBase, JobError};
 use crate::policy::disk_space::{self, SpaceShortage};
 use crate::replication::wire;
 use crate::types::{Chain, Generation, NodeId, Now, PackId, Seq};
@@ -93,7 +93,7 @@ pub struct PackRun {
     /// On the master: when it last tried to cancel the pack because the agreed seal is not its own.
     foreign: RetryTimer,
     /// The progress of the running job.
-    progress: Progress,
+    progress: PackJobProgress,
     /// When the present activity began.
     began: Now,
     /// On the master of a restore: the value of `reuses_oids` for its seal.
@@ -123,12 +123,12 @@ impl PackRun {
 
     pub fn on_progress(&mut self, job: u64, permille: u32, moved: u64) {
         if self.has_job(job) {
-            self.progress = Progress { permille, moved };
+            self.progress = PackJobProgress { permille, moved };
         }
     }
 
     fn begin(&mut self, now: Now) {
-        (self.progress, self.began) = (Progress::default(), now);
+        (self.progress, self.began) = (PackJobProgress::default(), now);
     }
 
     pub fn has_job(&self, job: u64) -> bool {
@@ -434,7 +434,7 @@ impl Generations {
         &mut self,
         pack: &Pack,
         file: String,
-        built: Built,
+        built: FinishedBase,
         mut proposed: RetryTimer,
         cx: &mut Context,
     ) {

@@ -40,18 +40,22 @@ pub fn newest(cx: &Context) -> Seq {
 
 /// This node's last change of the generation.
 #[derive(Serialize, Deserialize)]
-pub struct Flip {
+pub struct LastGenerationFlip {
     from: Generation,
     /// The transaction at the flip. In earlier states, the removed objects may still be reachable.
     at: Seq,
     removed: Bytes,
 }
 
-impl Flip {
-    pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> Flip {
+impl LastGenerationFlip {
+    pub fn new(from: Generation, removed: &RoaringTreemap, cx: &Context) -> LastGenerationFlip {
         let none = RoaringTreemap::new();
         let removed = if mutants::broken(Mutant::ProxyNotToldOfPack) { &none } else { removed };
-        Flip { from, at: newest(cx).max(cx.file.shelf().cut()), removed: put_oid_set(removed) }
+        LastGenerationFlip {
+            from,
+            at: newest(cx).max(cx.file.shelf().cut()),
+            removed: put_oid_set(removed),
+        }
     }
 }
 
@@ -132,7 +136,12 @@ impl ProxyFeedSender {
 
     /// Sends at most one message with changes, and one piece, and answers at most one load. Returns whether more can be
     /// done at once.
-    pub fn serve(&mut self, flip: Option<&Flip>, reads: &mut u64, cx: &mut Context) -> bool {
+    pub fn serve(
+        &mut self,
+        flip: Option<&LastGenerationFlip>,
+        reads: &mut u64,
+        cx: &mut Context,
+    ) -> bool {
         let end = (newest(cx), cx.file.generation());
         // The proxy may come from a node that is ahead.
         if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf().cut() {
@@ -197,7 +206,7 @@ impl ProxyFeedSender {
     }
 
     /// The next message with changes. None if this node does not know what follows the proxy's position.
-    fn next(&mut self, flip: Option<&Flip>, cx: &Context) -> Option<pb::Feed> {
+    fn next(&mut self, flip: Option<&LastGenerationFlip>, cx: &Context) -> Option<pb::Feed> {
         let (mut feed, mut end) = (pb::Feed::default(), newest(cx));
         if self.generation < cx.file.generation() {
             let flip = flip.filter(|flip| flip.from == self.generation)?;

@@ -9,7 +9,7 @@ use packmaster_proto::proxy::{Follow, Load, Ping};
 use packmaster_proto::replication as pb;
 use serde::{Deserialize, Serialize};
 
-use super::feed::{self, Flip, ProxyFeedSender};
+use super::feed::{self, LastGenerationFlip, ProxyFeedSender};
 use super::proof::{ClaimedPosition, PositionVerdict};
 use crate::durus::{Answer, Limits, RequestToMaster};
 use crate::node::state::{Action, Context, HandlerResult, bad, peers, voter};
@@ -127,7 +127,7 @@ impl FollowingProxy {
     pub fn serve(
         &mut self,
         is_known: bool,
-        flip: Option<&Flip>,
+        flip: Option<&LastGenerationFlip>,
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {

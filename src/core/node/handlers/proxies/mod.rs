@@ -20,7 +20,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use self::expiry::DeadProxyDetector;
-use self::feed::Flip;
+use self::feed::LastGenerationFlip;
 use self::follower::FollowingProxy;
 use crate::admin::shell::printable;
 use crate::delays::{LINK_SILENT_MS, NODE_SILENT_MS, PING_EVERY_MS, RetryTimer};
@@ -28,7 +28,7 @@ use crate::mutants::{self, Mutant};
 use crate::node::state::{Action, Context, HandlerResult, bad, local_file, peers, voter};
 use crate::replication::quorum::majority;
 use crate::replication::requests::{self, ReplyEnvelope};
-use crate::shelf::Prefetched;
+use crate::shelf::UncachedReadResult;
 use crate::types::{BootId, ConnId, Generation, LinkId, NodeId, Now, Seq};
 
 /// Greatest number of characters in the name that a proxy gives itself.
@@ -43,7 +43,7 @@ const PONG_WHILE_READING_US: u64 = 20_000;
 #[derive(Default, Serialize, Deserialize)]
 pub struct ConnectedProxies {
     links: BTreeMap<LinkId, ProxyConnection>,
-    flip: Option<Flip>,
+    flip: Option<LastGenerationFlip>,
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     polled: (NodeState, Seq, u64),
     due_us: u64,
@@ -190,7 +190,7 @@ impl ConnectedProxies {
         read.0 >= feed::FIRST_READ
     }
 
-    pub fn on_prefetched(&mut self, number: ConnId, read: Prefetched, cx: &mut Context) {
+    pub fn on_prefetched(&mut self, number: ConnId, read: UncachedReadResult, cx: &mut Context) {
         cx.file.shelf().give(read);
         let followers = self.links.values_mut().filter_map(|link| link.follower.as_mut());
         followers.for_each(|follower| follower.on_read(number));
@@ -201,7 +201,7 @@ impl ConnectedProxies {
     pub fn on_flipped(&mut self, from: Generation, removed: Option<&RoaringTreemap>, cx: &Context) {
         self.flip = removed
             .filter(|_| cx.control.proxies().len() > 0)
-            .map(|oids| Flip::new(from, oids, cx));
+            .map(|oids| LastGenerationFlip::new(from, oids, cx));
         self.due_us = 0;
     }
 
@@ -333,7 +333,7 @@ impl ProxyConnection {
         &mut self,
         state: NodeState,
         known: &mut BTreeSet<BootId>,
-        flip: Option<&Flip>,
+        flip: Option<&LastGenerationFlip>,
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {

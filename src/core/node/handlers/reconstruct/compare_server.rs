@@ -14,7 +14,7 @@ use crate::node::state::{Context, HandlerResult, bad, jobs};
 use crate::pack::{JobError, JobOutcome};
 use crate::shelf::reconstruct::{COMPARED_BYTES_MAX, ReconstructJob, ReconstructOutcome};
 use crate::storage::CHECK_BLOCK;
-use crate::storage::set_aside::Piece;
+use crate::storage::set_aside::SetAsidePiece;
 use crate::storage::task::generation_of;
 use crate::types::{Generation, NodeId};
 
@@ -59,8 +59,8 @@ impl Reconstruction {
     }
 
     /// The files that hold this node's bytes of `generation`.
-    fn layers(&self, generation: Generation, cx: &Context) -> Vec<Piece> {
-        let whole = |name: &str| Piece { offset: 0, name: name.to_owned() };
+    fn layers(&self, generation: Generation, cx: &Context) -> Vec<SetAsidePiece> {
+        let whole = |name: &str| SetAsidePiece { offset: 0, name: name.to_owned() };
         let open = cx.file.shelf_of(generation).filter(|shelf| !shelf.is_placeholder());
         let mut layers = Vec::from_iter(open.map(|shelf| whole(shelf.name())));
         let kept = self.kept.iter().filter(|kept| kept.generation == generation);

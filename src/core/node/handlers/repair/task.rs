@@ -18,7 +18,7 @@ use crate::node::state::{
     Context, DiskTaskPurpose, HandlerResult, JobPurpose, bad, jobs, local_file,
 };
 use crate::pack::blocks::PartialHashList;
-use crate::pack::{BlockVerdict, BlockVerifier, Job, JobError, JobOutcome, Proof};
+use crate::pack::{BlockVerdict, BlockVerifier, HashCheckPlan, Job, JobError, JobOutcome};
 use crate::policy::disk_space::FREE_BYTES_MIN;
 use crate::replication::wire;
 use crate::shelf::blocks_of;
@@ -49,7 +49,7 @@ pub(super) struct RepairTask {
     base_hash: Chain,
     name: String,
     file: Arc<dyn DiskFile>,
-    proof: Proof,
+    proof: HashCheckPlan,
     /// The length of each suspect block in bytes, by its offset. The hashes cover all of these blocks.
     blocks: BTreeMap<u64, u64>,
     /// The end of the last transaction with a part in these blocks. None if all of them are in the base.

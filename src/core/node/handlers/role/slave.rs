@@ -100,7 +100,7 @@ fn take_one(
     bytes: Bytes,
     made: Option<Chain>,
     cx: &mut Context,
-) -> HandlerResult<AppendOutcome> {
+) -> HandlerResult<ReceivedTransactionKind> {
     let tip = cx.file.tip();
     let seq = shelf::parse(&bytes).map_err(|error| format!("append: {error}"))?.meta.seq;
     if seq <= tip.seq {
@@ -109,9 +109,9 @@ fn take_one(
         let mine = cx.file.shelf().tip_at(seq)?;
         let blind = mutants::broken(Mutant::ChainNotCompared);
         return Ok(if blind || mine.is_some_and(|tip| tip.chain == chain) {
-            AppendOutcome::Known(seq)
+            ReceivedTransactionKind::Known(seq)
         } else {
-            AppendOutcome::Fork
+            ReceivedTransactionKind::Fork
         });
     }
     let tx = match made {
@@ -127,7 +127,7 @@ fn take_one(
         ));
     }
     cx.file.extend(&tx, bytes.clone());
-    Ok(AppendOutcome::New(bytes, seq))
+    Ok(ReceivedTransactionKind::New(bytes, seq))
 }
 
 fn is_in_file(tip: &Tip, cx: &Context) -> HandlerResult<bool> {
@@ -421,12 +421,12 @@ impl Role {
                 .map_err(|error| BadMessage::from(format!("append: {error}")))
                 .and_then(|tx| take_one(&append, append.transactions.slice_ref(tx), None, cx));
             match took {
-                Ok(AppendOutcome::New(bytes, seq)) => {
+                Ok(ReceivedTransactionKind::New(bytes, seq)) => {
                     taken.push(bytes);
                     proved = seq;
                 }
-                Ok(AppendOutcome::Known(seq)) => proved = seq,
-                Ok(AppendOutcome::Fork) => {
+                Ok(ReceivedTransactionKind::Known(seq)) => proved = seq,
+                Ok(ReceivedTransactionKind::Fork) => {
                     self.refuse_append(from, &append, cx);
                     forks = true;
                     break;
@@ -482,10 +482,10 @@ impl Role {
             let took = if bytes.ends_with(&key.end.chain.0) {
                 take_one(append, bytes, Some(chain), cx)
             } else {
-                Ok(AppendOutcome::Fork)
+                Ok(ReceivedTransactionKind::Fork)
             };
             match took {
-                Ok(AppendOutcome::New(bytes, _)) => {
+                Ok(ReceivedTransactionKind::New(bytes, _)) => {
                     is_bad = false;
                     local_file::write_appended(tip.offset, bytes, cx);
                 }
@@ -509,7 +509,7 @@ impl Role {
 }
 
 /// How a received transaction relates to this node's file: it extends the file, is in it already, or differs from it.
-enum AppendOutcome {
+enum ReceivedTransactionKind {
     New(Bytes, Seq),
     Known(Seq),
     Fork,

@@ -95,7 +95,7 @@ fn a_regular_scrub_begins_after_its_interval_at_the_rate_of_scrubs() {
     assert!(begun(step(&mut core, at(DAY_US), Input::Tick)).is_none());
     let (job, work, paced) = begun(step(&mut core, at(DAY_US + 1), Input::Tick)).expect("a scrub");
     assert!(paced);
-    let rates = Rates { jobs: 1, scrub: 2 };
+    let rates = JobRateLimits { jobs: 1, scrub: 2 };
     assert_eq!(work.rate(&rates), 2);
     // An administrator does not want to wait that long.
     let out = ask(&mut core, at(DAY_US + 2));

@@ -13,9 +13,9 @@ use crate::control::{self, INSTALL_NEWER, Phase, Refusal, Settings, State};
 use crate::delays::{
     CAMPAIGN_STEP_MS, COMMIT_INDEX_WAIT_MS, PROPOSE_AGAIN_MS, RetryTimer, YIELD_AGAIN_MS,
 };
-use crate::failover::controller::View;
+use crate::failover::controller::ControllerView;
 use crate::failover::health::PeerLiveness;
-use crate::milestones::{self, Decided, Milestone};
+use crate::milestones::{self, DecisionMilestone, Milestone};
 use crate::mutants::{self, Mutant};
 use crate::node::state::{
     Action, Context, HandlerResult, REMEDY, StandingChange, bad, consensus, local_file, peers,
@@ -339,7 +339,7 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
     for entry in cx.control.history().filter(|entry| entry.number > known) {
         let fencing = cx.control.fencing().filter(|fencing| fencing.epoch == entry.epoch);
         let member = entry.node.and_then(|id| cx.control.member(id).or(before.member(id)));
-        milestones::reach(Milestone::Decided(Box::new(Decided {
+        milestones::reach(Milestone::Decided(Box::new(DecisionMilestone {
             number: entry.number,
             wall_us: entry.wall_us,
             epoch: entry.epoch,
@@ -371,8 +371,8 @@ fn tell_of_bases(before: &State, cx: &Context) {
 
 // ---- deciding, on the leader ----
 
-pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> View<'a> {
-    View {
+pub fn view<'a>(own_heartbeat: &'a Beat, cx: &'a Context) -> ControllerView<'a> {
+    ControllerView {
         me: cx.setup.id,
         now: cx.now,
         state: &cx.control,

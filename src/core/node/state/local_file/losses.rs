@@ -32,15 +32,15 @@ const UNTOLD_MAX: usize = 64;
 
 /// What was cut from this node's file and is not in the replicated state yet.
 #[derive(Default, Serialize, Deserialize)]
-pub struct Losses {
+pub struct UnreportedCutTails {
     untold: Vec<TailLost>,
     sent: RetryTimer,
 }
 
-impl Losses {
+impl UnreportedCutTails {
     /// `untold`: losses that earlier processes of this node have not reported.
-    pub fn new(untold: Vec<TailLost>) -> Losses {
-        Losses { untold, sent: RetryTimer::default() }
+    pub fn new(untold: Vec<TailLost>) -> UnreportedCutTails {
+        UnreportedCutTails { untold, sent: RetryTimer::default() }
     }
 
     /// How many losses must still be reported.

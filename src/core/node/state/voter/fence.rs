@@ -9,7 +9,7 @@ use packmaster_proto::control::{FenceReport, Quarantine, QuarantineCause};
 use super::Voter;
 use crate::admin::advice::begin_anew;
 use crate::control::EPOCH_MAX;
-use crate::failover::election::Report;
+use crate::failover::election::VoterPositionReport;
 use crate::mutants::{self, Mutant};
 use crate::node::state::{Context, Event, HandlerResult, consensus, voter};
 use crate::plausible::{EPOCH_AHEAD_MAX, ImplausibleNumber, within};
@@ -101,7 +101,7 @@ pub fn bound(cx: &Context) -> Option<Position> {
 /// Whether the generation in a report agrees with the heartbeats of the same process. This matters only for the
 /// first election: it fixes the number of the first generation for ever, and nothing is agreed yet that the number
 /// could be compared with. If they differ, the report is ignored, and the controller asks again.
-fn agrees_with_heartbeat(from: NodeId, report: &Report, cx: &mut Context) -> bool {
+fn agrees_with_heartbeat(from: NodeId, report: &VoterPositionReport, cx: &mut Context) -> bool {
     if cx.control.generation().is_some() || from == cx.setup.id {
         return true;
     }
@@ -125,7 +125,7 @@ pub fn on_fence_report(from: NodeId, report: FenceReport, cx: &mut Context) -> H
             Some((PackId(report.next_pack), Generation(number), base))
         }
     };
-    let report = Report {
+    let report = VoterPositionReport {
         epoch: Epoch(report.epoch),
         boot: BootId(report.boot),
         position: wire::position("position", report.position.as_ref()).map_err(text)?,

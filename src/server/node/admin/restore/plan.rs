@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::{Context, Result, bail, ensure};
 use packmaster_core::admin::top::class_of;
-use packmaster_core::pack::layout::Objects;
+use packmaster_core::pack::layout::ObjectLocations;
 use packmaster_core::replica::seal_of;
 use packmaster_core::shelf::{Moment, Scan, ScanItem};
 
@@ -100,7 +100,7 @@ pub(in crate::node::admin) fn make(
         }
         State::Upload(id) => {
             let file = asker.disk.open(&upload_name(id))?;
-            (Objects::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
+            (ObjectLocations::found_by(Scan::still(file)?, &mut |_, _| {})?, false)
         }
         State::AtSeq(seq) => find(&files, Moment::Seq(Seq(seq)), &mut plan)?,
         State::AtWallUs(time_us) => find(&files, Moment::Time(time_us), &mut plan)?,
@@ -129,8 +129,8 @@ pub(in crate::node::admin) fn make(
 
 /// Counts the differences by class. Returns whether all `reached` objects of the earlier state are unchanged today.
 fn compare(
-    earlier: &mut Objects,
-    present: &mut Objects,
+    earlier: &mut ObjectLocations,
+    present: &mut ObjectLocations,
     reached: &RoaringTreemap,
     is_current: bool,
     classes: &mut BTreeMap<String, ObjectChangeCounts>,
@@ -161,9 +161,9 @@ fn class(record: &[u8]) -> String {
 }
 
 /// Finds the objects of a file at a point in time. Does not verify the chain, since the restore's build does.
-fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<Objects> {
+fn objects(file: &DataFile, end: u64, moment: Option<Moment>) -> Result<ObjectLocations> {
     let scan = Scan::up_to(file.file.clone(), end).believing().at_moment(moment);
-    Ok(Objects::found_by(scan, &mut |_, _| {})?)
+    Ok(ObjectLocations::found_by(scan, &mut |_, _| {})?)
 }
 
 /// Returns the objects at a point in time, and whether they come from the current file.
@@ -171,7 +171,7 @@ fn find(
     files: &CommittedDataFiles,
     moment: Moment,
     plan: &mut RestorePreview,
-) -> Result<(Objects, bool)> {
+) -> Result<(ObjectLocations, bool)> {
     let mut later: Option<(&DataFile, TransactionRef)> = None;
     for file in &files.all {
         if let Some(first) = file.first_state()?.filter(|first| moment.is_before(first)) {

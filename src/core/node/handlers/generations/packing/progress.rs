@@ -12,7 +12,7 @@ use crate::replication::wire;
 
 /// The progress of a job: an estimate in permille, and the bytes that it has read and written.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Progress {
+pub struct PackJobProgress {
     pub(super) permille: u32,
     pub(super) moved: u64,
 }
@@ -87,7 +87,7 @@ impl Generations {
             return (fetch.done_bytes, fetch.total_bytes);
         }
         if self.pack.jobs().next().is_some() {
-            let Progress { permille, moved } = self.pack.progress;
+            let PackJobProgress { permille, moved } = self.pack.progress;
             let by_share = u128::from(moved) * 1000 / u128::from(permille.clamp(1, 1000));
             let total = self.job_bytes(cx).unwrap_or(by_share as u64).max(moved);
             return (moved, if permille == 0 { 0 } else { total });

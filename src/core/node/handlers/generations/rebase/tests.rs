@@ -12,7 +12,7 @@ use crate::node::handlers::generations::{building_name, file_name};
 use crate::node::state::local_file;
 use crate::node::testing::{asked_for, carry_out, elect_second, first_of, first_of_three, says};
 use crate::node::{Action, Core, Input};
-use crate::pack::{Build, Built};
+use crate::pack::{Build, FinishedBase};
 use crate::replication::wire;
 use crate::shelf::testing::commit;
 use crate::storage::layer::{DiskLayer, FileLayer};
@@ -216,7 +216,7 @@ fn a_base_is_opened_after_its_own_rename_and_not_after_an_earlier_one_to_the_sam
     local_file::remove(vec![name], &mut core.cx);
     let (base_hash, removed) = (record.base_hash, RoaringTreemap::new());
     let (generation, tip) = (record.number, Tip::default());
-    let built = Built { generation, base_hash, base_len: 1, blocks: None, tip, removed };
+    let built = FinishedBase { generation, base_hash, base_len: 1, blocks: None, tip, removed };
     let base = NewBaseStage::agreed(building_name(2), built, record.number, &mut core.cx);
     core.generations.rebase = Some(RebaseStage::Making { base, record });
     let is_rename = |action: &Action| match action {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{RepairStage, RepairTask};
 use crate::node::state::Context;
-use crate::pack::{BaseBlockHashes, Proof};
+use crate::pack::{BaseBlockHashes, HashCheckPlan};
 use crate::shelf::Shelf;
 use crate::storage::CHECK_BLOCK;
 use crate::types::{BlockRoot, Chain, Generation};
@@ -41,7 +41,7 @@ pub fn new_case(
         let (from, to) =
             (starts.first().copied().unwrap_or(0), starts.last().copied().unwrap_or(0));
         let to = (to + CHECK_BLOCK).min(end);
-        let mut proof = Proof::default();
+        let mut proof = HashCheckPlan::default();
         let base_end = shelf.base_end();
         if from < base_end {
             match &list {

@@ -20,7 +20,7 @@ use crate::storage::DiskError;
 use crate::storage::mem::MemDisk;
 use crate::storage::task::{DiskTask, FIRST};
 use crate::types::{Epoch, NodeId, Now, Oid, Seq};
-use crate::work::Work;
+use crate::work::StepCostCounters;
 
 /// If the master believed any such claim, it would store a commit whose client was not told of all changes to what it
 /// has read: after a failover, other transactions have these seqs.
@@ -521,7 +521,7 @@ fn a_repeated_commit_gets_the_same_refusal() {
 fn the_work_of_a_step_is_counted() {
     let mut core = two_sessions();
     hears(&mut core, at(2), 3, registers(31));
-    assert_eq!(core.work(), Work::default());
+    assert_eq!(core.work(), StepCostCounters::default());
     let base = core.cx.file.tip();
     hears(&mut core, at(3), 2, stores(5, 4, &[1], base.seq));
     let bytes = core.cx.file.tip().offset - base.offset;
@@ -550,7 +550,7 @@ fn a_large_commit_is_built_in_steps_and_others_wait_for_it() {
     let base = core.cx.file.tip();
     let piece = core.cx.setup.pacing.piece_max;
     let large = stores_much(&core, 5, base.seq);
-    let mut most = Work::default();
+    let mut most = StepCostCounters::default();
     let mut note = |core: &Core| {
         let work = core.work();
         most.hashed_bytes = most.hashed_bytes.max(work.hashed_bytes);
