@@ -18,7 +18,7 @@ use packmaster_core::shelf::{Moment, Progress, Scan, ScanItem};
 use packmaster_core::storage::DiskFile;
 use packmaster_core::types::Oid;
 
-use crate::disk::last::Last;
+use crate::disk::last::LastTransaction;
 use crate::system::wall_us;
 
 /// A time is in the future if it is later than this host's clock by more than this.
@@ -141,7 +141,7 @@ fn check_at(
     wanted_us: u64,
     now_us: u64,
 ) -> Option<UntrustedTimesError> {
-    let last = Last::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
+    let last = LastTransaction::read(len, |offset, buf| file.read_at(offset, buf)).ok().flatten();
     let ahead_us = last.map(|last| last.time_us.saturating_sub(now_us));
     let ahead_us = ahead_us.filter(|ahead_us| *ahead_us > FUTURE_US);
     let mut judge = TimeChecker { wanted_us, ahead_us, ..TimeChecker::default() };

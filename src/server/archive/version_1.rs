@@ -7,7 +7,7 @@ use packmaster_core::replica::{ReplicaError, SourceError, seal_of};
 use super::fetch::Fetcher;
 use super::names::{FolderName, Piece};
 use super::object::{LastCompleteTransaction, PieceSummary, SealAndChainTip, TransactionRef};
-use crate::disk::last::Last;
+use crate::disk::last::LastTransaction;
 
 /// A piece of this length may end anywhere. All others end with a transaction.
 const FULL_BYTES: u64 = 64 << 20;
@@ -42,8 +42,8 @@ pub fn summary(
     };
     let last = row.iter().rev().find(|piece| piece.len() < FULL_BYTES).or(row.last());
     let end = last.map_or(0, |piece| piece.to);
-    let chained =
-        Last::read(end, |offset, buf| file.read(offset, buf))?.map(|last| SealAndChainTip {
+    let chained = LastTransaction::read(end, |offset, buf| file.read(offset, buf))?.map(|last| {
+        SealAndChainTip {
             generation: name.base.generation.unwrap_or(1),
             epoch: last.epoch.0,
             seq: last.seq.0,
@@ -51,7 +51,8 @@ pub fn summary(
             offset: end,
             chain: last.chain.to_string(),
             ..SealAndChainTip::default()
-        });
+        }
+    });
     let state = LastCompleteTransaction { end, foreign: None, chained };
     let first = seal.map(|(_, meta, _)| TransactionRef { seq: meta.seq.0, time_us: meta.time_us });
     let first = first.or(state.chained.as_ref().map(|_| TransactionRef::default()));

@@ -11,8 +11,8 @@ use packmaster_core::types::NodeId;
 use super::address::{AddressError, check_tcp, host_and_port};
 use super::limits::check_limits;
 use super::{
-    Allow, Config, ConfigError, DurusAddress, HostSocket, Listen, Log, LogFormat, Member,
-    RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls,
+    AllowedNetworksByPort, Config, ConfigError, DurusAddress, HostSocket, Listen, Log, LogFormat,
+    Member, RawConfig, RawCtl, RawListen, RawLog, RawMember, RawTiming, RawTls, RawUnix, Tls,
     UnixSocketPermissions, ports,
 };
 use crate::security::{PemFilePaths, Role};
@@ -151,7 +151,7 @@ fn check_listen(raw: RawListen, me: &Member, has_listeners: bool) -> Result<List
         peer: raw.peer.unwrap_or_else(|| me.peer.clone()),
         http: raw.http.unwrap_or_else(|| me.http.clone()),
         unix: check_unix(raw.unix.unwrap_or_default())?,
-        allow: Allow::check(raw.allow.unwrap_or_default())?,
+        allow: AllowedNetworksByPort::check(raw.allow.unwrap_or_default())?,
     };
     check_address("listen.peer", &listen.peer)?;
     check_address("listen.http", &listen.http)?;

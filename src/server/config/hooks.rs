@@ -8,7 +8,7 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 use super::check::invalid;
-use super::{ConfigError, Span};
+use super::{ConfigError, DurationValue};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRIES: u8 = 3;
@@ -20,7 +20,7 @@ pub struct RawHook {
     pub on: Vec<EventKind>,
     pub command: Option<Vec<String>>,
     pub url: Option<String>,
-    pub timeout: Option<Span>,
+    pub timeout: Option<DurationValue>,
     pub retries: Option<u8>,
 }
 

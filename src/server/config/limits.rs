@@ -7,7 +7,7 @@ use packmaster_core::durus::{self, Unit};
 use serde::{Deserialize, Serialize};
 
 use super::check::invalid;
-use super::{ByteSize, ConfigError, Span};
+use super::{ByteSize, ConfigError, DurationValue};
 
 type Result<T> = std::result::Result<T, ConfigError>;
 

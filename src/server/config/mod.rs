@@ -33,7 +33,7 @@ pub use file::addresses_in;
 pub use hooks::{Hook, HookAction, RawHook};
 pub use host::{Finding, HostSystemFiles};
 pub use limits::{EXAMPLE, Limits, RawLimits};
-pub use networks::{Allow, Networks};
+pub use networks::{AllowedNetworksByPort, Networks};
 pub use otlp::Otlp;
 use packmaster_core::control;
 use packmaster_core::types::NodeId;
@@ -43,7 +43,7 @@ pub use raw::{
     RawAllow, RawConfig, RawCtl, RawHttp, RawListen, RawListener, RawListenerLimits, RawLog,
     RawMember, RawTiming, RawTls, RawUnix,
 };
-pub use units::{ByteSize, OneOrMore, Span};
+pub use units::{ByteSize, DurationValue, OneOrMore};
 
 use crate::security::{PemFilePaths, Role};
 
@@ -112,7 +112,7 @@ pub struct Listen {
     pub peer: String,
     pub http: String,
     pub unix: UnixSocketPermissions,
-    pub allow: Allow,
+    pub allow: AllowedNetworksByPort,
 }
 
 /// How the peer port is protected.
@@ -233,3 +233,7 @@ impl Member {
 // The names under which 0.3.0 exported these.
 #[doc(hidden)]
 pub use self::{HostSystemFiles as Host, UnixSocketPermissions as UnixSockets};
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{AllowedNetworksByPort as Allow, DurationValue as Span};

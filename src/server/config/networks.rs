@@ -9,7 +9,7 @@ use super::{ConfigError, OneOrMore, RawAllow};
 
 /// The networks from which each port accepts connections.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Allow {
+pub struct AllowedNetworksByPort {
     pub durus: Networks,
     pub peer: Networks,
     pub http: Networks,
@@ -55,9 +55,9 @@ impl Networks {
     }
 }
 
-impl Allow {
-    pub(super) fn check(raw: RawAllow) -> Result<Allow, ConfigError> {
-        Ok(Allow {
+impl AllowedNetworksByPort {
+    pub(super) fn check(raw: RawAllow) -> Result<AllowedNetworksByPort, ConfigError> {
+        Ok(AllowedNetworksByPort {
             durus: Networks::check("listen.allow.durus", raw.durus)?,
             peer: Networks::check("listen.allow.peer", raw.peer)?,
             http: Networks::check("listen.allow.http", raw.http)?,
@@ -77,7 +77,8 @@ mod tests {
             (vec![], "remove it to allow everybody"),
         ] {
             let http = Some(OneOrMore(given.into_iter().map(str::to_owned).collect()));
-            let error = Allow::check(RawAllow { http, ..RawAllow::default() }).unwrap_err();
+            let error =
+                AllowedNetworksByPort::check(RawAllow { http, ..RawAllow::default() }).unwrap_err();
             assert!(error.to_string().contains(wanted), "{error}");
         }
     }

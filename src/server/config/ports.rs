@@ -5,7 +5,7 @@ use std::fmt::Display;
 use packmaster_core::durus::{Access, Limits};
 
 use super::check::{check_durus, invalid};
-use super::{Allow, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
+use super::{AllowedNetworksByPort, ConfigError, DurusAddress, Networks, RawHttp, RawListener};
 use crate::security::PortFiles;
 
 /// The pages that may be open to everybody, because they show no chains, hashes, addresses or history.
@@ -35,7 +35,7 @@ pub struct Http {
 pub(super) fn check_listeners(
     raw: Vec<RawListener>,
     plain: &[DurusAddress],
-    allow: &Allow,
+    allow: &AllowedNetworksByPort,
     limits: &Limits,
 ) -> Result<Vec<Listener>, ConfigError> {
     let mut all: Vec<Listener> = Vec::new();

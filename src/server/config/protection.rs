@@ -7,8 +7,11 @@ use std::path::Path;
 use packmaster_core::admin::certificate::{EXPIRES_SOON_DAYS, expiry_text};
 use packmaster_core::admin::shell::quoted;
 
-use super::{Allow, Config, DurusAddress, Finding, HostSystemFiles, Listener, Tls, host_and_port};
-use crate::security::{Callers, PortFiles, PortTls};
+use super::{
+    AllowedNetworksByPort, Config, DurusAddress, Finding, HostSystemFiles, Listener, Tls,
+    host_and_port,
+};
+use crate::security::{AcceptedCallerKind, PortFiles, PortTls};
 
 impl Config {
     pub(super) fn inspect_ports(&self, host: &HostSystemFiles, found: &mut Vec<Finding>) {
@@ -18,16 +21,21 @@ impl Config {
                 found.extend(self.inspect_tls(
                     &format!("listener \"{}\", tls", listener.address),
                     files,
-                    Callers::Clients,
+                    AcceptedCallerKind::Clients,
                 ));
             }
         }
         if let Some(files) = &self.http.tls {
-            found.extend(self.inspect_tls("http.tls", files, Callers::Administrators));
+            found.extend(self.inspect_tls("http.tls", files, AcceptedCallerKind::Administrators));
         }
     }
 
-    fn inspect_tls(&self, key: &str, files: &PortFiles, callers: Callers) -> Vec<Finding> {
+    fn inspect_tls(
+        &self,
+        key: &str,
+        files: &PortFiles,
+        callers: AcceptedCallerKind,
+    ) -> Vec<Finding> {
         let tls = match PortTls::open(files, callers, &self.cluster) {
             Ok(tls) => tls,
             Err(error) => return vec![Finding::Wrong(format!("{key}: {error}"))],
@@ -77,7 +85,7 @@ impl Config {
 /// Warns of Durus addresses that everybody can use.
 pub(super) fn all_exposed(
     plain: &[DurusAddress],
-    allow: &Allow,
+    allow: &AllowedNetworksByPort,
     listeners: &[Listener],
     host: &HostSystemFiles,
 ) -> Vec<Finding> {

@@ -10,9 +10,9 @@ use super::check::{
 };
 use super::limits::check_limits;
 use super::{
-    Allow, ByteSize, ConfigError, DurusAddress, Finding, HostSystemFiles, Http, Limits, Listener,
-    Log, RawHttp, RawLimits, RawListen, RawListener, RawLog, RawTls, Span, Tls,
-    UnixSocketPermissions, ports, protection, raw,
+    AllowedNetworksByPort, ByteSize, ConfigError, DurationValue, DurusAddress, Finding,
+    HostSystemFiles, Http, Limits, Listener, Log, RawHttp, RawLimits, RawListen, RawListener,
+    RawLog, RawTls, Tls, UnixSocketPermissions, ports, protection, raw,
 };
 use crate::security::PemFilePaths;
 
@@ -31,8 +31,8 @@ pub struct RawProxy {
     pub cluster: Option<String>,
     pub name: Option<String>,
     pub cache: Option<ByteSize>,
-    pub drain: Option<Span>,
-    pub max_staleness: Option<Span>,
+    pub drain: Option<DurationValue>,
+    pub max_staleness: Option<DurationValue>,
     pub busy_poll_us: Option<u64>,
     pub listen: RawListen,
     pub listener: Vec<RawListener>,
@@ -62,7 +62,7 @@ pub struct ProxyConfig {
     pub durus: Vec<DurusAddress>,
     pub listeners: Vec<Listener>,
     pub unix: UnixSocketPermissions,
-    pub allow: Allow,
+    pub allow: AllowedNetworksByPort,
     /// HOST:PORT and its rules.
     pub http: Option<(String, Http)>,
     pub tls: Option<PemFilePaths>,
@@ -124,7 +124,7 @@ impl RawProxy {
         let limits = check_limits(self.limits, 1 + self.nodes.len())?;
         let durus =
             check_durus_list(&self.listen.durus.map_or(Vec::new(), |addresses| addresses.0))?;
-        let allow = Allow::check(self.listen.allow.unwrap_or_default())?;
+        let allow = AllowedNetworksByPort::check(self.listen.allow.unwrap_or_default())?;
         self.listen.http.iter().try_for_each(|address| check_address("listen.http", address))?;
         Ok(ProxyConfig {
             nodes: self.nodes,

@@ -16,7 +16,7 @@ pub struct ByteSize(pub u64);
 
 /// A duration: a text with units, such as "1m 30s".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span(pub Duration);
+pub struct DurationValue(pub Duration);
 
 /// Addresses or networks: one text with any number of them, or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,21 +66,21 @@ impl Serialize for ByteSize {
     }
 }
 
-impl<'de> Deserialize<'de> for Span {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Span, D::Error> {
+impl<'de> Deserialize<'de> for DurationValue {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<DurationValue, D::Error> {
         struct Read;
         impl Visitor<'_> for Read {
-            type Value = Span;
+            type Value = DurationValue;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a duration with its unit, such as \"60s\" or \"500ms\"")
             }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<Span, E> {
-                parse::duration(text).map(Span).map_err(E::custom)
+            fn visit_str<E: Error>(self, text: &str) -> Result<DurationValue, E> {
+                parse::duration(text).map(DurationValue).map_err(E::custom)
             }
 
-            fn visit_i64<E: Error>(self, number: i64) -> Result<Span, E> {
+            fn visit_i64<E: Error>(self, number: i64) -> Result<DurationValue, E> {
                 self.visit_str(&number.to_string())
             }
         }
@@ -88,7 +88,7 @@ impl<'de> Deserialize<'de> for Span {
     }
 }
 
-impl Serialize for Span {
+impl Serialize for DurationValue {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&humantime::format_duration(self.0).to_string())
     }
@@ -133,7 +133,7 @@ mod tests {
     #[derive(Debug, PartialEq, Deserialize, Serialize)]
     struct All {
         bytes: ByteSize,
-        time: Span,
+        time: DurationValue,
         text: OneOrMore,
     }
 

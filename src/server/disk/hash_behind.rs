@@ -12,7 +12,7 @@ const PIECE: usize = 256 << 10;
 const WAITING_MAX: usize = 16;
 
 /// A command for the hashing thread: add bytes, or send the hash back.
-enum Task {
+enum HashThreadCommand {
     Update(Vec<u8>),
     Hash(Sender<Chain>),
 }
@@ -20,7 +20,7 @@ enum Task {
 /// A SHA-1 hasher that works on its own thread. The thread ends when this is dropped.
 pub struct HashBehind {
     gathered: Vec<u8>,
-    tasks: SyncSender<Task>,
+    tasks: SyncSender<HashThreadCommand>,
     /// Buffers that have been hashed and can be reused.
     free: Receiver<Vec<u8>>,
 }
@@ -41,20 +41,22 @@ impl HashBehind {
         let mut next = self.free.try_recv().unwrap_or_else(|_| Vec::with_capacity(PIECE));
         next.clear();
         let full = std::mem::replace(&mut self.gathered, next);
-        self.tasks.send(Task::Update(full)).expect("its thread ends after this");
+        self.tasks.send(HashThreadCommand::Update(full)).expect("its thread ends after this");
     }
 }
 
-fn work(to_do: &Receiver<Task>, done: &Sender<Vec<u8>>) {
+fn work(to_do: &Receiver<HashThreadCommand>, done: &Sender<Vec<u8>>) {
     let mut sha = Sha1::new();
     for task in to_do {
         match task {
-            Task::Update(bytes) => {
+            HashThreadCommand::Update(bytes) => {
                 Digest::update(&mut sha, &bytes);
                 // It is no error if the buffer is no longer needed.
                 let _ = done.send(bytes);
             }
-            Task::Hash(answer) => _ = answer.send(Chain(sha.clone().finalize().into())),
+            HashThreadCommand::Hash(answer) => {
+                _ = answer.send(Chain(sha.clone().finalize().into()))
+            }
         }
     }
 }
@@ -75,7 +77,7 @@ impl Hashing for HashBehind {
     fn hash(&mut self) -> Chain {
         self.hand_over();
         let (answer, answered) = channel();
-        self.tasks.send(Task::Hash(answer)).expect("its thread ends after this");
+        self.tasks.send(HashThreadCommand::Hash(answer)).expect("its thread ends after this");
         answered.recv().expect("it answers")
     }
 }

@@ -6,7 +6,7 @@ use packmaster_core::types::{Chain, Epoch, Seq};
 
 /// The last transaction of a file. Of two states of one database, the later one is greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Last {
+pub struct LastTransaction {
     pub epoch: Epoch,
     pub seq: Seq,
     /// Microseconds since 1970-01-01 UTC; 0 for the seal of a first generation.
@@ -16,19 +16,25 @@ pub struct Last {
     pub chain: Chain,
 }
 
-impl Last {
+impl LastTransaction {
     /// Reads the transaction that ends at offset `len`; None if no chain record ends there. `read` fills a buffer from
     /// an offset of the file.
     pub fn read<E>(
         len: u64,
         read: impl FnOnce(u64, &mut [u8]) -> Result<(), E>,
-    ) -> Result<Option<Last>, E> {
+    ) -> Result<Option<LastTransaction>, E> {
         let mut end = [0; SEAL_RECORD_LEN];
         let Some(offset) = len.checked_sub(end.len() as u64) else { return Ok(None) };
         read(offset, &mut end)?;
         Ok([SEAL_RECORD_LEN, CHAIN_RECORD_LEN].into_iter().find_map(|record_len| {
             let (meta, chain) = parse_chain_record(&end[end.len() - record_len..]).ok()?;
-            Some(Last { epoch: meta.epoch, seq: meta.seq, time_us: meta.time_us, len, chain })
+            Some(LastTransaction {
+                epoch: meta.epoch,
+                seq: meta.seq,
+                time_us: meta.time_us,
+                len,
+                chain,
+            })
         }))
     }
 
@@ -37,13 +43,17 @@ impl Last {
         source: &mut dyn Source,
         file: &FileOffer,
         len: u64,
-    ) -> Result<Option<Last>, SourceError> {
+    ) -> Result<Option<LastTransaction>, SourceError> {
         if len > file.len {
             return Ok(None);
         }
-        Last::read(len, |offset, buf| source.read(file.id, offset, buf, len))
+        LastTransaction::read(len, |offset, buf| source.read(file.id, offset, buf, len))
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::LastTransaction as Last;
 
 #[cfg(test)]
 mod tests {
@@ -58,7 +68,8 @@ mod tests {
         let mut shelf = Shelf::create(&MemDisk::new(), "f").unwrap();
         for _ in 0..2 {
             let (file, tip) = (shelf.file(), shelf.tip());
-            let last = |len| Last::read(len, |offset, buf| file.read_at(offset, buf)).unwrap();
+            let last =
+                |len| LastTransaction::read(len, |offset, buf| file.read_at(offset, buf)).unwrap();
             let found = last(tip.offset).unwrap();
             assert_eq!((found.seq, found.chain), (tip.seq, tip.chain));
             assert_eq!((last(tip.offset - 1), last(9)), (None, None));

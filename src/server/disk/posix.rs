@@ -56,7 +56,7 @@ pub struct PosixDisk {
     /// Created files are written on threads of their own.
     writes_behind: bool,
     rules: CreationPermissions,
-    shared: Arc<Shared>,
+    shared: Arc<SharedDiskState>,
 }
 
 /// How files and directories are created.
@@ -71,7 +71,7 @@ enum CreationPermissions {
 
 /// State that the disk and its open files share.
 #[derive(Default)]
-struct Shared {
+struct SharedDiskState {
     root: PathBuf,
     owner: super::owner::DirectorySwapGuard,
     table: Mutex<OpenFilesAndDirtyDirs>,
@@ -109,7 +109,7 @@ impl PosixDisk {
     /// Uses an existing directory. Files are opened for reading and writing, and locked against other processes.
     pub fn new(root: impl Into<PathBuf>) -> PosixDisk {
         let root: PathBuf = root.into();
-        let shared = Arc::new(Shared { root: root.clone(), ..Shared::default() });
+        let shared = Arc::new(SharedDiskState { root: root.clone(), ..SharedDiskState::default() });
         PosixDisk {
             root,
             read_only: false,
@@ -428,7 +428,7 @@ enum TestHookPoint {
     ClosingBehind,
 }
 
-impl Shared {
+impl SharedDiskState {
     fn table(&self) -> MutexGuard<'_, OpenFilesAndDirtyDirs> {
         self.table.lock().expect("a thread panicked while it held the table of open files")
     }
@@ -466,7 +466,7 @@ impl Shared {
 /// One open file description, which all handles share.
 struct SharedOpenFile {
     opened: RwLock<DescriptorAndInode>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedDiskState>,
     /// A sync has failed: nothing is known about this file any more.
     failed: AtomicBool,
     /// The file system cannot tell whether a read would wait.
@@ -482,7 +482,7 @@ struct DescriptorAndInode {
 }
 
 impl SharedOpenFile {
-    fn new(file: File, key: (u64, u64), shared: Arc<Shared>) -> SharedOpenFile {
+    fn new(file: File, key: (u64, u64), shared: Arc<SharedDiskState>) -> SharedOpenFile {
         let opened = DescriptorAndInode { file: Some(Arc::new(file)), key };
         let (failed, always_waits) = (AtomicBool::new(false), AtomicBool::new(false));
         SharedOpenFile { opened: RwLock::new(opened), shared, failed, always_waits }

@@ -30,7 +30,7 @@ struct WriterThreadHandle {
     /// The name of the file, for errors.
     name: String,
     /// The queue of the writing thread; None after an error, or when the file is dropped.
-    tasks: Option<SyncSender<Task>>,
+    tasks: Option<SyncSender<WriteThreadCommand>>,
     /// The writing thread; None after its error was returned.
     thread: Option<JoinHandle<Result<(), DiskError>>>,
     /// Buffers that can be used again.
@@ -40,7 +40,7 @@ struct WriterThreadHandle {
 }
 
 /// A command for the writing thread.
-enum Task {
+enum WriteThreadCommand {
     Write(u64, Vec<u8>),
     /// Answer when all earlier tasks are done.
     Flush(Sender<()>),
@@ -76,7 +76,7 @@ impl BackgroundWrittenFile {
     fn flush(&self, verb: &'static str) -> Result<(), DiskError> {
         let mut writer = self.writer();
         if writer.pending {
-            writer.ask(verb, Task::Flush)?;
+            writer.ask(verb, WriteThreadCommand::Flush)?;
             writer.pending = false;
         }
         Ok(())
@@ -84,7 +84,7 @@ impl BackgroundWrittenFile {
 }
 
 impl WriterThreadHandle {
-    fn give(&mut self, verb: &'static str, task: Task) -> Result<(), DiskError> {
+    fn give(&mut self, verb: &'static str, task: WriteThreadCommand) -> Result<(), DiskError> {
         match self.tasks.as_ref().map(|tasks| tasks.send(task)) {
             Some(Ok(())) => Ok(()),
             _ => Err(self.error(verb)),
@@ -95,7 +95,7 @@ impl WriterThreadHandle {
     fn ask(
         &mut self,
         verb: &'static str,
-        task: impl FnOnce(Sender<()>) -> Task,
+        task: impl FnOnce(Sender<()>) -> WriteThreadCommand,
     ) -> Result<(), DiskError> {
         let (answer, answered) = channel();
         self.give(verb, task(answer))?;
@@ -122,19 +122,19 @@ impl WriterThreadHandle {
 /// Executes tasks until there are no more, or until an error.
 fn work(
     file: &dyn DiskFile,
-    tasks: Receiver<Task>,
+    tasks: Receiver<WriteThreadCommand>,
     freed: Sender<Vec<u8>>,
 ) -> Result<(), DiskError> {
     for task in tasks {
         // The receiver of an answer or a buffer may be gone; that does not matter.
         match task {
-            Task::Write(offset, bytes) => {
+            WriteThreadCommand::Write(offset, bytes) => {
                 file.write_at(offset, &bytes)?;
                 file.start_writing(offset, bytes.len() as u64);
                 let _ = freed.send(bytes);
             }
-            Task::Flush(answer) => _ = answer.send(()),
-            Task::Sync(answer) => {
+            WriteThreadCommand::Flush(answer) => _ = answer.send(()),
+            WriteThreadCommand::Sync(answer) => {
                 file.sync()?;
                 let _ = answer.send(());
             }
@@ -172,7 +172,7 @@ impl DiskFile for BackgroundWrittenFile {
         bytes.clear();
         bytes.extend_from_slice(data);
         writer.pending = true;
-        writer.give("write", Task::Write(offset, bytes))
+        writer.give("write", WriteThreadCommand::Write(offset, bytes))
     }
 
     fn truncate(&self, len: u64) -> Result<(), DiskError> {
@@ -182,7 +182,7 @@ impl DiskFile for BackgroundWrittenFile {
 
     fn sync(&self) -> Result<(), DiskError> {
         let mut writer = self.writer();
-        writer.ask("sync", Task::Sync)?;
+        writer.ask("sync", WriteThreadCommand::Sync)?;
         writer.pending = false;
         Ok(())
     }

@@ -7,26 +7,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use slog::{Logger, warn};
 
-use crate::config::{Allow, Networks};
+use crate::config::{AllowedNetworksByPort, Networks};
 use crate::telemetry::log::LogThrottle;
 
 /// The kinds of port, each of which has its own list of allowed networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Port {
+pub enum PortKind {
     Durus,
     Peer,
     Http,
 }
 
-impl Port {
-    const ALL: [Port; 3] = [Port::Durus, Port::Peer, Port::Http];
+impl PortKind {
+    const ALL: [PortKind; 3] = [PortKind::Durus, PortKind::Peer, PortKind::Http];
 
     /// Its key in `[listen.allow]`.
     fn name(self) -> &'static str {
         match self {
-            Port::Durus => "durus",
-            Port::Peer => "peer",
-            Port::Http => "http",
+            PortKind::Durus => "durus",
+            PortKind::Peer => "peer",
+            PortKind::Http => "http",
         }
     }
 }
@@ -34,7 +34,7 @@ impl Port {
 /// Checks the address of each connection against its port's allowed networks, and counts and logs refusals.
 pub struct IpAllowlistFilter {
     log: Logger,
-    /// In the order of `Port::ALL`.
+    /// In the order of `PortKind::ALL`.
     rules: [PortAllowlist; 3],
 }
 
@@ -49,7 +49,7 @@ struct PortAllowlist {
 }
 
 impl IpAllowlistFilter {
-    pub fn new(allow: &Allow, log: Logger) -> IpAllowlistFilter {
+    pub fn new(allow: &AllowedNetworksByPort, log: Logger) -> IpAllowlistFilter {
         let rule = |networks: &Networks| PortAllowlist {
             networks: networks.clone(),
             ..PortAllowlist::default()
@@ -58,7 +58,7 @@ impl IpAllowlistFilter {
     }
 
     /// Whether a host may connect. If not, the caller closes the connection.
-    pub fn admits(&self, port: Port, from: IpAddr) -> bool {
+    pub fn admits(&self, port: PortKind, from: IpAddr) -> bool {
         let networks = &self.rules[port as usize].networks;
         self.admits_by(port, from, networks, &format_args!("listen.allow.{}", port.name()))
     }
@@ -66,7 +66,7 @@ impl IpAllowlistFilter {
     /// Like `admits`, with a listener's own `networks`, which the log calls `list`.
     pub fn admits_by(
         &self,
-        port: Port,
+        port: PortKind,
         from: IpAddr,
         networks: &Networks,
         list: &dyn Display,
@@ -83,7 +83,7 @@ impl IpAllowlistFilter {
     }
 
     /// Counts and logs a connection that is denied because it has no TLS that this port accepts.
-    pub fn deny(&self, port: Port, from: &str, why: &str) {
+    pub fn deny(&self, port: PortKind, from: &str, why: &str) {
         self.count(port);
         if let Some(left_out) = self.rules[port as usize].tls_lines.line() {
             warn!(self.log, "a connection was denied"; "port" => port.name(), "from" => from, "why" => why,
@@ -92,13 +92,13 @@ impl IpAllowlistFilter {
     }
 
     /// Counts a denied connection that the caller logs.
-    pub fn count(&self, port: Port) {
+    pub fn count(&self, port: PortKind) {
         self.rules[port as usize].denied.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many connections each port has denied since this process started.
     pub fn denied(&self) -> [(&'static str, u64); 3] {
-        Port::ALL
+        PortKind::ALL
             .map(|port| (port.name(), self.rules[port as usize].denied.load(Ordering::Relaxed)))
     }
 }
@@ -117,12 +117,12 @@ mod tests {
         let admission = IpAllowlistFilter::new(&config.listen.allow, lines.logger());
         let admits = |port, from: &str| admission.admits(port, from.parse().unwrap());
         for from in ["10.1.2.3", "192.168.7.7", "fd00::1", "::ffff:10.1.2.3"] {
-            assert!(admits(Port::Durus, from), "{from}");
+            assert!(admits(PortKind::Durus, from), "{from}");
         }
         for from in ["10.2.0.1", "192.168.7.8", "127.0.0.1", "::1", "::ffff:10.2.0.1"] {
-            assert!(!admits(Port::Durus, from), "{from}");
+            assert!(!admits(PortKind::Durus, from), "{from}");
         }
-        assert!(admits(Port::Peer, "10.2.0.1") && admits(Port::Http, "::1"));
+        assert!(admits(PortKind::Peer, "10.2.0.1") && admits(PortKind::Http, "::1"));
         assert_eq!(admission.denied(), [("durus", 5), ("peer", 0), ("http", 0)]);
         assert_eq!(lines.text().lines().count(), 1, "{}", lines.text());
     }

@@ -56,12 +56,12 @@ pub struct BoundDurusListener {
     /// The address as configured, for the log.
     pub name: String,
     // Fields are dropped in this order.
-    socket: Socket,
+    socket: ListeningSocket,
     _file: Option<SocketFile>,
 }
 
 /// A listening socket.
-enum Socket {
+enum ListeningSocket {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
@@ -91,18 +91,18 @@ pub async fn durus(
     let name = address.to_string();
     let failed = |source| BindError::Socket { key, name: address.to_string(), source };
     let (socket, file) = match address {
-        DurusAddress::Tcp(address) => (Socket::Tcp(tcp(key, address).await?), None),
+        DurusAddress::Tcp(address) => (ListeningSocket::Tcp(tcp(key, address).await?), None),
         DurusAddress::Path(path) => {
             let (listener, file) = unix_socket::listen(path, as_)
                 .map_err(|source| BindError::Unix { key, name: name.clone(), source })?;
-            (Socket::Unix(unix(listener).map_err(failed)?), Some(file))
+            (ListeningSocket::Unix(unix(listener).map_err(failed)?), Some(file))
         }
         DurusAddress::Abstract(abstract_name) => {
             let bind = || {
                 let at = UnixAddr::from_abstract_name(abstract_name)?;
                 unix(std::os::unix::net::UnixListener::bind_addr(&at)?)
             };
-            (Socket::Unix(bind().map_err(failed)?), None)
+            (ListeningSocket::Unix(bind().map_err(failed)?), None)
         }
     };
     Ok(BoundDurusListener { name, socket, _file: file })
@@ -119,13 +119,13 @@ pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListen
             listener
                 .set_nonblocking(true)
                 .and_then(|()| TcpListener::from_std(listener))
-                .map(Socket::Tcp)
+                .map(ListeningSocket::Tcp)
         }
         SystemdListener::Unix(listener) => {
             if let Ok(address) = listener.local_addr() {
                 name += &format!(" ({})", of_unix(&address));
             }
-            unix(listener).map(Socket::Unix)
+            unix(listener).map(ListeningSocket::Unix)
         }
     };
     match adopted {
@@ -137,8 +137,8 @@ pub fn passed(number: usize, passed: SystemdListener) -> Result<BoundDurusListen
 /// Takes a socket from the previous process, where it had this name.
 pub fn inherited(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener> {
     let socket = match rustix::net::sockopt::socket_domain(&socket)? {
-        rustix::net::AddressFamily::UNIX => Socket::Unix(unix(socket.into())?),
-        _ => Socket::Tcp(TcpListener::from_std(socket.into())?),
+        rustix::net::AddressFamily::UNIX => ListeningSocket::Unix(unix(socket.into())?),
+        _ => ListeningSocket::Tcp(TcpListener::from_std(socket.into())?),
     };
     Ok(BoundDurusListener {
         _file: name.starts_with('/').then(|| SocketFile(name.clone().into())),
@@ -150,8 +150,8 @@ pub fn inherited(name: String, socket: OwnedFd) -> io::Result<BoundDurusListener
 impl AsFd for BoundDurusListener {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.socket {
-            Socket::Tcp(listener) => listener.as_fd(),
-            Socket::Unix(listener) => listener.as_fd(),
+            ListeningSocket::Tcp(listener) => listener.as_fd(),
+            ListeningSocket::Unix(listener) => listener.as_fd(),
         }
     }
 }
@@ -173,12 +173,12 @@ impl BoundDurusListener {
     /// Returns the next client, its address unless it is on this host, and a description of it for the log.
     pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
         match &self.socket {
-            Socket::Tcp(listener) => {
+            ListeningSocket::Tcp(listener) => {
                 let (stream, from) = listener.accept().await?;
                 tune_client(&stream)?;
                 Ok((Accepted::Tcp(stream), Some(from.ip()), from.to_string()))
             }
-            Socket::Unix(listener) => {
+            ListeningSocket::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
                 let from = match stream.peer_cred() {
                     Ok(cred) => match cred.pid() {
@@ -201,11 +201,11 @@ pub enum Accepted {
 
 /// A client's connection. The core's thread reads it and writes short answers. A task writes what the connection does
 /// not accept at once.
-pub struct Stream(AsyncFd<OwnedFd>);
+pub struct ClientSocket(AsyncFd<OwnedFd>);
 
-impl Stream {
-    pub fn of(accepted: Accepted) -> io::Result<Stream> {
-        Stream::new(match accepted {
+impl ClientSocket {
+    pub fn of(accepted: Accepted) -> io::Result<ClientSocket> {
+        ClientSocket::new(match accepted {
             Accepted::Tcp(stream) => stream.into_std()?.into(),
             Accepted::Unix(stream) => stream.into_std()?.into(),
         })
@@ -215,8 +215,8 @@ impl Stream {
         deprecated,
         reason = "its successor is unsafe for types that may lie about their fd: an OwnedFd does not"
     )]
-    pub(crate) fn new(fd: OwnedFd) -> io::Result<Stream> {
-        Ok(Stream(AsyncFd::with_interest(fd, Interest::WRITABLE)?))
+    pub(crate) fn new(fd: OwnedFd) -> io::Result<ClientSocket> {
+        Ok(ClientSocket(AsyncFd::with_interest(fd, Interest::WRITABLE)?))
     }
 
     /// Returns how many bytes the connection accepted at once. Errors are left to the task that waits for this
@@ -243,7 +243,7 @@ impl Stream {
     }
 }
 
-impl AsFd for Stream {
+impl AsFd for ClientSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.get_ref().as_fd()
     }
@@ -252,3 +252,7 @@ impl AsFd for Stream {
 // The name under which 0.3.0 exported it.
 #[doc(hidden)]
 pub use self::BoundDurusListener as Bound;
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::ClientSocket as Stream;

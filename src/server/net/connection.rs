@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::net::TcpStream;
 
-use crate::security::{Socket, TlsRecordCodec};
+use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
 /// The sending side of a link's TCP connection, with or without TLS.
 pub struct Connection {
@@ -28,7 +28,7 @@ pub enum UnsentBytes {
 }
 
 impl Connection {
-    pub fn new(socket: Socket) -> Connection {
+    pub fn new(socket: MaybeTlsStream) -> Connection {
         let (stream, sealer) = socket.into_writer();
         Connection { stream, sealer: sealer.map(Mutex::new) }
     }

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::runtime::threads::stand_back;
-use crate::security::{HandshakeError, Socket, TransportSecurity};
+use crate::security::{HandshakeError, MaybeTlsStream, TransportSecurity};
 use crate::system::lock;
 
 /// Handshakes per second that run at normal priority: enough for all lanes of all members, twice.
@@ -47,7 +47,7 @@ impl TlsHandshakeScheduler {
         &self,
         guard: TransportSecurity,
         stream: TcpStream,
-    ) -> Result<Socket, HandshakeError> {
+    ) -> Result<MaybeTlsStream, HandshakeError> {
         if matches!(guard, TransportSecurity::Plain) {
             return guard.accept(stream).await;
         }

@@ -11,16 +11,18 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::admission::{IpAllowlistFilter, Port};
+use super::admission::{IpAllowlistFilter, PortKind};
 use super::certificate::POLL_EVERY;
 use super::strangers::Place;
 use crate::net::{HELLO_WITHIN, ServeError};
-use crate::security::{Callers, DAY, HandshakeError, Identity, PortFiles, PortTls, Socket};
+use crate::security::{
+    AcceptedCallerKind, DAY, HandshakeError, Identity, MaybeTlsStream, PortFiles, PortTls,
+};
 
 /// Reads the files, and watches them as long as the present runtime exists.
 pub fn open(
     files: Option<&PortFiles>,
-    callers: Callers,
+    callers: AcceptedCallerKind,
     cluster: &str,
     log: &Logger,
 ) -> Result<Option<Arc<PortTls>>, ServeError> {
@@ -41,9 +43,9 @@ pub async fn handshake(
     tls: &PortTls,
     stream: TcpStream,
     place: &mut Place,
-    (admission, port): (&IpAllowlistFilter, Port),
+    (admission, port): (&IpAllowlistFilter, PortKind),
     from: &str,
-) -> Option<(Socket, Option<Identity>)> {
+) -> Option<(MaybeTlsStream, Option<Identity>)> {
     let why = tokio::select! {
         done = timeout(HELLO_WITHIN, tls.accept(stream)) => match done {
             Ok(Ok(accepted)) => return Some(accepted),

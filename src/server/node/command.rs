@@ -31,7 +31,7 @@ use super::clients::limits;
 use super::clients::limits::LimitHitCounters;
 use super::datadir::identity;
 use super::datadir::identity::IdentityError;
-use super::datadir::prepare::{PrepareError, Prepared};
+use super::datadir::prepare::{PrepareError, PreparedDataDirectory};
 use super::datadir::salvage::SalvageHandler;
 use super::disk_space::{MaybeDiskFullError, when_there_is_space};
 use super::peers::hello::OwnIdentity;
@@ -223,7 +223,7 @@ struct StateAcrossRestarts {
     last_signals: StopSignalsBeforeExec,
     asked_to_stop: StopSeen,
     /// The directory and the verified file, which the next core need not read again.
-    kept: Option<(Prepared, Shelf)>,
+    kept: Option<(PreparedDataDirectory, Shelf)>,
 }
 
 fn run_node(

@@ -24,7 +24,7 @@ use super::admin::admin_gateway::AdminGateway;
 use super::admin::http_port::HttpPort;
 use super::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
 use super::clients::durus_listener;
-use super::clients::durus_listener::Rules;
+use super::clients::durus_listener::ListenerAccessRules;
 use super::clients::limits::LimitHitCounters;
 use super::clients::proxy_link::{Outbox, ProxyLinks};
 use super::peers::address_book::{AddressBook, has_moved};
@@ -450,7 +450,7 @@ fn ends(reason: String, failed: bool, again: bool) -> ControlFlow<Exit> {
 
 /// All listening sockets of this node.
 struct NodeListeners {
-    durus: Vec<(BoundDurusListener, Rules)>,
+    durus: Vec<(BoundDurusListener, ListenerAccessRules)>,
     peer: TcpListener,
     http: HttpPort,
     host: Option<HostListener>,

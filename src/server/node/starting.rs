@@ -24,12 +24,12 @@ use super::admin::http_port::HttpPort;
 use super::peers::{host_socket, listener};
 use crate::config::Config;
 use crate::enrolment::home::Home;
-use crate::net::admission::{IpAllowlistFilter, Port};
+use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
 use crate::net::strangers::StrangerSlots;
 use crate::net::{ACCEPT_PAUSE, HELLO_WITHIN, ServeError, bind};
 use crate::runtime::STOP_WITHIN;
-use crate::runtime::startup::{self, Stage};
+use crate::runtime::startup::{self, StartupStage};
 use crate::security::TransportSecurity;
 
 const SHOW_EVERY: Duration = Duration::from_millis(250);
@@ -134,12 +134,12 @@ async fn report(bar: ProgressBar, has_lines: bool, log: Logger) {
         startup::show();
         sleep(SHOW_EVERY).await;
         let stage = startup::stage();
-        if let Stage::Passing(pass, done, total) = stage {
+        if let StartupStage::Passing(pass, done, total) = stage {
             bar.set_message(startup::doing(pass));
             bar.set_length(total);
             bar.set_position(done);
         }
-        if has_lines && shown % SHOWN_PER_LINE == 0 && !matches!(stage, Stage::Waiting(_)) {
+        if has_lines && shown % SHOWN_PER_LINE == 0 && !matches!(stage, StartupStage::Waiting(_)) {
             info!(log, "starting"; "stage" => %stage);
         }
     }
@@ -154,7 +154,7 @@ async fn accept(
     let mut places = StrangerSlots::default();
     loop {
         match port.accept().await {
-            Ok((stream, from)) if admission.admits(Port::Peer, from.ip()) => {
+            Ok((stream, from)) if admission.admits(PortKind::Peer, from.ip()) => {
                 let (place, guard, cluster) =
                     (places.take().await.0, guard.clone(), cluster.clone());
                 tokio::spawn(async move {

@@ -18,7 +18,7 @@ use crate::net::sockets::tune;
 use crate::net::{HELLO_WITHIN, frame};
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::backoff::Backoff;
-use crate::security::{Keys, Role, Socket, TransportSecurity, explain};
+use crate::security::{Keys, MaybeTlsStream, Role, TransportSecurity, explain};
 
 const RETRY: Backoff = Backoff::from_millis(10, 250);
 const NO_NODE: &str = "no node answers here: check that this is a peer address, as for ctl, and that listen.allow.peer \
@@ -125,7 +125,7 @@ impl Dialer {
     async fn connect(
         &self,
         route: &PeerConnector,
-    ) -> Result<(FrameReader<Socket>, Hello), LinkDownReason> {
+    ) -> Result<(FrameReader<MaybeTlsStream>, Hello), LinkDownReason> {
         let opened = timeout(HELLO_WITHIN, self.open(route)).await;
         opened.unwrap_or_else(|_| Err(LinkDownReason::Unreachable("no answer".into())))
     }
@@ -133,7 +133,7 @@ impl Dialer {
     async fn open(
         &self,
         route: &PeerConnector,
-    ) -> Result<(FrameReader<Socket>, Hello), LinkDownReason> {
+    ) -> Result<(FrameReader<MaybeTlsStream>, Hello), LinkDownReason> {
         let stream = route.connect().await.map_err(|failure| match failure {
             Failure::Refused => LinkDownReason::Unreachable("connection refused".to_owned()),
             Failure::Starting => LinkDownReason::Unreachable(STARTING.to_owned()),
@@ -189,7 +189,10 @@ impl Dialer {
         opened.map_err(cause)
     }
 
-    async fn greet(&self, frames: &mut FrameReader<Socket>) -> Result<Option<Hello>, FrameError> {
+    async fn greet(
+        &self,
+        frames: &mut FrameReader<MaybeTlsStream>,
+    ) -> Result<Option<Hello>, FrameError> {
         let (cluster, lane) = (self.cluster.clone(), Lane::Requests.into());
         frame::send(frames.stream(), &Hello { cluster, lane, proxy: true, ..versions::hello() })
             .await?;

@@ -33,7 +33,7 @@ use crate::node::admin::admin_gateway::AdminGateway;
 use crate::node::admin::http_port::HttpPort;
 use crate::node::clients::connections::{CloseCause, DurusPort, ReplyBatcher};
 use crate::node::clients::durus_listener;
-use crate::node::clients::durus_listener::Rules;
+use crate::node::clients::durus_listener::ListenerAccessRules;
 use crate::node::clients::limits::{LimitHitCounters, provide_files};
 use crate::node::clients::proxy_link::{Outbox, ProxyLinks};
 use crate::node::datadir::identity::{IdentityError, new_boot};
@@ -46,7 +46,7 @@ use crate::runtime::reactor::InputSender;
 use crate::runtime::run_loop::{Clock, Machine, Outlet};
 use crate::runtime::systemd::Watchdog;
 use crate::runtime::{STOP_WITHIN, run_loop, systemd};
-use crate::security::{Callers, PortTls, Role, SecurityError, TransportSecurity};
+use crate::security::{AcceptedCallerKind, PortTls, Role, SecurityError, TransportSecurity};
 use crate::system::boot_time_us;
 use crate::telemetry::observer::{Observer, PendingMeasures};
 use crate::telemetry::{self, TelemetryError};
@@ -216,7 +216,7 @@ fn try_out(
     log: &Logger,
 ) -> Result<(), ProxyError> {
     for files in config.http.iter().flat_map(|http| &http.1.tls) {
-        PortTls::open(files, Callers::Administrators, &cluster)?;
+        PortTls::open(files, AcceptedCallerKind::Administrators, &cluster)?;
     }
     let (runtime, dialer) = (server::runtime()?, Dialer::new(guard, cluster, log.clone()));
     let mut nodes = config.nodes.clone();
@@ -317,12 +317,13 @@ impl ProxyResources {
         &self,
         passed: Vec<SystemdListener>,
         inherited: &mut Inherited,
-    ) -> Result<Vec<(Arc<BoundDurusListener>, Rules)>, ProxyError> {
+    ) -> Result<Vec<(Arc<BoundDurusListener>, ListenerAccessRules)>, ProxyError> {
         let ProxyResources { config, cluster, log, .. } = self;
         let mut all = Vec::new();
         for (name, socket) in inherited.listeners.drain(..) {
             let own = config.listeners.iter().find(|listener| listener.address.to_string() == name);
-            let rules = own.map(|listener| Rules::of(listener, cluster, log)).transpose()?;
+            let rules =
+                own.map(|listener| ListenerAccessRules::of(listener, cluster, log)).transpose()?;
             all.push((bind::inherited(name, socket)?, rules.unwrap_or_default()));
         }
         if all.is_empty() {

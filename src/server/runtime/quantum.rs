@@ -13,14 +13,14 @@ const WAIT_PER_QUANTUM: u32 = 16;
 const QUANTUM_MAX: Duration = Duration::from_millis(1);
 
 /// The time for which a job works without yielding.
-pub struct Quantum {
+pub struct JobTimeSlice {
     ends: Instant,
 }
 
-impl Quantum {
+impl JobTimeSlice {
     /// A quantum that begins `now`, after other threads have had the processor for `waited`.
-    pub fn after(waited: Duration, now: Instant) -> Quantum {
-        Quantum { ends: now + (waited / WAIT_PER_QUANTUM).min(QUANTUM_MAX) }
+    pub fn after(waited: Duration, now: Instant) -> JobTimeSlice {
+        JobTimeSlice { ends: now + (waited / WAIT_PER_QUANTUM).min(QUANTUM_MAX) }
     }
 
     fn is_over(&self, now: Instant) -> bool {
@@ -33,7 +33,7 @@ impl Quantum {
         if self.is_over(before) {
             std::thread::yield_now();
             let now = Instant::now();
-            *self = Quantum::after(now - before, now);
+            *self = JobTimeSlice::after(now - before, now);
         }
     }
 }
@@ -45,7 +45,7 @@ mod tests {
     /// Steps of 0.1 ms in the quantum after a wait.
     fn steps_after(waited: Duration) -> u32 {
         let (began, step) = (Instant::now(), Duration::from_micros(100));
-        let quantum = Quantum::after(waited, began);
+        let quantum = JobTimeSlice::after(waited, began);
         (1..).find(|steps| quantum.is_over(began + step * *steps)).unwrap()
     }
 

@@ -9,11 +9,11 @@ use packmaster_core::milestones::WholeFilePassKind;
 use super::systemd;
 use crate::system::lock;
 
-static STAGE: Mutex<Stage> = Mutex::new(Stage::Preparing);
+static STAGE: Mutex<StartupStage> = Mutex::new(StartupStage::Preparing);
 
 /// What a starting process is doing.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Stage {
+pub(crate) enum StartupStage {
     Preparing,
     /// A pass over the file, with the bytes that are done and the total bytes.
     Passing(WholeFilePassKind, u64, u64),
@@ -21,29 +21,29 @@ pub(crate) enum Stage {
     Waiting(String),
 }
 
-pub(crate) fn stage() -> Stage {
+pub(crate) fn stage() -> StartupStage {
     lock(&STAGE).clone()
 }
 
 pub(crate) fn preparing() {
-    *lock(&STAGE) = Stage::Preparing;
+    *lock(&STAGE) = StartupStage::Preparing;
 }
 
 pub(crate) fn passing(pass: WholeFilePassKind, done: u64, total: u64) {
-    *lock(&STAGE) = Stage::Passing(pass, done, total);
+    *lock(&STAGE) = StartupStage::Passing(pass, done, total);
 }
 
 /// Sets the stage to waiting, and reports the process as ready to systemd.
 pub(crate) fn waiting(text: &str) {
     let mut stage = lock(&STAGE);
-    *stage = Stage::Waiting(text.to_owned());
+    *stage = StartupStage::Waiting(text.to_owned());
     systemd::waiting(text);
 }
 
 /// Lets `systemctl status` show the stage.
 pub(crate) fn show() {
     let stage = lock(&STAGE);
-    if !matches!(*stage, Stage::Waiting(_)) {
+    if !matches!(*stage, StartupStage::Waiting(_)) {
         systemd::status(&format!("starting: {stage}"));
     }
 }
@@ -56,11 +56,11 @@ pub(crate) fn doing(pass: WholeFilePassKind) -> &'static str {
     }
 }
 
-impl fmt::Display for Stage {
+impl fmt::Display for StartupStage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Stage::Preparing => f.write_str("opening the data directory"),
-            Stage::Passing(pass, done, total) => {
+            StartupStage::Preparing => f.write_str("opening the data directory"),
+            StartupStage::Passing(pass, done, total) => {
                 write!(
                     f,
                     "{}, {} % of {}",
@@ -69,7 +69,7 @@ impl fmt::Display for Stage {
                     bytes(total)
                 )
             }
-            Stage::Waiting(ref text) => f.write_str(text),
+            StartupStage::Waiting(ref text) => f.write_str(text),
         }
     }
 }

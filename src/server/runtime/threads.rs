@@ -22,7 +22,7 @@ use packmaster_core::storage::{Disk, DiskError};
 use packmaster_proto::control::RaftRecord;
 use slog::{Logger, info, warn};
 
-use super::quantum::Quantum;
+use super::quantum::JobTimeSlice;
 use super::reactor::InputSender;
 use super::readers::DiskSyncActivity;
 use super::share::{Priority, ThreadCpuSample};
@@ -282,7 +282,7 @@ impl RunningJob {
     /// Works until the job has ended, or is to continue with the other priority.
     fn run(&mut self, priority: Priority) -> ControlFlow<()> {
         let RunningJob { number, job, disk, to_core, .. } = self;
-        let mut quantum = Quantum::after(Duration::ZERO, Instant::now());
+        let mut quantum = JobTimeSlice::after(Duration::ZERO, Instant::now());
         let mut usage = ThreadCpuSample::now();
         let result = loop {
             if self.cancelled.load(Ordering::Relaxed) {

@@ -10,7 +10,7 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::types::Oid;
 
 use super::proof::{BASE_START, TransactionVerifier, VerifiedTransaction};
-use super::record::{HEAD_BYTES, Head, is_readable, number};
+use super::record::{HEAD_BYTES, RecordHeader, is_readable, number};
 
 /// Bytes that are searched at a time.
 const PIECE: u64 = 64 << 10;
@@ -55,7 +55,7 @@ pub struct UnchainedRecord {
 
 /// What a search in a gap has found: the head of a record, or of the offset map.
 enum RecordOrMapHead {
-    Record(Head),
+    Record(RecordHeader),
     Map(MapShape),
 }
 
@@ -122,7 +122,9 @@ impl UnverifiedRegion {
                 if lacks_map && let Some(shape) = map_at(at, bytes).filter(|map| map.end() <= len) {
                     return Ok(Some((at, RecordOrMapHead::Map(shape))));
                 }
-                if let Some(head) = Head::parse(bytes, len - at).filter(Head::has_data) {
+                if let Some(head) =
+                    RecordHeader::parse(bytes, len - at).filter(RecordHeader::has_data)
+                {
                     return Ok(Some((at, RecordOrMapHead::Record(head))));
                 }
             }
@@ -156,7 +158,7 @@ impl UnverifiedRegion {
         for at in [range.start, range.start + 8] {
             let room = prover.room(at);
             if guesses.is_empty()
-                && let Some(head) = Head::read(prover.bytes(at, HEAD_BYTES)?)
+                && let Some(head) = RecordHeader::read(prover.bytes(at, HEAD_BYTES)?)
             {
                 guesses = head.guesses(room);
             }
@@ -181,7 +183,7 @@ impl UnchainedRecord {
     fn read(
         prover: &mut TransactionVerifier<'_>,
         at: u64,
-        head: Head,
+        head: RecordHeader,
         is_first: bool,
     ) -> Result<UnchainedRecord, DiskError> {
         let range = at..at + head.len;

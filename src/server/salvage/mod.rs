@@ -22,7 +22,7 @@ mod source;
 mod survey;
 mod write;
 
-pub use plan::Plan;
+pub use plan::SalvagedFileContent;
 pub use report::{Damage, Loss, Report};
 pub use source::DamagedFileReader;
 

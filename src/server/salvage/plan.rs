@@ -27,7 +27,7 @@ const OIDS_AHEAD_MAX: u64 = 1 << 21;
 const REFERRERS_MAX: usize = 10;
 
 /// The content of the new file.
-pub struct Plan {
+pub struct SalvagedFileContent {
     pub(super) source: Arc<DamagedFileReader>,
     pub(super) survey: DamageScanFindings,
     /// The records to copy.
@@ -40,9 +40,9 @@ pub struct Plan {
     doubted: RoaringTreemap,
 }
 
-impl Plan {
+impl SalvagedFileContent {
     /// Builds the plan, reading the whole source.
-    pub fn of(source: DamagedFileReader) -> Result<Plan, ShelfError> {
+    pub fn of(source: DamagedFileReader) -> Result<SalvagedFileContent, ShelfError> {
         let source = Arc::new(source);
         let survey = DamageScanFindings::of(&source)?;
         let has_nothing = survey.sound.is_empty() && survey.named.is_empty();
@@ -59,7 +59,8 @@ impl Plan {
             kept.insert(oid, offset);
         }
         let (emptied, reached, affected, doubted) = Default::default();
-        let mut plan = Plan { source, survey, kept, emptied, reached, affected, doubted };
+        let mut plan =
+            SalvagedFileContent { source, survey, kept, emptied, reached, affected, doubted };
         plan.reached = plan.reach()?;
         if plan.survey.has_doubts {
             plan.find_affected(oid_limit)?;

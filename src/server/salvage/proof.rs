@@ -14,7 +14,7 @@ use packmaster_core::storage::DiskError;
 use packmaster_core::types::{Chain, CommitId, Epoch, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
-use super::record::{HEAD_BYTES, Head, number};
+use super::record::{HEAD_BYTES, RecordHeader, number};
 use super::source::DamagedFileReader;
 
 /// Length of the shortest chained transaction.
@@ -67,9 +67,9 @@ impl<'a> TransactionVerifier<'a> {
         self.source.len().saturating_sub(at)
     }
 
-    pub fn head(&mut self, at: u64) -> Result<Option<Head>, DiskError> {
+    pub fn head(&mut self, at: u64) -> Result<Option<RecordHeader>, DiskError> {
         let room = self.room(at);
-        Ok(Head::parse(self.bytes(at, HEAD_BYTES)?, room))
+        Ok(RecordHeader::parse(self.bytes(at, HEAD_BYTES)?, room))
     }
 
     /// The length of the transaction at `at` according to its length field, if the file has room for it.
@@ -83,7 +83,7 @@ impl<'a> TransactionVerifier<'a> {
         let Some(len) = self.announced(at)?.filter(|len| *len >= SHORTEST) else { return Ok(None) };
         let end = at + len;
         let record = self.source.read(end - CHAIN_RECORD_LEN as u64..end)?;
-        let head = Head::parse(&record, CHAIN_RECORD_LEN as u64);
+        let head = RecordHeader::parse(&record, CHAIN_RECORD_LEN as u64);
         Ok(head.filter(|head| head.oid == Oid::CHAIN).map(|_| len))
     }
 

@@ -12,7 +12,7 @@ const STATE_BYTES_MAX: usize = 1 << 31;
 
 /// The fixed part of a record.
 #[derive(Clone, Copy)]
-pub struct Head {
+pub struct RecordHeader {
     pub oid: Oid,
     inner_oid: Oid,
     /// The length of the whole record, including its length field.
@@ -20,10 +20,10 @@ pub struct Head {
     data_len: u64,
 }
 
-impl Head {
+impl RecordHeader {
     /// Decodes a head without any checks. None if there are too few bytes.
-    pub fn read(bytes: &[u8]) -> Option<Head> {
-        Some(Head {
+    pub fn read(bytes: &[u8]) -> Option<RecordHeader> {
+        Some(RecordHeader {
             len: number(bytes, 0)?.saturating_add(8),
             oid: Oid(number(bytes, 8)?),
             inner_oid: Oid(number(bytes, 16)?),
@@ -32,9 +32,9 @@ impl Head {
     }
 
     /// None if the head contradicts itself, or if the record is longer than `room`.
-    pub fn parse(bytes: &[u8], room: u64) -> Option<Head> {
-        let head =
-            Head::read(bytes).filter(|head| head.oid == head.inner_oid && head.fits(room))?;
+    pub fn parse(bytes: &[u8], room: u64) -> Option<RecordHeader> {
+        let head = RecordHeader::read(bytes)
+            .filter(|head| head.oid == head.inner_oid && head.fits(room))?;
         let is_chain_record = [CHAIN_RECORD_LEN, SEAL_RECORD_LEN].contains(&(head.len as usize));
         (head.oid != Oid::CHAIN || is_chain_record).then_some(head)
     }

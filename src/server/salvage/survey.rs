@@ -11,7 +11,7 @@ use roaring::RoaringTreemap;
 
 use super::gap::{RecordOrJunk, UnchainedRecord, UnverifiedRegion};
 use super::proof::{SHORTEST, TransactionVerifier, VerifiedTransaction};
-use super::record::Head;
+use super::record::RecordHeader;
 use super::report::Damage;
 use super::source::DamagedFileReader;
 
@@ -293,7 +293,8 @@ fn is_one_record(
     range: &std::ops::Range<u64>,
     prover: &mut TransactionVerifier<'_>,
 ) -> Result<bool, DiskError> {
-    let fills = |head: Head| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
+    let fills =
+        |head: RecordHeader| [0, 8].map(|more| range.start + head.len + more).contains(&range.end);
     Ok(prover.head(range.start)?.is_some_and(fills))
 }
 

@@ -14,7 +14,7 @@ use packmaster_core::storage::{Disk, synced, table_file};
 use packmaster_core::types::Generation;
 
 use super::report::SalvagedVersionKind;
-use super::{DamagedFileReader, Loss, Plan, Report, record};
+use super::{DamagedFileReader, Loss, Report, SalvagedFileContent, record};
 
 const NAME: &str = "g00000001.durus";
 
@@ -103,7 +103,8 @@ impl History {
 
     /// What must hold after any damage.
     fn check(&self, disk: &MemDisk, source: DamagedFileReader, case: &str) -> Report {
-        let plan = Plan::of(source).unwrap_or_else(|error| panic!("{case}: {error}"));
+        let plan =
+            SalvagedFileContent::of(source).unwrap_or_else(|error| panic!("{case}: {error}"));
         let report = plan.report(usize::MAX).unwrap();
         plan.write(disk, "new", Generation(2)).unwrap();
         let new = objects(disk, "new");

@@ -10,7 +10,7 @@ use packmaster_core::storage::{Disk, DiskError, DiskFile};
 use packmaster_core::types::{Chain, CommitId, Generation, Oid, Seq};
 use sha1::{Digest, Sha1};
 
-use super::plan::Plan;
+use super::plan::SalvagedFileContent;
 use super::proof::{BASE_START, SHORTEST};
 use super::record;
 
@@ -19,7 +19,7 @@ const PIECE: usize = 1 << 20;
 /// Greatest number of slots in an offset map, as for a pack.
 const MAP_SLOTS_MAX: u64 = 1 << 32;
 
-impl Plan {
+impl SalvagedFileContent {
     /// Writes the file `name` durably, and returns its base hash. It is a plain file if the source is one.
     pub fn write(
         &self,

@@ -78,7 +78,7 @@ impl TransportSecurity {
     }
 
     /// Accepts a connection, with the TLS handshake if the other side starts one. The caller limits the time.
-    pub async fn accept(&self, mut stream: TcpStream) -> Result<Socket, HandshakeError> {
+    pub async fn accept(&self, mut stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
         let mut first = [0];
         let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_BEGINS_WITH;
         match self {
@@ -103,18 +103,20 @@ impl TransportSecurity {
                     .into_stream(config.clone().expect("a node's keys are for both sides"))
                     .await;
                 let accepted = accepted.map_err(HandshakeError::of)?;
-                Ok(Socket::Tls(Box::new(accepted.into())))
+                Ok(MaybeTlsStream::Tls(Box::new(accepted.into())))
             }
-            _ => Ok(Socket::Plain(stream)),
+            _ => Ok(MaybeTlsStream::Plain(stream)),
         }
     }
 
     /// Protects a connection to another node. The caller limits the time.
-    pub async fn connect(&self, stream: TcpStream) -> Result<Socket, HandshakeError> {
-        let TransportSecurity::Tls { keys, .. } = self else { return Ok(Socket::Plain(stream)) };
+    pub async fn connect(&self, stream: TcpStream) -> Result<MaybeTlsStream, HandshakeError> {
+        let TransportSecurity::Tls { keys, .. } = self else {
+            return Ok(MaybeTlsStream::Plain(stream));
+        };
         let connector = TlsConnector::from(keys.get().client.clone());
         let connected = connector.connect(any_name(), stream).await;
-        Ok(Socket::Tls(Box::new(connected.map_err(HandshakeError::of)?.into())))
+        Ok(MaybeTlsStream::Tls(Box::new(connected.map_err(HandshakeError::of)?.into())))
     }
 
     /// Returns the reason when an open connection must end because of the certificate that the other side has `shown`
@@ -145,26 +147,26 @@ pub fn any_name() -> ServerName<'static> {
 }
 
 /// A connection with or without TLS.
-pub enum Socket {
+pub enum MaybeTlsStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-impl Socket {
+impl MaybeTlsStream {
     pub fn peer_certificate(&self) -> PeerCertificate {
-        let Socket::Tls(stream) = self else { return PeerCertificate(Vec::new()) };
+        let MaybeTlsStream::Tls(stream) = self else { return PeerCertificate(Vec::new()) };
         let (_, connection) = stream.get_ref();
         PeerCertificate(connection.peer_certificates().unwrap_or_default().to_vec())
     }
 
     /// Whether the connection is for the enrolment endpoint, where the other side may have shown no certificate.
     pub(crate) fn is_entry(&self) -> bool {
-        matches!(self, Socket::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
+        matches!(self, MaybeTlsStream::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(entry::PROTOCOL))
     }
 
     /// Whom the certificate of the other side names; None without TLS.
     pub fn identity(&self) -> Result<Option<Identity>, SecurityError> {
-        let Socket::Tls(stream) = self else { return Ok(None) };
+        let MaybeTlsStream::Tls(stream) = self else { return Ok(None) };
         let (_, connection) = stream.get_ref();
         let shown = connection.peer_certificates().and_then(|chain| chain.first());
         let shown = shown.ok_or(SecurityError::NoCertificateShown)?;
@@ -184,8 +186,8 @@ impl Socket {
     /// Splits into the TCP stream and TLS state, for a side that only writes from now on.
     pub fn into_writer(self) -> (TcpStream, Option<TlsRecordCodec>) {
         match self {
-            Socket::Plain(stream) => (stream, None),
-            Socket::Tls(stream) => match *stream {
+            MaybeTlsStream::Plain(stream) => (stream, None),
+            MaybeTlsStream::Tls(stream) => match *stream {
                 TlsStream::Client(stream) => {
                     let (stream, connection) = stream.into_inner();
                     (stream, Some(TlsRecordCodec::new(connection)))
@@ -199,42 +201,42 @@ impl Socket {
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for MaybeTlsStream {
     fn poll_read(
         self: Pin<&mut Self>,
         task: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Socket::Plain(stream) => Pin::new(stream).poll_read(task, into),
-            Socket::Tls(stream) => Pin::new(stream).poll_read(task, into),
+            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_read(task, into),
+            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_read(task, into),
         }
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for MaybeTlsStream {
     fn poll_write(
         self: Pin<&mut Self>,
         task: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
-            Socket::Plain(stream) => Pin::new(stream).poll_write(task, bytes),
-            Socket::Tls(stream) => Pin::new(stream).poll_write(task, bytes),
+            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_write(task, bytes),
+            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_write(task, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Socket::Plain(stream) => Pin::new(stream).poll_flush(task),
-            Socket::Tls(stream) => Pin::new(stream).poll_flush(task),
+            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_flush(task),
+            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_flush(task),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
-            Socket::Plain(stream) => Pin::new(stream).poll_shutdown(task),
-            Socket::Tls(stream) => Pin::new(stream).poll_shutdown(task),
+            MaybeTlsStream::Plain(stream) => Pin::new(stream).poll_shutdown(task),
+            MaybeTlsStream::Tls(stream) => Pin::new(stream).poll_shutdown(task),
         }
     }
 }

@@ -35,12 +35,12 @@ use std::path::{Path, PathBuf};
 pub use authority::{Authority, DAY, NewCertificate, certificate_of};
 pub use command::{Args, run};
 pub use files::{Keys, PemFilePaths};
-pub use guard::{HandshakeError, PeerCertificate, Socket, TransportSecurity};
+pub use guard::{HandshakeError, MaybeTlsStream, PeerCertificate, TransportSecurity};
 pub use identity::{Identity, Role};
 pub use in_use::{CertFilesStamp, KeysInUse};
 pub use permissions::Principal;
 pub use playground::{AdminCertSymlinks, published};
-pub use port::{Callers, PortFiles, PortTls};
+pub use port::{AcceptedCallerKind, PortFiles, PortTls};
 pub use records::TlsRecordCodec;
 pub use revoke::revoke_removed;
 pub use tool::{Credentials, Stream, TlsOption};
@@ -81,3 +81,7 @@ pub use self::{
     AdminCertSymlinks as Published, CertFilesStamp as Stamp, PemFilePaths as Files,
     TlsRecordCodec as Records, TransportSecurity as Guard,
 };
+
+// The names under which 0.3.0 exported these.
+#[doc(hidden)]
+pub use self::{AcceptedCallerKind as Callers, MaybeTlsStream as Socket};

@@ -21,7 +21,8 @@ use super::lists::LISTS;
 use super::pem;
 use super::verify::{self, TrustStore};
 use super::{
-    CertFilesStamp, HandshakeError, Identity, PeerCertificate, Role, SecurityError, Socket, words,
+    CertFilesStamp, HandshakeError, Identity, MaybeTlsStream, PeerCertificate, Role, SecurityError,
+    words,
 };
 
 /// The PEM files of a port, as the configuration names them.
@@ -37,7 +38,7 @@ pub struct PortFiles {
 
 /// Whose certificates a port with CAs accepts.
 #[derive(Clone, Copy, Debug)]
-pub enum Callers {
+pub enum AcceptedCallerKind {
     /// Certificates of Durus clients. Every caller must show one.
     Clients,
     /// Certificates of administrators. Callers without a certificate are accepted as well.
@@ -47,7 +48,7 @@ pub enum Callers {
 /// The TLS settings of a Durus listener or the HTTP port, whose files can be reloaded.
 pub struct PortTls {
     files: PortFiles,
-    callers: Callers,
+    callers: AcceptedCallerKind,
     cluster: String,
     /// The current configuration. A reload replaces it while connections are open.
     loaded: RwLock<Arc<LoadedConfig>>,
@@ -69,7 +70,7 @@ impl PortFiles {
         CertFilesStamp::of_paths([&self.cert, &self.key].into_iter().chain(&self.ca).chain(&lists))
     }
 
-    fn load(&self, callers: Callers) -> Result<Arc<LoadedConfig>, SecurityError> {
+    fn load(&self, callers: AcceptedCallerKind) -> Result<Arc<LoadedConfig>, SecurityError> {
         // The stamp is taken first, so that a change while the files are read is noticed later.
         let stamp = self.stamp();
         let chain = pem::chain(&self.cert)?;
@@ -79,8 +80,8 @@ impl PortFiles {
             self.ca.as_deref().map(|ca| trust(ca, &chain)).transpose()?.unzip();
         let verifier = match (&trust, callers) {
             (None, _) => WebPkiClientVerifier::no_client_auth(),
-            (Some(trust), Callers::Clients) => trust.clients.clone(),
-            (Some(trust), Callers::Administrators) => trust.clients_or_anonymous.clone(),
+            (Some(trust), AcceptedCallerKind::Clients) => trust.clients.clone(),
+            (Some(trust), AcceptedCallerKind::Administrators) => trust.clients_or_anonymous.clone(),
         };
         let server = verify::server(verifier, chain, private_key(&self.key)?)
             .map_err(|error| SecurityError::invalid(&self.key, words::of_own(&error)))?;
@@ -97,7 +98,7 @@ impl PortFiles {
 impl PortTls {
     pub fn open(
         files: &PortFiles,
-        callers: Callers,
+        callers: AcceptedCallerKind,
         cluster: &str,
     ) -> Result<PortTls, SecurityError> {
         let loaded = RwLock::new(files.load(callers)?);
@@ -134,15 +135,17 @@ impl PortTls {
     pub async fn accept(
         &self,
         stream: TcpStream,
-    ) -> Result<(Socket, Option<Identity>), HandshakeError> {
+    ) -> Result<(MaybeTlsStream, Option<Identity>), HandshakeError> {
         let accepted = TlsAcceptor::from(self.loaded().server.clone()).accept(stream).await;
-        let socket = Socket::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
+        let socket = MaybeTlsStream::Tls(Box::new(accepted.map_err(HandshakeError::of)?.into()));
         let shown = socket.peer_certificate().0.first().map(Identity::of).transpose();
         let shown = shown.map_err(|why| HandshakeError::Refused(why.to_string()))?;
         let Some(identity) = shown else { return Ok((socket, None)) };
         let (fits, wanted, verb) = match self.callers {
-            Callers::Clients => (identity.role == Role::Client, "a client", "client NAME"),
-            Callers::Administrators => {
+            AcceptedCallerKind::Clients => {
+                (identity.role == Role::Client, "a client", "client NAME")
+            }
+            AcceptedCallerKind::Administrators => {
                 (identity.role.is_administrator(), "an administrator", "admin NAME --role viewer")
             }
         };

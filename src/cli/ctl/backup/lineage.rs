@@ -14,13 +14,13 @@ use packmaster_proto::control::Restore;
 use packmaster_server::node::admin::restore::plan::EarlierRestoreSeqs;
 
 use super::transfer::TransferPlan;
-use crate::tools::last::Last;
+use crate::tools::last::LastTransaction;
 use crate::tools::open_read_only;
 
 /// A backup file that ends with a chained transaction. Backups are ordered by their state, and then by name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Backup {
-    last: Last,
+    last: LastTransaction,
     pub name: String,
     path: PathBuf,
 }
@@ -100,7 +100,8 @@ impl<'a> LineageChecker<'a> {
         if proved.any(|known| known.begins_with(backup)) {
             return true;
         }
-        let in_file = |file| Last::offered(&mut *locked(&self.source), file, backup.last.len);
+        let in_file =
+            |file| LastTransaction::offered(&mut *locked(&self.source), file, backup.last.len);
         for file in &self.plan.files {
             match in_file(file) {
                 Ok(last) if last == Some(backup.last) => return true,
@@ -130,6 +131,6 @@ impl<'a> LineageChecker<'a> {
     }
 }
 
-fn last_of(file: &dyn DiskFile, len: u64) -> Option<Last> {
-    Last::read(len, |offset, buf| file.read_at(offset, buf)).ok()?
+fn last_of(file: &dyn DiskFile, len: u64) -> Option<LastTransaction> {
+    LastTransaction::read(len, |offset, buf| file.read_at(offset, buf)).ok()?
 }

@@ -20,7 +20,7 @@ use packmaster_server::system::{disk_error, lock};
 use super::WantedStateArgs;
 use super::damage::{self, RepairWaitOutcome};
 use crate::client::{Client, Failure, refused};
-use crate::tools::last::Last;
+use crate::tools::last::LastTransaction;
 use crate::tools::replicate::nodes::{ClusterSource, NoSourceNodeError};
 use crate::tools::shelf::past::check_reached;
 use crate::tools::source_file::check_times;
@@ -47,7 +47,7 @@ pub(super) struct TransferPlan {
     /// The offered files, newest first.
     pub files: Vec<FileOffer>,
     /// How the newest file ends.
-    pub newest: Last,
+    pub newest: LastTransaction,
     chosen: FileOffer,
 }
 
@@ -195,7 +195,7 @@ impl<'a> BackupTransfer<'a> {
         files: Vec<FileOffer>,
         provenance: Provenance,
     ) -> Result<TransferPlan, AttemptError> {
-        let newest = Last::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
+        let newest = LastTransaction::offered(&mut *lock(&self.nodes), &files[0], files[0].len);
         let newest = newest.map_err(of_node)?;
         let newest = newest.ok_or_else(|| of_node("its file does not end with a transaction"))?;
         let chosen = match self.moment {
@@ -289,7 +289,7 @@ struct BufferedSource {
     /// The number by which the present node knows the file.
     id: AtomicU32,
     /// Another node has the same bytes if its file has this transaction at the same place.
-    last: Option<Last>,
+    last: Option<LastTransaction>,
     pending: Mutex<UnwrittenBytes>,
 }
 
@@ -306,7 +306,7 @@ impl BufferedSource {
         nodes: &Arc<Mutex<ClusterSource>>,
         file: &FileOffer,
     ) -> Result<BufferedSource, SourceError> {
-        let last = Last::offered(&mut *lock(nodes), file, file.len)?;
+        let last = LastTransaction::offered(&mut *lock(nodes), file, file.len)?;
         Ok(BufferedSource {
             nodes: nodes.clone(),
             file: file.clone(),
@@ -348,7 +348,7 @@ impl BufferedSource {
             return false;
         };
         self.id.store(same.id, Ordering::Relaxed);
-        let last = Last::offered(nodes, same, self.file.len).ok().flatten();
+        let last = LastTransaction::offered(nodes, same, self.file.len).ok().flatten();
         last.is_some() && last == self.last
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
 use packmaster_core::replica::{Provenance, Replica, ReplicaError, ReplicaFile};
-use packmaster_server::disk::last::Last;
+use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::errln;
 use packmaster_server::system::lock;
 
@@ -156,7 +156,7 @@ impl Archiver {
             |keep: &Duration| self.pruned.is_none_or(|at| at.elapsed() >= PRUNE_EVERY.min(*keep));
         let Some(keep) = self.keep.filter(is_due) else { return };
         self.pruned = Some(Instant::now());
-        let last = Last::read(held.end, |offset, buf| held.file.read_at(offset, buf));
+        let last = LastTransaction::read(held.end, |offset, buf| held.file.read_at(offset, buf));
         let last_us = last.ok().flatten().map_or(0, |last| last.time_us);
         if let Err(error) = self.writer.prune(keep.as_micros() as u64, last_us) {
             errln!("{}: old folders are not removed: {error}", self.place);
@@ -189,7 +189,7 @@ impl Archiver {
         Failure::Advised { why, advice }
     }
 
-    /// Updates the archive at this interval until `ArchiverWakeReason::Last`. The result is that of the last update.
+    /// Updates the archive at this interval until `ArchiverWakeReason::LastTransaction`. The result is that of the last update.
     pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {

@@ -18,7 +18,7 @@ use packmaster_server::config::host_and_port;
 use packmaster_server::security::Credentials;
 
 use super::remote::RemoteSource;
-use crate::tools::last::Last;
+use crate::tools::last::LastTransaction;
 
 type Result<T, E = SourceError> = std::result::Result<T, E>;
 
@@ -212,7 +212,7 @@ impl ClusterSource {
                 ConnectedSourceNode::connect(address, &self.credentials).and_then(|mut node| {
                     let listing = node.list(&self.credentials, true)?;
                     let newest = &listing.files[0];
-                    let last = Last::offered(&mut node.remote, newest, newest.len)?;
+                    let last = LastTransaction::offered(&mut node.remote, newest, newest.len)?;
                     let is_readable = !self.failed.contains(address);
                     Ok(((is_readable, last.map(|last| (last.epoch, last.seq))), node, listing))
                 });

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use packmaster_core::datadir::rescue::known_state;
 use packmaster_core::raft::RaftLog;
 use packmaster_core::storage::task::CURRENT;
-use packmaster_server::disk::last::Last;
+use packmaster_server::disk::last::LastTransaction;
 use packmaster_server::disk::posix::PosixDisk;
 use packmaster_server::enrolment::home::Home;
 use packmaster_server::enrolment::original::ImportedFileStamp;
@@ -116,6 +116,6 @@ fn has_never_served(home: &Home) -> Result<bool> {
     }
     let files = [CURRENT, FIRST].map(|name| open_read_only(&home.path().join(name)));
     let Some(file) = files.into_iter().flatten().next() else { return Ok(false) };
-    let last = Last::read(file.len()?, |offset, buf| file.read_at(offset, buf));
+    let last = LastTransaction::read(file.len()?, |offset, buf| file.read_at(offset, buf));
     Ok(last.ok().flatten().is_some_and(|last| last.seq.0 == 0))
 }

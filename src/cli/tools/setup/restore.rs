@@ -11,7 +11,7 @@ use packmaster_server::outln;
 use crate::tools::archive::{self, FolderUpToPiece, IdentityOption, RestorePoint};
 use crate::tools::destination::check_file;
 use crate::tools::from_archive::take_state;
-use crate::tools::last::Last;
+use crate::tools::last::LastTransaction;
 use crate::tools::shelf::past::PointInTime;
 use crate::tools::{command_replacing, open_read_only};
 
@@ -95,7 +95,8 @@ impl ServeRestoreArgs {
         // The URL is set last, so that nothing is archived before it is known how to encrypt it.
         settings.extend(url.map(|url| (ARCHIVE_URL.to_owned(), url)));
         let restored = open_read_only(file)?;
-        let last = Last::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
+        let last =
+            LastTransaction::read(restored.len()?, |offset, buf| restored.read_at(offset, buf))?;
         let state = last.map(|last| {
             format!(
                 ", up to seq {} of {}",

@@ -9,7 +9,7 @@ use packmaster_core::storage::Disk;
 use packmaster_core::storage::task::CURRENT;
 use packmaster_core::types::Generation;
 use packmaster_server::disk::posix::PosixDisk;
-use packmaster_server::salvage::{DamagedFileReader, Plan};
+use packmaster_server::salvage::{DamagedFileReader, SalvagedFileContent};
 use packmaster_server::terminal::EscapingWriter;
 use serde_json::json;
 
@@ -43,7 +43,7 @@ pub fn salvage(args: &Args) -> Result<()> {
     let disk = PosixDisk::read_only(dir);
     let current = disk.read_link(CURRENT)?;
     let is_of_node = current.is_some_and(|target| name == CURRENT || name == target);
-    let plan = Plan::of(if is_of_node {
+    let plan = SalvagedFileContent::of(if is_of_node {
         DamagedFileReader::of_node(&disk)?
     } else {
         DamagedFileReader::file(&disk, name)?
@@ -92,7 +92,7 @@ pub fn salvage(args: &Args) -> Result<()> {
 }
 
 /// Writes the salvaged file, which gets its name when it is complete and durable.
-fn write(plan: &Plan, dest: &Path) -> Result<()> {
+fn write(plan: &SalvagedFileContent, dest: &Path) -> Result<()> {
     let (dir, name) = place(dest)?;
     let disk = PosixDisk::new(dir).for_copies();
     plan.write(&disk, &part(name), Generation(plan.generation() + 1))?;

@@ -27,10 +27,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Passes each request of an administrator to the core or to its handler, and returns the reply.
 #[derive(Clone)]
-pub struct AdminGateway(Arc<Inner>);
+pub struct AdminGateway(Arc<SharedGatewayState>);
 
 /// The state that all clones of an `AdminGateway` share.
-struct Inner {
+struct SharedGatewayState {
     to_core: InputSender,
     monitor: OnceLock<Arc<Monitor>>,
     salvage: OnceLock<Arc<SalvageHandler>>,
@@ -45,7 +45,7 @@ struct Inner {
 
 /// Removes a request when its sender no longer waits for the answer.
 struct RequestGuard {
-    inner: Arc<Inner>,
+    inner: Arc<SharedGatewayState>,
     request: u64,
 }
 
@@ -59,7 +59,7 @@ impl AdminGateway {
     pub fn new(to_core: InputSender) -> AdminGateway {
         let (monitor, salvage, restore, is_closed, enrolment, durus, names, waiting) =
             Default::default();
-        AdminGateway(Arc::new(Inner {
+        AdminGateway(Arc::new(SharedGatewayState {
             to_core,
             monitor,
             salvage,
@@ -117,7 +117,7 @@ impl AdminGateway {
 
     /// None if the request is for the core, or if this process lacks its handler, as a proxy does.
     async fn answer_in_shell(&self, message: &AdminRequest) -> Option<AdminReply> {
-        let Inner { salvage, restore, monitor, .. } = &*self.0;
+        let SharedGatewayState { salvage, restore, monitor, .. } = &*self.0;
         match (handler_of(message), message.verb.as_ref()?) {
             (AdminHandlerKind::Salvage, Verb::Salvage(request)) => {
                 Some(salvage.get()?.answer(message, request).await)

@@ -36,7 +36,7 @@ use crate::archive::{
     self, ArchiveHealthTracker, ArchiveUpdateRequest, Keys, Store, UpToDateAt, WriteError,
     WriteOutcome, Writer,
 };
-use crate::disk::last::Last;
+use crate::disk::last::LastTransaction;
 use crate::node::datadir::believed_time::TrustedTimeFile;
 use crate::system::lock;
 
@@ -225,9 +225,7 @@ impl ArchiverTerm {
             let began = Instant::now();
             let updated = match &mut uploads {
                 Some(uploads) => Ok(uploads),
-                None => {
-                    self.open().map(|store| uploads.insert(UploadThreadState::new(&self, store)))
-                }
+                None => self.open().map(|store| uploads.insert(ArchiveUploader::new(&self, store))),
             };
             due = match updated.and_then(|uploads| uploads.update(&self)) {
                 Ok(true) => began + every,
@@ -246,7 +244,7 @@ impl ArchiverTerm {
 }
 
 /// The state of the thread that uploads.
-struct UploadThreadState {
+struct ArchiveUploader {
     writer: Writer,
     /// The newest data file as of the last successful update.
     current: Option<DataFile>,
@@ -260,8 +258,8 @@ struct UploadThreadState {
     older_objects: Option<usize>,
 }
 
-impl UploadThreadState {
-    fn new(term: &ArchiverTerm, store: Arc<dyn Store>) -> UploadThreadState {
+impl ArchiveUploader {
+    fn new(term: &ArchiverTerm, store: Arc<dyn Store>) -> ArchiveUploader {
         let mut writer = Writer::new(store.clone());
         // More would take memory and processor time from the node.
         writer.lanes = 2;
@@ -270,7 +268,7 @@ impl UploadThreadState {
         writer.settings = Some(settings);
         writer.takes_over = std::fs::read_to_string(term.directory.join(TAKES_OVER))
             .is_ok_and(|url| url == term.orders.url);
-        UploadThreadState {
+        ArchiveUploader {
             writer,
             current: None,
             store: Some(store),
@@ -310,7 +308,8 @@ impl UploadThreadState {
             needs_review |=
                 older_objects.is_none() || before.is_some_and(|_| before != older_objects);
         }
-        let last = Last::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
+        let last =
+            LastTransaction::read(newest.len, |offset, buf| newest.file.read_at(offset, buf))?;
         let seq = last.map_or(0, |last| last.seq.0);
         let had_error =
             term.health.note_written(&self.writer, newest.generation.0, seq, asked.wall_us);

@@ -21,10 +21,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::config::Http;
-use crate::net::admission::{IpAllowlistFilter, Port};
+use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::strangers::{PLACES, StrangerSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
-use crate::security::{Callers, PortTls, Socket};
+use crate::security::{AcceptedCallerKind, MaybeTlsStream, PortTls};
 use crate::telemetry::access::{self, HttpClientPrivilege};
 
 /// Time limit for an HTTP connection without an answer. Longer than the interval of any monitoring.
@@ -53,7 +53,12 @@ impl HttpPort {
         Ok(HttpPort {
             listener: bind::tcp("listen.http", address).await?,
             places: StrangerSlots::default(),
-            tls: tls_port::open(rules.tls.as_ref(), Callers::Administrators, cluster, log)?,
+            tls: tls_port::open(
+                rules.tls.as_ref(),
+                AcceptedCallerKind::Administrators,
+                cluster,
+                log,
+            )?,
             rules,
             handshakes: JoinSet::new(),
             admission,
@@ -82,19 +87,19 @@ impl HttpPort {
         let is_listed = self.rules.administrators.contains(from.ip());
         let Some(tls) = self.tls.clone() else {
             let ends = Box::pin(async { _ = place.await });
-            return Some(HttpStream::new(Socket::Plain(stream), is_listed, ends));
+            return Some(HttpStream::new(MaybeTlsStream::Plain(stream), is_listed, ends));
         };
         let admission = self.admission.clone();
         self.handshakes.spawn(async move {
             let whom = from.to_string();
             let (socket, shown) =
-                tls_port::handshake(&tls, stream, &mut place, (&admission, Port::Http), &whom)
+                tls_port::handshake(&tls, stream, &mut place, (&admission, PortKind::Http), &whom)
                     .await?;
             let certificate = socket.peer_certificate();
             let ends = Box::pin(async move {
                 tokio::select! {
                     _ = place => {}
-                    why = tls.until_refused(certificate) => admission.deny(Port::Http, &whom, &why),
+                    why = tls.until_refused(certificate) => admission.deny(PortKind::Http, &whom, &why),
                 }
             });
             Some((HttpStream::new(socket, is_listed || shown.is_some(), ends), from))
@@ -117,7 +122,7 @@ impl axum::serve::Listener for HttpPort {
                 },
             };
             match accepted {
-                Ok((_, from)) if !self.admission.admits(Port::Http, from.ip()) => {}
+                Ok((_, from)) if !self.admission.admits(PortKind::Http, from.ip()) => {}
                 Ok((stream, from)) => {
                     if let Some(stream) = self.begin(stream, from).await {
                         return (stream, from);
@@ -144,7 +149,7 @@ impl Connected<IncomingStream<'_, HttpPort>> for HttpClientPrivilege {
 
 /// One connection of the HTTP port.
 pub struct HttpStream {
-    stream: Socket,
+    stream: MaybeTlsStream,
     is_administrator: bool,
     /// Resolves when the connection's slot is needed, or its certificate is no longer valid. None once it must close.
     ends: Option<BoxFuture<'static, ()>>,
@@ -152,7 +157,11 @@ pub struct HttpStream {
 }
 
 impl HttpStream {
-    fn new(stream: Socket, is_administrator: bool, ends: BoxFuture<'static, ()>) -> HttpStream {
+    fn new(
+        stream: MaybeTlsStream,
+        is_administrator: bool,
+        ends: BoxFuture<'static, ()>,
+    ) -> HttpStream {
         HttpStream { stream, is_administrator, ends: Some(ends), idle: Box::pin(sleep(IDLE)) }
     }
 

@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 
 use super::limits::{self, LimitHitCounters, Quota};
 use crate::net::admission::IpAllowlistFilter;
-use crate::net::bind::Stream;
+use crate::net::bind::ClientSocket;
 use crate::net::sockets::StopSeen;
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source, SourceId};
@@ -47,9 +47,9 @@ pub struct Clients(Arc<Mutex<HashMap<ConnId, ClientConnectionHandle>>>);
 struct ClientConnectionHandle {
     /// The name of its listener.
     listener: Arc<str>,
-    queue: UnboundedSender<Outgoing>,
+    queue: UnboundedSender<WriteQueueItem>,
     unsent: Arc<SendBacklogMeter>,
-    stream: Arc<Stream>,
+    stream: Arc<ClientSocket>,
     source: SourceId,
     /// The core wants no more input from this client at present.
     unread: Arc<AtomicBool>,
@@ -83,7 +83,7 @@ impl SendBacklogMeter {
 }
 
 /// An item in the queue of a connection's writing task.
-enum Outgoing {
+enum WriteQueueItem {
     Data(Bytes),
     /// Closes the connection after all earlier data was sent.
     Close(CloseCause),
@@ -121,7 +121,7 @@ impl ClientConnectionHandle {
         }
         for part in unwritten(parts, written) {
             // Fails only if the connection's task is ending.
-            let _ = self.queue.send(Outgoing::Data(part));
+            let _ = self.queue.send(WriteQueueItem::Data(part));
         }
     }
 }
@@ -220,7 +220,7 @@ impl Clients {
     }
 
     /// The socket of a connection, and the name of its listener.
-    pub fn socket(&self, conn: ConnId) -> Option<(Arc<Stream>, Arc<str>)> {
+    pub fn socket(&self, conn: ConnId) -> Option<(Arc<ClientSocket>, Arc<str>)> {
         lock(&self.0).get(&conn).map(|client| (client.stream.clone(), client.listener.clone()))
     }
 
@@ -229,7 +229,7 @@ impl Clients {
             if closing.limit == Some(limits::SESSION_BYTES_MAX) {
                 return client.unsent.overflow(closing.reason);
             }
-            let _ = client.queue.send(Outgoing::Close(closing));
+            let _ = client.queue.send(WriteQueueItem::Close(closing));
         }
     }
 
@@ -314,7 +314,7 @@ impl DurusPort {
 pub(in crate::node) async fn serve(
     port: &DurusPort,
     conn: ConnId,
-    stream: Stream,
+    stream: ClientSocket,
     access: Access,
     from: &str,
     listener: &Arc<str>,
@@ -345,7 +345,7 @@ async fn converse(
     port: &DurusPort,
     conn: ConnId,
     access: Access,
-    stream: Stream,
+    stream: ClientSocket,
     listener: Arc<str>,
 ) -> ConnectionEnd {
     let (queue, queued) = unbounded_channel();
@@ -394,7 +394,7 @@ async fn converse(
 /// The part of a connection that the core's thread reads.
 struct ReadHalf {
     conn: ConnId,
-    stream: Arc<Stream>,
+    stream: Arc<ClientSocket>,
     unread: Arc<AtomicBool>,
     /// The client has closed its sending side.
     finished: Arc<AtomicBool>,
@@ -450,14 +450,14 @@ enum ConnectionEnd {
 struct WriteHalf<'a> {
     port: &'a DurusPort,
     conn: ConnId,
-    stream: &'a Stream,
+    stream: &'a ClientSocket,
     unsent: &'a SendBacklogMeter,
 }
 
 impl WriteHalf<'_> {
     async fn write_all(
         &self,
-        queued: UnboundedReceiver<Outgoing>,
+        queued: UnboundedReceiver<WriteQueueItem>,
         finished: &AtomicBool,
     ) -> ConnectionEnd {
         let end = match self.write_queued(queued).await {
@@ -477,21 +477,23 @@ impl WriteHalf<'_> {
     /// Returns `Ok` if everything was sent.
     async fn write_queued(
         &self,
-        mut queued: UnboundedReceiver<Outgoing>,
+        mut queued: UnboundedReceiver<WriteQueueItem>,
     ) -> Result<ConnectionEnd, ConnectionEnd> {
         let mut collected = BytesMut::new();
         while let Some(first) = queued.recv().await {
             let mut next = Some(first);
             while let Some(outgoing) = next {
                 match outgoing {
-                    Outgoing::Data(bytes) if collected.len() + bytes.len() > COLLECT_BYTES => {
+                    WriteQueueItem::Data(bytes)
+                        if collected.len() + bytes.len() > COLLECT_BYTES =>
+                    {
                         self.push(&collected).await?;
                         collected.clear();
                         // Long data is sent without copying.
                         self.push(&bytes).await?;
                     }
-                    Outgoing::Data(bytes) => collected.extend_from_slice(&bytes),
-                    Outgoing::Close(closing) => {
+                    WriteQueueItem::Data(bytes) => collected.extend_from_slice(&bytes),
+                    WriteQueueItem::Close(closing) => {
                         self.push(&collected).await?;
                         return Ok(ConnectionEnd::Closed(closing));
                     }

@@ -26,12 +26,12 @@ use super::connections::DurusPort;
 use super::limits::{self, Quota};
 use crate::config::{DurusAddress, Listener, Networks, UnixSocketPermissions};
 use crate::net::activation::SystemdListener;
-use crate::net::admission::Port;
-use crate::net::bind::{Accepted, BoundDurusListener, Stream};
+use crate::net::admission::PortKind;
+use crate::net::bind::{Accepted, BoundDurusListener, ClientSocket};
 use crate::net::sockets::StopSeen;
 use crate::net::strangers::{Place, StrangerSlots};
 use crate::net::{ACCEPT_PAUSE, ServeError, bind, tls_port};
-use crate::security::{Callers, PortTls};
+use crate::security::{AcceptedCallerKind, PortTls};
 
 /// Greatest number of unfinished handshakes on one listener. All clients of a failed node may arrive at once.
 pub const HANDSHAKES_MAX: usize = 1024;
@@ -40,20 +40,24 @@ pub const FILES_PER_TLS_CLIENT: u64 = 3;
 
 /// The access rules of a listener. The default is for `listen.durus`, to which only the node's own rules apply.
 #[derive(Default)]
-pub struct Rules {
+pub struct ListenerAccessRules {
     allow: Option<Networks>,
     access: Access,
     quota: Option<Quota>,
     tls: Option<Arc<PortTls>>,
 }
 
-impl Rules {
-    pub fn of(listener: &Listener, cluster: &str, log: &Logger) -> Result<Rules, ServeError> {
-        Ok(Rules {
+impl ListenerAccessRules {
+    pub fn of(
+        listener: &Listener,
+        cluster: &str,
+        log: &Logger,
+    ) -> Result<ListenerAccessRules, ServeError> {
+        Ok(ListenerAccessRules {
             allow: Some(listener.allow.clone()),
             access: listener.access,
             quota: listener.clients_max.map(Quota::new),
-            tls: tls_port::open(listener.tls.as_ref(), Callers::Clients, cluster, log)?,
+            tls: tls_port::open(listener.tls.as_ref(), AcceptedCallerKind::Clients, cluster, log)?,
         })
     }
 }
@@ -65,22 +69,25 @@ pub async fn bind_all(
     unix: &UnixSocketPermissions,
     cluster: &str,
     log: &Logger,
-) -> Result<Vec<(BoundDurusListener, Rules)>, ServeError> {
+) -> Result<Vec<(BoundDurusListener, ListenerAccessRules)>, ServeError> {
     let mut durus = Vec::new();
     if !passed.is_empty() {
         info!(log, "systemd has opened the sockets for Durus clients: listen.durus is not used");
     }
     for (number, one) in (1..).zip(passed) {
-        durus.push((bind::passed(number, one)?, Rules::default()));
+        durus.push((bind::passed(number, one)?, ListenerAccessRules::default()));
     }
     if durus.is_empty() {
         for address in plain {
-            durus.push((bind::durus("listen.durus", address, unix).await?, Rules::default()));
+            durus.push((
+                bind::durus("listen.durus", address, unix).await?,
+                ListenerAccessRules::default(),
+            ));
         }
     }
     for listener in listeners {
         let bound = bind::durus("listener.address", &listener.address, unix).await?;
-        durus.push((bound, Rules::of(listener, cluster, log)?));
+        durus.push((bound, ListenerAccessRules::of(listener, cluster, log)?));
     }
     for (bound, _) in &durus {
         info!(log, "listening for Durus clients"; "listener" => &bound.name);
@@ -99,7 +106,7 @@ pub struct InheritedClient {
 pub async fn accept(
     port: Arc<DurusPort>,
     listener: Arc<BoundDurusListener>,
-    rules: Rules,
+    rules: ListenerAccessRules,
     inherited: Vec<InheritedClient>,
     until: StopSeen,
 ) {
@@ -114,7 +121,7 @@ pub async fn accept(
         // A lower limit applies to new clients only.
         let own = gate.rules.quota.iter().filter_map(Quota::take);
         let counted = own.chain(port.quota.take().or_else(|| port.surplus.take())).collect();
-        match Stream::new(socket).ok() {
+        match ClientSocket::new(socket).ok() {
             Some(stream) => {
                 _ = connections.spawn(gate.clone().serve(conn, Ok(stream), counted, from))
             }
@@ -146,7 +153,7 @@ pub async fn accept(
                 if let Some(counted) = gate.count(&from) {
                     connections.spawn(gate.clone().serve(
                         port.next_conn(),
-                        Stream::of(accepted),
+                        ClientSocket::of(accepted),
                         counted,
                         from,
                     ));
@@ -172,7 +179,7 @@ pub async fn accept(
 struct ListenerContext {
     port: Arc<DurusPort>,
     name: Arc<str>,
-    rules: Rules,
+    rules: ListenerAccessRules,
 }
 
 /// A client's part of the quotas of its listener and of the node.
@@ -182,9 +189,9 @@ impl ListenerContext {
     fn admits(&self, from: IpAddr) -> bool {
         let admission = &self.port.admission;
         match &self.rules.allow {
-            None => admission.admits(Port::Durus, from),
+            None => admission.admits(PortKind::Durus, from),
             Some(own) => admission.admits_by(
-                Port::Durus,
+                PortKind::Durus,
                 from,
                 own,
                 &format_args!("allow of listener {}", self.name),
@@ -212,7 +219,7 @@ impl ListenerContext {
     async fn serve(
         self: Arc<Self>,
         conn: ConnId,
-        stream: io::Result<Stream>,
+        stream: io::Result<ClientSocket>,
         _counted: QuotaShare,
         from: String,
     ) -> io::Result<()> {
@@ -230,7 +237,7 @@ impl ListenerContext {
         let ListenerContext { port, name, rules } = &*self;
         let whom = format!("{from} at {name}");
         let accepted = tokio::select! {
-            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, Port::Durus), &whom) => accepted,
+            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &whom) => accepted,
             () = port.stop.seen() => None,
         };
         drop(place);
@@ -239,14 +246,14 @@ impl ListenerContext {
             shown.map_or(from.clone(), |principal| format!("{} from {from}", principal.name));
         let Some(_counted) = self.count(&from) else { return Ok(()) };
         let (inner, outer) = UnixStream::pair()?;
-        let inner = Stream::of(Accepted::Unix(inner))?;
+        let inner = ClientSocket::of(Accepted::Unix(inner))?;
         let certificate = socket.peer_certificate();
         let mut session =
             pin!(clients::serve(port, port.next_conn(), inner, rules.access, &from, name));
         let mut relayed = pin!(async {
             tokio::select! {
                 () = relay(socket, outer) => {}
-                why = tls.until_refused(certificate) => port.admission.deny(Port::Durus, &from, &why),
+                why = tls.until_refused(certificate) => port.admission.deny(PortKind::Durus, &from, &why),
             }
         });
         tokio::select! {
@@ -266,14 +273,14 @@ pub(in crate::node) async fn serve_administrator(
     from: String,
 ) -> io::Result<()> {
     let (inner, outer) = UnixStream::pair()?;
-    let inner = Stream::of(Accepted::Unix(inner))?;
+    let inner = ClientSocket::of(Accepted::Unix(inner))?;
     // A separate task reports the session's end to the core even if this future is dropped.
     tokio::spawn(async move {
         clients::serve(
             &port,
             port.next_conn(),
             inner,
-            Rules::default().access,
+            ListenerAccessRules::default().access,
             &from,
             &"ctl".into(),
         )

@@ -24,12 +24,12 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::net::bind::{Accepted, Stream};
+use crate::net::bind::{Accepted, ClientSocket};
 use crate::net::frame;
 use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
 use crate::runtime::reactor::{InputSender, ReadStatus, Source};
-use crate::security::{Socket, TlsRecordCodec};
+use crate::security::{MaybeTlsStream, TlsRecordCodec};
 use crate::system::lock;
 
 /// Bytes that are encrypted and written at a time.
@@ -51,7 +51,7 @@ pub struct ProxyLinks {
 
 /// One open connection between a proxy and a node.
 struct Link {
-    stream: Stream,
+    stream: ClientSocket,
     /// The TLS state; None without TLS. The core's thread decrypts while the task encrypts.
     records: Option<Mutex<TlsRecordCodec>>,
     unsent_bytes: AtomicUsize,
@@ -92,17 +92,17 @@ impl ProxyLinks {
     }
 
     /// Carries messages between the connection and the core. Returns why the link ended.
-    pub async fn converse(&self, frames: FrameReader<Socket>, peer: &str) -> String {
+    pub async fn converse(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> String {
         self.carry(frames, peer).await.unwrap_or_else(|error| error.to_string())
     }
 
-    async fn carry(&self, frames: FrameReader<Socket>, peer: &str) -> io::Result<String> {
+    async fn carry(&self, frames: FrameReader<MaybeTlsStream>, peer: &str) -> io::Result<String> {
         let (socket, mut begun) = frames.into_parts();
         let (stream, records) = socket.into_reader(&mut begun)?;
         let other = stream.peer_addr()?.ip();
         let is_local = other.is_loopback() || other == stream.local_addr()?.ip();
         let ((unsent, queued), (end, mut ended)) = (unbounded_channel(), unbounded_channel());
-        let (stream, records) = (Stream::of(Accepted::Tcp(stream))?, records.map(Mutex::new));
+        let (stream, records) = (ClientSocket::of(Accepted::Tcp(stream))?, records.map(Mutex::new));
         let (unsent, unsent_bytes, sends_busy) =
             (Mutex::new(unsent), AtomicUsize::new(0), watch::Sender::new(false));
         let link = Arc::new(Link { stream, records, unsent_bytes, unsent, sends_busy, end });

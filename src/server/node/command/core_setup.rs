@@ -20,7 +20,7 @@ use super::NodeError;
 use crate::config::Config;
 use crate::disk::HashBehind;
 use crate::node::datadir::identity::{self, IdentityError, mark_born, new_boot};
-use crate::node::datadir::prepare::{Prepared, lock, prepare_locked};
+use crate::node::datadir::prepare::{PreparedDataDirectory, lock, prepare_locked};
 use crate::node::datadir::salvage::ChecksumFileBackup;
 use crate::node::peers::agreed::timing;
 use crate::node::peers::{address_book, join};
@@ -33,7 +33,7 @@ const SENT_AGAIN_BYTES_MAX: u64 = SMALL_COMMIT_BYTES_MAX;
 
 /// A node whose disk has been read and repaired.
 pub(in crate::node) struct StartedNode {
-    pub(super) prepared: Prepared,
+    pub(super) prepared: PreparedDataDirectory,
     pub(super) boot: BootId,
     pub(in crate::node) core: Core,
     pub(super) raft_log: RaftLog,
@@ -55,14 +55,14 @@ pub(in crate::node) fn begin(
     config: &Config,
     process: &control::Process,
     (forming, new_disk): (FormationRule, [u8; 16]),
-    kept: Option<(Prepared, Shelf)>,
+    kept: Option<(PreparedDataDirectory, Shelf)>,
     on_locked: &dyn Fn(),
     clock: Clock,
     log: &Logger,
 ) -> Result<StartedNode, NodeError> {
     let (before, verified) = kept.unzip();
     let (locked, imported) = match before {
-        Some(Prepared { disk, lock, imported, .. }) => ((disk, lock), imported),
+        Some(PreparedDataDirectory { disk, lock, imported, .. }) => ((disk, lock), imported),
         None => (lock(config)?, None),
     };
     on_locked();
@@ -94,7 +94,7 @@ fn with_remedy(error: StartError, data: &Path) -> NodeError {
 fn setup(
     config: &Config,
     process: &control::Process,
-    Prepared { disk, known, founders, imported, .. }: &Prepared,
+    PreparedDataDirectory { disk, known, founders, imported, .. }: &PreparedDataDirectory,
     boot: BootId,
     forming: FormationRule,
     log: &Logger,

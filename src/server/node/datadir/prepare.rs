@@ -77,7 +77,7 @@ impl PrepareError {
 }
 
 /// A data directory that is ready.
-pub struct Prepared {
+pub struct PreparedDataDirectory {
     /// The only access to its files: nothing else in this process opens the directory.
     pub disk: Arc<CheckedDisk>,
     pub known: DiskIdentity,
@@ -94,7 +94,7 @@ pub fn prepare(
     config: &Config,
     new_disk: [u8; 16],
     log: &Logger,
-) -> Result<Prepared, PrepareError> {
+) -> Result<PreparedDataDirectory, PrepareError> {
     prepare_locked(lock(config)?, config, new_disk, log)
 }
 
@@ -122,7 +122,7 @@ pub fn prepare_locked(
     config: &Config,
     new_disk: [u8; 16],
     log: &Logger,
-) -> Result<Prepared, PrepareError> {
+) -> Result<PreparedDataDirectory, PrepareError> {
     let all_files: Arc<dyn Disk> = disk.clone();
     super::salvage::carry_out(&all_files, &rescued(config), log)?;
     rescue::carry_out(&all_files, &rescued(config), log)?;
@@ -160,7 +160,7 @@ pub fn prepare_locked(
             }
         }
     }
-    Ok(Prepared { disk, known, founders, lock, imported })
+    Ok(PreparedDataDirectory { disk, known, founders, lock, imported })
 }
 
 /// Returns the first members of the cluster, on which all later changes build. The configuration counts only until the
@@ -244,6 +244,10 @@ fn rescued(config: &Config) -> RescueNodeConfig {
         wall_us: wall_us(),
     }
 }
+
+// The name under which 0.3.0 exported it.
+#[doc(hidden)]
+pub use self::PreparedDataDirectory as Prepared;
 
 #[cfg(test)]
 mod tests {

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use slog::{Logger, warn};
 
 use super::identity::{self, DiskIdentity};
-use crate::salvage::{DamagedFileReader, Loss, Plan, Report};
+use crate::salvage::{DamagedFileReader, Loss, Report, SalvagedFileContent};
 
 mod handler;
 
@@ -50,7 +50,7 @@ pub struct SalvageReport {
 
 /// Reads the data of a node, which may be running. The report lists at most `objects_max` objects.
 pub fn examine(disk: &dyn Disk, objects_max: usize) -> Result<SalvageReport, RescueError> {
-    let plan = Plan::of(DamagedFileReader::of_node(disk)?)?;
+    let plan = SalvagedFileContent::of(DamagedFileReader::of_node(disk)?)?;
     let report = plan.report(objects_max)?;
     let state = rescue::last_state(disk, "")?.map(|(state, ..)| state);
     let oids = plan.last_oid().map_or(0, |oid| oid.0 + 1);
@@ -152,7 +152,7 @@ fn lead(
     if let Some(decided) = rescue::decided(disk)?.filter(|decided| decided.id == rescue.id) {
         return put_data_aside(disk, &decided.file, rescue, me);
     }
-    let plan = Plan::of(DamagedFileReader::of_node(disk)?)?;
+    let plan = SalvagedFileContent::of(DamagedFileReader::of_node(disk)?)?;
     let loss = plan.loss();
     if !Loss::parse(accepted).is_some_and(|accepted| loss.is_within(accepted)) {
         return Err(RescueError::Refused(format!(

@@ -10,12 +10,12 @@ use super::listener::{PeerPort, ProtocolError};
 use crate::net::HELLO_WITHIN;
 use crate::net::frame::{self, FrameError, FrameReader};
 use crate::node::admin::enrolment::{Caller, EnrolmentMessage, answer_caller};
-use crate::security::Socket;
+use crate::security::MaybeTlsStream;
 use crate::security::issuing::CertificateFields;
 
 pub(super) async fn converse(
     port: &PeerPort,
-    mut frames: FrameReader<Socket>,
+    mut frames: FrameReader<MaybeTlsStream>,
     first: Bytes,
     from: IpAddr,
 ) -> Result<(), ProtocolError> {

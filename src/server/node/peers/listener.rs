@@ -29,7 +29,7 @@ use super::address_book::AddressBook;
 use super::hello::{OwnIdentity, PeerKind};
 use super::links::InboundPeerNotifier;
 pub use crate::net::ACCEPT_PAUSE;
-use crate::net::admission::{IpAllowlistFilter, Port};
+use crate::net::admission::{IpAllowlistFilter, PortKind};
 use crate::net::frame::{ADMIN_BYTES_MAX, FrameError, FrameReader, HELLO_BYTES_MAX};
 use crate::net::handshakes::TlsHandshakeScheduler;
 use crate::net::sockets::{StopSeen, tune};
@@ -40,7 +40,7 @@ use crate::node::admin::enrolment::Move;
 use crate::node::clients::limits::Quota;
 use crate::node::clients::proxy_link::ProxyLinks;
 use crate::runtime::reactor::InputSender;
-use crate::security::{HandshakeError, Principal, Role, Socket, TransportSecurity};
+use crate::security::{HandshakeError, MaybeTlsStream, Principal, Role, TransportSecurity};
 use crate::telemetry::log::LogThrottle;
 
 mod admin_requests;
@@ -141,7 +141,7 @@ pub async fn accept(port: Arc<PeerPort>, mut listener: TcpListener) {
             () = port.stop.seen() => break,
         };
         match accepted {
-            Ok((_, from)) if !port.admission.admits(Port::Peer, from.ip()) => {}
+            Ok((_, from)) if !port.admission.admits(PortKind::Peer, from.ip()) => {}
             Ok((stream, from)) => {
                 connections.spawn(serve(port.clone(), stream, from, places.take().await.0));
             }
@@ -188,7 +188,7 @@ async fn serve(port: Arc<PeerPort>, stream: TcpStream, from: SocketAddr, place: 
         Err(wrong) => {
             // Invalid frames also come from admitted members.
             if !matches!(wrong, ProtocolError::Frame(_) | ProtocolError::UnknownKind) {
-                port.admission.count(Port::Peer);
+                port.admission.count(PortKind::Peer);
             }
             if let Some(left_out) = port.refusals.of(&wrong).line() {
                 warn!(port.log, "connection on the peer port closed"; "from" => from, "why" => %wrong,
@@ -338,7 +338,7 @@ async fn converse(
 
 async fn serve_proxy(
     port: &PeerPort,
-    mut frames: FrameReader<Socket>,
+    mut frames: FrameReader<MaybeTlsStream>,
     shown: &Principal,
 ) -> Result<(), ProtocolError> {
     let certificate = frames.stream().peer_certificate();
@@ -359,7 +359,7 @@ async fn serve_proxy(
 async fn greet(
     port: &PeerPort,
     stream: TcpStream,
-) -> Result<(FrameReader<Socket>, Option<Bytes>), ProtocolError> {
+) -> Result<(FrameReader<MaybeTlsStream>, Option<Bytes>), ProtocolError> {
     let mut frames = FrameReader::new(port.handshakes.accept(port.accepting(), stream).await?);
     // A node sends its revocation lists on an enrolment connection.
     let is_long = frames.stream().is_entry()

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::listener::PeerPort;
 use crate::net::frame::{self, FrameReader, HELLO_BYTES_MAX};
-use crate::security::{Identity, Principal, Role, Socket};
+use crate::security::{Identity, MaybeTlsStream, Principal, Role};
 
 /// `ctl` waits 2 s for the answer to its hello.
 const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
@@ -24,7 +24,7 @@ const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
 pub(super) enum RelayTarget {
     /// The address is this node's own.
     Here,
-    Through(Socket),
+    Through(MaybeTlsStream),
 }
 
 /// Opens the route to a member. None if this node does not or cannot relay there; then `ctl` connects directly.

@@ -35,7 +35,7 @@ struct BufferedLine {
 
 /// The newest lines, oldest first, and their total size.
 #[derive(Default)]
-struct Ring {
+struct LineRingBuffer {
     kept: VecDeque<BufferedLine>,
     bytes: usize,
 }
@@ -45,7 +45,7 @@ pub(super) struct Tail {
     process: u64,
     next: u64,
     /// Debug lines have their own ring, so that they do not displace the lines that made somebody ask for them.
-    rings: [Ring; 2],
+    rings: [LineRingBuffer; 2],
 }
 
 impl Tail {

@@ -15,7 +15,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{TransactionRef, words};
-use crate::disk::last::Last;
+use crate::disk::last::LastTransaction;
 use crate::false_times;
 use crate::node::admin::files::{CommittedDataFiles, CoreClient, DataFile};
 
@@ -109,7 +109,7 @@ pub(in crate::node::admin) fn make(
         earlier.place(Oid::ROOT).is_some(),
         "that state has no root object: the database was still empty"
     );
-    let last = Last::read(current.len, |offset, buf| current.file.read_at(offset, buf));
+    let last = LastTransaction::read(current.len, |offset, buf| current.file.read_at(offset, buf));
     plan.present_seq = last.ok().flatten().map_or(0, |last| last.seq.0);
     let mut missing = Vec::new();
     let reached = earlier.walk(&mut |from, to| missing.push((from, to)))?;

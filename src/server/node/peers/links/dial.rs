@@ -21,7 +21,7 @@ use crate::net::route::{Failure, PeerConnector};
 use crate::node::peers::agreed;
 use crate::node::peers::hello::HelloError;
 use crate::runtime::backoff::Backoff;
-use crate::security::{HandshakeError, Socket, explain};
+use crate::security::{HandshakeError, MaybeTlsStream, explain};
 use crate::system::lock;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -199,7 +199,7 @@ impl OutboundLinkTask {
     }
 
     /// Connects, and watches for a refused port after the control connection was lost: a failover may wait for this.
-    async fn dial_watching(&self) -> Result<Socket, Failure> {
+    async fn dial_watching(&self) -> Result<MaybeTlsStream, Failure> {
         if self.lane == Lane::Control && self.up {
             self.routes.present().unless_refused(self.dial()).await
         } else {
@@ -207,7 +207,7 @@ impl OutboundLinkTask {
         }
     }
 
-    async fn dial(&self) -> Result<Socket, Failure> {
+    async fn dial(&self) -> Result<MaybeTlsStream, Failure> {
         for resets in 0..RESETS_MAX {
             match self.dial_once().await {
                 Err(Failure::Reset(_)) if resets < RESETS_AT_ONCE => {}
@@ -218,7 +218,7 @@ impl OutboundLinkTask {
         self.dial_once().await
     }
 
-    async fn dial_once(&self) -> Result<Socket, Failure> {
+    async fn dial_once(&self) -> Result<MaybeTlsStream, Failure> {
         let mut hello = self.me.hello(self.lane);
         self.me.tokens.put(self.peer.id, &mut hello);
         let (socket, hello) = self.greet(self.routes.present(), &hello).await?;
@@ -244,7 +244,7 @@ impl OutboundLinkTask {
         &self,
         route: &PeerConnector,
         hello: &Hello,
-    ) -> Result<(Socket, Hello), Failure> {
+    ) -> Result<(MaybeTlsStream, Hello), Failure> {
         let stream = route.connect().await?;
         let answered = timeout(ANSWER_WITHIN, async {
             let mut socket = self.protect(stream).await?;
@@ -290,9 +290,9 @@ impl OutboundLinkTask {
     }
 
     /// Performs the TLS handshake, if this connection uses TLS.
-    async fn protect(&self, stream: TcpStream) -> Result<Socket, Failure> {
+    async fn protect(&self, stream: TcpStream) -> Result<MaybeTlsStream, Failure> {
         if self.is_plain.load(Ordering::Relaxed) {
-            return Ok(Socket::Plain(stream));
+            return Ok(MaybeTlsStream::Plain(stream));
         }
         let error = match self.guard.connect(stream).await {
             Ok(socket) => return Ok(socket),
@@ -311,7 +311,7 @@ impl OutboundLinkTask {
     }
 
     /// Sends queued messages until the connection or the queue ends.
-    async fn carry(&mut self, socket: Socket) -> LinkEnd {
+    async fn carry(&mut self, socket: MaybeTlsStream) -> LinkEnd {
         let certificate = socket.peer_certificate();
         let (gate, line) = (self.gate.clone(), Arc::new(Connection::new(socket)));
         *lock(&gate.line) = Some(line.clone());

@@ -11,7 +11,7 @@ use super::*;
 use crate::config;
 use crate::net::frame::FrameReader;
 use crate::node::clients::limits::LimitHitCounters;
-use crate::security::Socket;
+use crate::security::MaybeTlsStream;
 
 const SOON: Duration = Duration::from_secs(10);
 const SMALL: usize = 4 << 10;
@@ -47,7 +47,7 @@ fn beat(failing: String) -> PeerMessage {
 #[tokio::test]
 async fn an_idle_link_sends_pulses_without_the_core() {
     let (stream, mut other_end) = narrow().await;
-    let line = Arc::new(Connection::new(Socket::Plain(stream)));
+    let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
     let gate = Arc::new(SendGate::new(1 << 20));
     gate.pulses.store(true, Ordering::Release);
     let (_link, mut queued) = link(&gate);
@@ -66,7 +66,7 @@ async fn an_idle_link_sends_pulses_without_the_core() {
 #[tokio::test]
 async fn a_partly_sent_message_is_completed_whatever_its_era() {
     let (stream, mut other_end) = narrow().await;
-    let line = Arc::new(Connection::new(Socket::Plain(stream)));
+    let line = Arc::new(Connection::new(MaybeTlsStream::Plain(stream)));
     let gate = Arc::new(SendGate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     *lock(&gate.line) = Some(line.clone());
@@ -100,7 +100,7 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     let gate = Arc::new(SendGate::new(1 << 20));
     let (mut link, mut queued) = link(&gate);
     let (lost, _its_end) = narrow().await;
-    *lock(&gate.line) = Some(Arc::new(Connection::new(Socket::Plain(lost))));
+    *lock(&gate.line) = Some(Arc::new(Connection::new(MaybeTlsStream::Plain(lost))));
     link.send(beat("x".repeat(ROUND_BYTES - 1000)));
     link.flush();
     assert!(gate.queued_bytes.load(Ordering::Acquire) > 0);
@@ -111,7 +111,8 @@ async fn the_rest_of_a_message_is_not_sent_on_another_connection() {
     drop(link);
     let (stream, mut other_end) = narrow().await;
     let end =
-        write_queued(&mut queued, &gate, &Arc::new(Connection::new(Socket::Plain(stream)))).await;
+        write_queued(&mut queued, &gate, &Arc::new(Connection::new(MaybeTlsStream::Plain(stream))))
+            .await;
     assert!(matches!(end, LinkEnd::Finished));
     let frame = FrameReader::new(&mut other_end).next(1 << 20).await.unwrap().unwrap();
     let wanted = beat("next".into());

@@ -12,14 +12,14 @@ use super::PeerPort;
 use crate::config::host_and_port;
 use crate::node::peers::host_socket::identify_on_loopback;
 use crate::node::peers::relay;
-use crate::security::{Identity, Principal, Role, Socket, TransportSecurity};
+use crate::security::{Identity, MaybeTlsStream, Principal, Role, TransportSecurity};
 
 /// Whom the certificate names; None if this node accepts connections without one. The error says why the connection is
 /// refused, and whether that is for the lack of TLS.
 pub(in crate::node) fn identify(
     guard: &TransportSecurity,
     cluster: &str,
-    socket: &Socket,
+    socket: &MaybeTlsStream,
 ) -> Result<Option<Identity>, (String, bool)> {
     match socket.identity() {
         Ok(None) if guard.is_strict() => Err((

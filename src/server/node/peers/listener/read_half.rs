@@ -16,14 +16,14 @@ use crate::net::frame;
 use crate::net::frame::{FrameError, FrameParseOutcome, FrameReader};
 use crate::runtime::reactor;
 use crate::runtime::reactor::{ReadStatus, Source};
-use crate::security::{Socket, TlsRecordCodec};
+use crate::security::{MaybeTlsStream, TlsRecordCodec};
 
 /// How often a partial message is reported. Well below the time after which the core suspects a link.
 const PARTIAL_EVERY: Duration = Duration::from_millis(300);
 
 pub(super) async fn take_messages(
     port: &PeerPort,
-    frames: FrameReader<Socket>,
+    frames: FrameReader<MaybeTlsStream>,
     from: MessageSource,
 ) -> Result<(), ProtocolError> {
     let (says_end, end_said) = oneshot::channel();
@@ -59,7 +59,7 @@ type EndSender = oneshot::Sender<Result<(), ProtocolError>>;
 
 impl ReadHalf {
     fn new(
-        frames: FrameReader<Socket>,
+        frames: FrameReader<MaybeTlsStream>,
         from: MessageSource,
         says_end: EndSender,
     ) -> io::Result<ReadHalf> {
