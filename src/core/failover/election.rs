@@ -166,8 +166,8 @@ pub fn decide(
         best(&candidates, fence.reason).map(|chosen| (&chosen.node, counted[&chosen.node]))
     else {
         // A node that is shutting down may become master after its restart.
-        let stopping = |id: &NodeId| is_meant_to_lead(state, *id);
-        return if counted.keys().any(stopping) {
+        let may_lead_later = |id: &NodeId| is_meant_to_lead(state, *id);
+        return if counted.keys().any(may_lead_later) {
             ElectionOutcome::Wait
         } else {
             ElectionOutcome::Alarm("none of the voters that reported may be master".into())

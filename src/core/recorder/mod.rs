@@ -8,9 +8,9 @@
 //! that exceed this are not recorded, and a replay shows the gap. The state is recorded without the tables that grow
 //! with the database.
 //!
-//! A recording is `MAGIC`, and then frames: first a [`RecordingHeader`], then the segments. A frame is its length (4 bytes,
-//! big-endian) and its content. A segment contains frames: the number of its first step with the state, and then one
-//! for each step. A step's frame has the time, the input, when to poll, the reads, and the checksum (4 bytes,
+//! A recording is `MAGIC`, and then frames: first a [`RecordingHeader`], then the segments. A frame is its length (4
+//! bytes, big-endian) and its content. A segment contains frames: the number of its first step with the state, and then
+//! one for each step. A step's frame has the time, the input, when to poll, the reads, and the checksum (4 bytes,
 //! big-endian; 0 if the step has panicked). Values are encoded by postcard, in the layout of this build's types. The
 //! file ends with the CRC32C of all this (4 bytes, big-endian).
 

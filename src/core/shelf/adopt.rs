@@ -30,8 +30,8 @@ pub struct Adopted {
 
 /// Checks all of `name`, and appends a seal durably.
 ///
-/// Errors: `AlreadyChained` if there is nothing to adopt, `TornTail` if the file must be cut first (`cut_torn`), `Corrupt`
-/// and `NotShelf` if it cannot be adopted. After these errors nothing was written.
+/// Errors: `AlreadyChained` if there is nothing to adopt, `TornTail` if the file must be cut first (`cut_torn`),
+/// `Corrupt` and `NotShelf` if it cannot be adopted. After these errors nothing was written.
 pub fn adopt(disk: &dyn Disk, name: &str) -> Result<Adopted, ShelfError> {
     let mut scan = Scan::new(disk.open(name)?, None)?;
     let mut seen = AdoptionScanSummary::default();

@@ -2,10 +2,10 @@
 //!
 //! A step of the core never waits for the disk: a load of data that is not in memory fails with `DiskError::NotCached`.
 //! Then `Shelf::prefetch` collects what is known about the places of the objects, and another thread runs the
-//! [`UncachedReadRequest`]. When it is done, `Shelf::give` passes the result to the loads of one step. They look the objects up
-//! again, and use a prefetched record only if it is at the place where the object is now. So changes in the meantime do
-//! no harm: objects that have moved are read or prefetched like others. Results from before a cut, or from another
-//! file, are dropped.
+//! [`UncachedReadRequest`]. When it is done, `Shelf::give` passes the result to the loads of one step. They look the
+//! objects up again, and use a prefetched record only if it is at the place where the object is now. So changes in the
+//! meantime do no harm: objects that have moved are read or prefetched like others. Results from before a cut, or from
+//! another file, are dropped.
 //!
 //! A failed read is passed on as its error, so that the loading client gets it even if the data are in memory by then.
 

@@ -3,8 +3,8 @@
 //! If a read of an open shelf returns wrong bytes, the offset of the 4 KiB block is recorded as a *suspect block*. It
 //! is kept here until the repair takes it, whatever the reader does with the error.
 //!
-//! A block can only be verified by hashes that are not in suspect blocks themselves. A `TransactionSpan` consists of the
-//! transactions that overlap some blocks, with the chain before the first one and the chain of the last one. Both
+//! A block can only be verified by hashes that are not in suspect blocks themselves. A `TransactionSpan` consists of
+//! the transactions that overlap some blocks, with the chain before the first one and the chain of the last one. Both
 //! chains are known from memory or from undamaged blocks. If the chain record of the last transaction is in the block
 //! itself, the span also includes the next transaction, and so on.
 

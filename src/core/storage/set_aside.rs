@@ -6,7 +6,8 @@
 //!
 //! The record follows the loss in the file `recovering` (`loss`), so that it ends with that loss and is never taken for
 //! the record of a later one. Version 0.2.0 does not read that far. It is text, followed by its CRC32C (4 bytes,
-//! big-endian). The first line has the fields of [`SetAsideFile`] in their order, and each further line is a [`SetAsidePiece`].
+//! big-endian). The first line has the fields of [`SetAsideFile`] in their order, and each further line is a
+//! [`SetAsidePiece`].
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,8 @@
 //! All changes of the data file and the files beside it, as values.
 //!
-//! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a `DiskTaskExecutor`.
-//! Because of the order, a promise is durable only after everything that was appended before it. A failed task is never
-//! repeated: the contents of the disk are unknown until the file is read again.
+//! The core emits these tasks, and the shell or the simulator executes them on one thread in order, with a
+//! `DiskTaskExecutor`. Because of the order, a promise is durable only after everything that was appended before it. A
+//! failed task is never repeated: the contents of the disk are unknown until the file is read again.
 
 use std::iter::Peekable;
 use std::sync::Arc;

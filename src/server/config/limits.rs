@@ -20,7 +20,7 @@ macro_rules! written {
         ByteSize
     };
     (Time) => {
-        Span
+        DurationValue
     };
     (Count $given:expr) => {
         $given

@@ -189,7 +189,8 @@ impl Archiver {
         Failure::Advised { why, advice }
     }
 
-    /// Updates the archive at this interval until `ArchiverWakeReason::LastTransaction`. The result is that of the last update.
+    /// Updates the archive at this interval until `ArchiverWakeReason::LastTransaction`. The result is that of the last
+    /// update.
     pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {

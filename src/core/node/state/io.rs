@@ -248,7 +248,8 @@ pub enum Action {
         /// The key of the limit that was exceeded, if this is the reason.
         limit: Option<&'static str>,
     },
-    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by `UncachedReadResult`.
+    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by
+    /// `UncachedReadResult`.
     Prefetch {
         /// The client that waits for the objects.
         conn: ConnId,

@@ -237,7 +237,9 @@ impl ListenerContext {
         let ListenerContext { port, name, rules } = &*self;
         let whom = format!("{from} at {name}");
         let accepted = tokio::select! {
-            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &whom) => accepted,
+            accepted = tls_port::handshake(&tls, stream, &mut place, (&port.admission, PortKind::Durus), &whom) => {
+                accepted
+            }
             () = port.stop.seen() => None,
         };
         drop(place);

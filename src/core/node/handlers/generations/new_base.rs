@@ -25,8 +25,8 @@ use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
-/// The stage that a new base has reached. `FinishedBase` waits until the base is known to be the agreed one. The other stages
-/// wait for a job or for the disk.
+/// The stage that a new base has reached. `FinishedBase` waits until the base is known to be the agreed one. The other
+/// stages wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
 pub enum NewBaseStage {
     Building {
