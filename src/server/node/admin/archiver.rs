@@ -37,7 +37,7 @@ use crate::archive::{
     WriteOutcome, Writer,
 };
 use crate::disk::last::LastTransaction;
-use crate::node::datadir::believed_time::TrustedTimeFile;
+use crate::node::datadir::believed_time::TrustedTimeStore;
 use crate::system::lock;
 
 /// A file in the data directory with the URL of an archive that another cluster has written, and that this one may
@@ -106,7 +106,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         .unwrap_or(0);
     let (mut term, mut reported) = (None::<Arc<ArchiverTerm>>, None);
     let (mut on_disk, mut stored) = ArchiveReportFile::read(directory);
-    let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeFile::open(directory));
+    let (mut mount, mut believed_time) = (MountCheck::default(), TrustedTimeStore::open(directory));
     while !asker.gateway.is_closed() {
         let present = term.as_ref().map(|term| term.health.report());
         let report = present.clone().filter(|_| present != reported);

@@ -26,7 +26,7 @@ pub(in crate::node) fn believed_us(directory: &Path) -> Option<u64> {
 }
 
 /// The file that holds a time that the core trusts, once the core has distrusted the clock.
-pub(in crate::node) struct TrustedTimeFile {
+pub(in crate::node) struct TrustedTimeStore {
     path: PathBuf,
     /// How long processes have distrusted the clock. None while there is no file.
     doubted_us: Option<u64>,
@@ -34,10 +34,10 @@ pub(in crate::node) struct TrustedTimeFile {
     written: Option<(Instant, bool)>,
 }
 
-impl TrustedTimeFile {
-    pub fn open(directory: &Path) -> TrustedTimeFile {
+impl TrustedTimeStore {
+    pub fn open(directory: &Path) -> TrustedTimeStore {
         let path = directory.join(NAME);
-        TrustedTimeFile {
+        TrustedTimeStore {
             doubted_us: read(&path).map(|(_, doubted_us)| doubted_us),
             path,
             written: None,
@@ -80,7 +80,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let corrected = ClusterTime { wall_us: 99, ages_wall_us: 99 };
         for (time, believed) in [(corrected, None), (DOUBTED, Some(7)), (corrected, Some(99))] {
-            TrustedTimeFile::open(directory.path()).update(time, Instant::now());
+            TrustedTimeStore::open(directory.path()).update(time, Instant::now());
             assert_eq!(believed_us(directory.path()), believed);
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     fn the_running_times_of_several_processes_add_up_to_a_day() {
         let (directory, start) = (tempfile::tempdir().unwrap(), Instant::now());
         for believed in [7, 7, DOUBTED.wall_us] {
-            let mut process = TrustedTimeFile::open(directory.path());
+            let mut process = TrustedTimeStore::open(directory.path());
             process.update(DOUBTED, start);
             process.update(DOUBTED, start + Duration::from_secs(8 * 3600));
             assert_eq!(believed_us(directory.path()), Some(believed));
