@@ -53,7 +53,7 @@ impl RetryTimer {
 pub const CAMPAIGN_STEP_MS: u64 = 30;
 /// A Raft leader whose disk is stuck asks another node to lead; it asks again after this long.
 pub const YIELD_AGAIN_MS: u64 = 500;
-/// Pause between attempts to hand over Raft leadership if a member of 0.2.0 does not know the leader's disk.
+/// Pause between attempts to hand over Raft leadership because a 0.2.0 member does not know the leader's disk yet.
 pub const LEAD_FOR_STALE_MS: u64 = 2000;
 /// During an election, Raft's commit index waits this long for the next entry before it gets a record of its own.
 pub const COMMIT_INDEX_WAIT_MS: u64 = 2000;
@@ -67,7 +67,7 @@ pub const FENCE_AGAIN_MS: u64 = 100;
 pub const VIEW_VALID_MS: u64 = 1000;
 /// Elections that are held only so that a recovered node counts again are at least this far apart, for each process.
 pub const RECOVER_ELECTION_EVERY_MS: u64 = 60_000;
-/// A master reports a slave as absent if the slave has been missing durable data for this long without any progress.
+/// A master reports a slave as absent if the slave lacks durable data and has made no progress for this long.
 pub const SLAVE_STALLED_MS: u64 = 1000;
 /// A process becomes a data voter at most once in this time. Otherwise a flapping link would stop commits each time.
 pub const VOTER_AGAIN_MS: u64 = 30_000;
@@ -100,12 +100,12 @@ pub const REPORT_EVERY_MS: u64 = 250;
 /// Paths and the command line of a process never change and are long: a report carries them this often, and at the
 /// beginning of each connection.
 pub const PROCESS_EVERY_MS: u64 = 2000;
-/// A peer that comes with an unknown disk is logged this often.
+/// A peer that connects with a disk that the cluster does not know is logged this often.
 pub const COMPLAIN_EVERY_MS: u64 = 10_000;
 /// A node with a new disk forms no cluster before it has listened for this long. Members of an existing one connect
 /// within this time, if they can: `peers::links` checks that its pauses are shorter.
 pub const FOUND_AFTER_MS: u64 = 400;
-/// A node that asks to join does so at least this often.
+/// A node that wants to join repeats its request at least this often.
 pub const NEWCOMER_MS: u64 = 10_000;
 /// An administrator's request waits this long for a Raft leader: longer than an election takes, shorter than ctl waits.
 pub const LEADER_WAIT_MS: u64 = 2000;
@@ -137,12 +137,12 @@ pub const RESERVATION_MS: u64 = 30;
 pub const RESERVATION_WAIT_MS: u64 = 100;
 /// A client whose attempts have failed for this long starves, even if they were few.
 pub const STARVING_MS: u64 = 500;
-/// A client that sends its commit's data later than this after the answer to `C` gets no short reservations: others
-/// would wait for nothing.
+/// A client whose commit data arrives within this time after the answer to `C` is *prompt*. Other clients get no short
+/// reservations, since other sessions would wait for them in vain.
 pub const PROMPT_MS: u64 = 10;
 /// For this long after a conflict, sessions wait for each other's commits (`durus::commit_queue`, `durus::hints`).
 pub const CONTENTION_MS: u64 = 2000;
-/// After a conflict a session waits this long for the other transaction to become visible; then it reads what is there.
+/// After a conflict, a session waits this long for the other transaction to become visible, then reads without it.
 pub const CONFLICT_SHOWN_MS: u64 = 10_000;
 /// Clients of an empty database wait this long for the first one to create the root object.
 pub const FIRST_ROOT_WAIT_MS: u64 = 2000;
@@ -183,8 +183,8 @@ pub const LOAD_AGAIN_MS: u64 = 20;
 
 // ---- replication ----
 
-/// A committed position for which no client of a slave waits goes along with the next append, if one follows within
-/// this time. Waking a slave for it would delay the next commit.
+/// The master announces a new committed position with its next append, if that follows within this time and no client
+/// of the slave waits for the position. Waking the slave for it would delay the next commit.
 pub const ANNOUNCE_US: u64 = 5000;
 /// A probe for the common point of two files is repeated after this long, then after twice as long each time.
 pub const PROBE_RETRY_MS: u64 = 100;
@@ -208,8 +208,8 @@ pub const BUILDER_PATIENCE_MS: u64 = 3_600_000;
 pub const HOLD_COMMITS_MS: u64 = 300;
 /// After `HOLD_COMMITS_MS` has run out, the master tries again after this long.
 pub const HOLD_COMMITS_AGAIN_MS: u64 = 2000;
-/// The next generation's file is brought forward in steps that are this far apart: 64 KiB take about 0.6 ms of the
-/// core's thread.
+/// Transactions are copied into the next generation's file in steps that are this far apart: 64 KiB take about 0.6 ms
+/// of the core's thread.
 pub const FOLLOW_EVERY_US: u64 = 2000;
 /// While a node waits for the others to build, it writes and syncs its next file this often, and not with every commit.
 pub const FOLLOW_BATCH_US: u64 = 20_000;
@@ -272,7 +272,8 @@ pub const EXAMINE_AGAIN_MS: u64 = 500;
 pub const EXAMINE_AGAIN_MS_MAX: u64 = 600_000;
 /// A block whose repair waits only for this node (a commit, a write) is looked at this often.
 pub const REPAIR_SOON_MS: u64 = 20;
-/// A block that is reported again this soon after it was verified or repaired waits, too: the reader may be at fault.
+/// If a block is reported as damaged again this soon after it was verified or repaired, its next repair is delayed as
+/// after a failed repair: the reader may be at fault.
 pub const DAMAGE_RETURNS_MS: u64 = 10_000;
 /// A peer that does not answer a request for a block within this time is replaced by another peer.
 pub const LENDER_PATIENCE_MS: u64 = 2000;

@@ -180,7 +180,7 @@ pub fn carry_out(
     let generation = GenerationRecord {
         number: file.generation(),
         base_hash: file.base_hash(),
-        // P is not stored in the file. Without P, other nodes fetch this base instead of building it.
+        // The seq at which the pack marked is not in the file. Without it, other nodes must fetch this base.
         pack_seq: Seq(0),
         cut_seq: seal.cut,
         cut_chain: seal.previous_chain,

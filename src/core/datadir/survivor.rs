@@ -143,7 +143,7 @@ pub fn running(place: &str, status: &Status) -> Survivor {
         .filter(|own| own.has_no_votes)
         .map(|_| "its disk is new, or has lost its Raft log".to_owned());
     let troubles = own.and_then(|own| own.quarantined.clone()).into_iter().chain(has_no_votes);
-    // A master whose voters are gone still calls itself open.
+    // A master that has lost its voters still reports that it is serving.
     let in_step =
         cluster.voters.iter().filter(|name| status.node(name).is_some_and(|node| node.in_step));
     let has_majority = 2 * in_step.count() > cluster.voters.len() && status.raft_leader.is_some();
@@ -191,7 +191,7 @@ fn read(place: &str, disk: &dyn Disk) -> Result<Survivor, Refusal> {
     }
     let lost = loss::read(disk, promised.unwrap_or_default()).map_err(refused)?;
     let bound = lost.and_then(|lost| lost.bound).map_or(Seq(0), |tip| tip.seq);
-    // The last master that this node knows of had to have this floor.
+    // The last master that this node knows of had to reach this position before it could serve.
     let floor = state.as_ref().and_then(|state| state.mastership()?.floor.tip.as_ref());
     let mut had = bound.max(Seq(floor.map_or(0, |tip| tip.seq)));
     let is_witness = state.as_ref().zip(node).is_some_and(|(state, node)| state.is_witness(node));

@@ -47,7 +47,7 @@ struct MissingTransaction {
     at: String,
 }
 
-/// What an administrator adds to a decision.
+/// The values that an administrator supplies for a rescue.
 pub struct RescueConsent {
     /// A random value that becomes the id of the new cluster.
     pub id: [u8; 16],
@@ -196,7 +196,7 @@ impl Survivors {
     fn open_question(&self) -> Option<String> {
         let ClusterKnowledge { voters, is_local, witnesses, .. } = self.known();
         let whole = self.whole(&voters, |_| true);
-        // Fewer nodes than this need not have what a majority has acknowledged.
+        // With fewer undamaged voters than this, a commit that a majority acknowledged may be on none of them.
         let enough = voters.len() + 1 - majority(voters.len()).min(voters.len());
         match () {
             () if voters.is_empty() => Some("no survivor knows the members of the cluster".into()),

@@ -16,7 +16,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Now, Oid, Seq};
 
 impl Sessions {
-    /// Handles the master's answer to an [`Ask`](super::RequestKind).
+    /// Handles the master's answer to the `RequestToMaster` with this id.
     pub fn on_answer(
         &mut self,
         id: u64,
@@ -239,7 +239,7 @@ impl Sessions {
             return;
         }
         commit.said = true;
-        // If this node has seen the commit in its own file, that position counts.
+        // If this node has already seen the commit in its own file, it uses the seq that it saw there.
         let seq = match commit.seq {
             Some(shown) => {
                 self.settling.remove(&(shown, conn));

@@ -67,7 +67,7 @@ pub struct CommitContext<'a> {
     pub dead: Option<&'a RoaringTreemap>,
     /// Reads the committed record of an object.
     pub stored: RecordReader<'a>,
-    /// A client knows of the newest restore only if it was told of this transaction; 0 without a restore.
+    /// The transaction that a client must have been told of to know of the newest restore; 0 without a restore.
     pub restored: Seq,
     /// Unused oids that the restore in progress will give back to their objects.
     pub revived: Option<&'a RoaringTreemap>,
@@ -148,8 +148,8 @@ impl CommitChecker {
         }
     }
 
-    /// Records the next transaction of the chain, committed or not. `exists` need not count earlier transactions that
-    /// this checker was given.
+    /// Records the next transaction of the chain, committed or not. `exists` may ignore objects that were created by
+    /// earlier transactions passed to this method.
     pub fn appended(&mut self, tx: &ParsedTx, bytes: &[u8], exists: ExistsFn<'_>) {
         let oids = Vec::from_iter(tx.records.iter().map(|record| record.oid));
         self.noted(tx.meta.seq, tx.meta.commit_id, &oids);

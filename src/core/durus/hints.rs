@@ -19,7 +19,7 @@ use super::sessions::{CommittedSeqWaiter, Sessions};
 use crate::delays::{CONTENTION_MS, RESERVATION_WAIT_MS};
 use crate::types::{ConnId, Now, Oid};
 
-/// One answer to `C` looks at no more requests than this, and at no commit with more objects.
+/// The hints in one answer to `C` come from at most this many requests. Commits with too many objects are skipped.
 const REQUESTS_MAX: usize = 32;
 const OBJECTS_MAX: usize = 64;
 

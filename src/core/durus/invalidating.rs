@@ -48,8 +48,8 @@ impl Sessions {
         self.bring_forward(oids.len());
     }
 
-    /// After a transaction with `changed` objects: if the shared log is full, some sessions copy their unread part of
-    /// it.
+    /// Called after a transaction that changed `changed` objects. If the shared log is full, some sessions copy their
+    /// unread part of the log, so that it can be trimmed.
     fn bring_forward(&mut self, changed: usize) {
         let (turns, after) = self.log.turns(changed, self.live);
         if turns == 0 {

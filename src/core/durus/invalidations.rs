@@ -71,7 +71,7 @@ struct PackRemovedOids {
     oids: RoaringTreemap,
 }
 
-/// One pass over all sessions, in which each is brought forward.
+/// One pass (a *round*) in which every session reads the `ChangeLog` to its end, so that the log can be trimmed.
 #[derive(Serialize, Deserialize)]
 struct ChangeLogTrimPass {
     /// The changes that the sessions read in this round.
@@ -131,7 +131,7 @@ impl ChangeLog {
         self.generation
     }
 
-    /// Adds one transaction. `heard` is false if there is no session.
+    /// Adds one transaction. `heard` is false if there is no session; then its oids are not kept.
     pub fn push(&mut self, seq: Seq, owner: Option<ConnId>, oids: &[Oid], heard: bool) {
         let last = self.last;
         assert!(seq == last.next(), "transaction {seq} became visible after {last}");
@@ -142,7 +142,8 @@ impl ChangeLog {
         }
     }
 
-    /// After a push of `oids` oids: how many of the sessions must be brought forward now, and after which one to begin.
+    /// Called after a `push` of `oids` oids. Returns how many sessions must be brought forward now, and the session
+    /// after which to begin.
     pub fn turns(&mut self, oids: usize, sessions: usize) -> (usize, Option<ConnId>) {
         if self.round.is_none() && self.is_full() {
             self.begin_round();
@@ -339,7 +340,7 @@ impl SessionInvalidations {
         self.oids -= oids;
     }
 
-    /// Records that the client got these oids for new objects. Changes of their removed former objects are dropped.
+    /// Records that the client got these oids for new objects. Drops changes of the removed objects that had them.
     pub fn given(&mut self, conn: ConnId, oids: &[Oid], log: &ChangeLog) {
         if self.generation < log.generation {
             self.read(conn, log);
@@ -423,9 +424,8 @@ impl SessionInvalidations {
         log.removals.iter().filter(move |removal| removal.generation > told)
     }
 
-    /// To be called before `tell`, which leaves out objects that the client has not `touched` after a gap, a pack or a
-    /// long idle time. Returns those among `referenced` that may have changed, and removes from it what packs have
-    /// removed.
+    /// Returns the objects in `referenced` that may have changed, and drops from `referenced` those that packs have
+    /// removed. Call this before `tell`, which reports only `touched` objects after a gap, a pack or a long idle time.
     pub fn tell_referenced(
         &self,
         log: &ChangeLog,

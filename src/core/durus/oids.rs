@@ -165,7 +165,7 @@ impl OidPool {
         OidPool { holes, earlier, recent, origin, ..OidPool::default() }
     }
 
-    /// Adds the oids from `from` to below `below`. They must be above all earlier blocks.
+    /// Adds the oids in `from..below`. They must be above all earlier blocks.
     pub fn add_block(&mut self, from: Oid, below: Oid) {
         let above = self.blocks.back().is_none_or(|(_, limit)| *limit <= from);
         assert!(above && from <= below, "block {from} to {below} after {:?}", self.blocks.back());
@@ -241,12 +241,13 @@ impl OidPool {
                     // this session must never store another object under its oid. Only its node knows whether the
                     // session has stored this root itself.
                     OidOwnership::Existing if *oid == Oid::ROOT => others.push(*oid),
-                    // The session has committed it, and has not got the answer yet.
+                    // The session has committed the object, and has not got the answer yet.
                     OidOwnership::Existing => {}
                     OidOwnership::Own => {}
                     OidOwnership::Free | OidOwnership::Surprise if self.used.contains(oid.0) => {}
                     OidOwnership::Free | OidOwnership::Surprise => self.own(key, *oid),
-                    // A commit that has claimed it has overtaken this copy of the registration.
+                    // A session of this proxy has claimed the oid from the block, in a commit that arrived before this
+                    // registration.
                     OidOwnership::Foreign
                         if *session == BLOCK_SESSION && self.owners[oid].holder == node => {}
                     OidOwnership::Foreign => others.push(*oid),
@@ -328,7 +329,7 @@ impl OidPool {
                 self.ready.extend(oids);
                 return OidAllocationOutcome::NeedBlock;
             };
-            // Recorded at once, so that the next call of `take` returns another one.
+            // Recorded at once, so that the next call of `take` returns another oid.
             self.owners.insert(oid, key);
             oids.push(oid);
         }

@@ -135,7 +135,7 @@ impl Sessions {
         self.wake_file(now, view, out);
     }
 
-    /// Marks the attempt of `conn` as overtaken, because another session has got the reservation that `conn` had last.
+    /// Marks the attempt of `conn` as overtaken: `conn` had the previous reservation, and another session has the next.
     fn overtake(&mut self, conn: ConnId, now: Now) {
         if !self.sessions.get(&conn).is_some_and(|session| session.attempts.can_be_overtaken()) {
             return;

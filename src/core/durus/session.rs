@@ -18,7 +18,7 @@ use crate::mutants::{self, Mutant};
 use crate::types::{ConnId, Epoch, Generation, Now, Oid, Seq};
 use crate::{milestones, shelf};
 
-/// What a session does when this node's state is new enough.
+/// The command that a session executes once the seq that it waits for is visible on this node.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum CommandAwaitingState {
     Load(Oid),
@@ -171,12 +171,12 @@ pub(super) struct Session {
     pub held_at: Option<Seq>,
     /// When the client's commit command (`C`) was answered.
     pub commit_told: Now,
-    /// How many further commits are reserved, and how many will be after the next one that is refused.
+    /// How many further commits get a reservation. The next refused commit sets this to `reservations_next`.
     pub reservations: u32,
     reservations_next: u32,
     /// The id of the request for a reservation, until the reservation ends.
     pub reservation: Option<u64>,
-    /// The last time, the client sent its data soon after the answer to `C`.
+    /// In its last commit, the client sent its data within `PROMPT_MS` after the answer to `C`.
     pub prompt: bool,
     pub attempts: StarvationTracker,
     /// The first sync is done.

@@ -70,7 +70,7 @@ pub struct Sessions {
     pub(super) large_commit_bytes: u64,
     boot: BootId,
     pub(super) sessions: BTreeMap<ConnId, Session>,
-    /// The starving session that has got a reservation last.
+    /// The starving session that most recently got a reservation.
     pub(super) last_reserved: Option<ConnId>,
     /// Number of open connections.
     pub(super) live: usize,
@@ -397,7 +397,7 @@ impl Sessions {
         self.last_id
     }
 
-    /// Waits for a committed position that is requested from now on.
+    /// Lets a session wait for the committed position, which only a sync request sent after this call may supply.
     pub(super) fn ask_position(
         &mut self,
         waiter: CommittedSeqWaiter,

@@ -43,7 +43,7 @@ impl OidHoles {
 pub(super) struct UnusedOidRanges(VecDeque<(Oid, Oid)>);
 
 impl UnusedOidRanges {
-    /// The oids from `from` to below `below` that are above the base's offset map.
+    /// The oids in `from..below` that are above the base's offset map.
     pub fn new(base: &FileOidBounds, from: Oid, below: Oid) -> UnusedOidRanges {
         let objects_end = base.objects_end.max(base.map_end);
         let all =

@@ -93,7 +93,7 @@ pub struct Controller {
     blocked: Option<String>,
     /// Limits how often an epoch is ended so that a recovered node counts again.
     pub(super) recovered: ElectionRateLimiter,
-    /// Limits how often a dropped voter counts again.
+    /// Limits how often a dropped voter is made a voter again.
     pub(super) admitted: ElectionRateLimiter,
     /// Since when another node would be a better archiver.
     pub(super) archiver_unfit: Option<Now>,

@@ -83,7 +83,7 @@ pub enum ElectionOutcome {
     /// There are not enough reports, and no missing report can help, since those nodes have lost the data in question.
     Blocked(String),
     Elect(Elect),
-    /// The first file contains epochs above the fenced one, so a greater epoch must be fenced.
+    /// In the first election: the initial data file has epochs above the fenced one, so a greater epoch is needed.
     BelowItsFile(String),
     Alarm(String),
 }
@@ -254,8 +254,8 @@ type CountedReports<'a> = BTreeMap<NodeId, &'a VoterPositionReport>;
 
 /// Handles voters whose files have unrepaired damage: they cannot be elected, and no other node may fetch what comes
 /// after the damage from them. If the undamaged voters are a majority, the damaged ones are left out. If not, their
-/// positions count as bounds of what they may have acknowledged, and an undamaged reporter, the second result, must
-/// have all of it. Returns None while there is no such reporter.
+/// positions count as bounds of what they may have acknowledged, and an undamaged reporter must have the greatest
+/// position. Returns the reports that count and that reporter, or None while there is no such reporter.
 fn without_rot(
     counted: CountedReports<'_>,
     voters: usize,

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::controller::ControllerView;
 use crate::types::{Epoch, NodeId, Now};
 
-/// For each node: its process, and in which epoch and when the leader last asked for such an election.
+/// For each node: its boot, and the epoch and time at which the leader last asked for an optional election for it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ElectionRateLimiter(BTreeMap<NodeId, (u64, Epoch, Now)>);
 
 impl ElectionRateLimiter {
-    /// Whether the leader may ask for such an election now; if so, records that it does. Within one epoch it may ask
-    /// again, since a proposal can be lost.
+    /// Whether the leader may ask for an election for `node` now; if so, records that it does. Within one epoch the
+    /// leader may ask again, since a proposal can be lost.
     pub(super) fn take(
         &mut self,
         node: NodeId,

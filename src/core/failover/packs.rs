@@ -34,7 +34,7 @@ pub(super) struct PackScheduler {
     rested: Option<(LastPackEnd, Now)>,
     /// The last reported reason why a pack that is due does not begin.
     waits: String,
-    /// Since when a pack would remove damage.
+    /// Since when there has been damage that a pack would remove.
     damaged: Option<Now>,
 }
 
@@ -205,7 +205,7 @@ impl Controller {
         let is_ready = |id: &NodeId| pack.ready.contains(id);
         let ready = voters.iter().filter(|id| is_ready(id)).count();
         if ready < majority(voters.len()) {
-            // There was a majority before two other nodes outvoted its base.
+            // A majority may have been ready earlier, with a base that two other nodes have outvoted since.
             self.packs.running.majority_ready = None;
             return false;
         }
@@ -282,7 +282,8 @@ impl Controller {
         let (master, _) = view.state.master().expect("a master is open");
         let voters = view.state.voters();
         if view.state.restoring().is_some() {
-            // Commits during a restore are discarded, so all build at once. Also, some may wait for another's base.
+            // Commits during a restore are discarded, so all nodes build at once. Some may also need another node's
+            // base.
             for voter in voters.into_iter().filter(|id| waits(view, pack, *id)) {
                 self.give_turn(view, pack, voter, out);
             }
@@ -347,7 +348,7 @@ impl Controller {
             self.packs.waits.clear();
             return;
         };
-        // Conditions that pass by themselves are not reported.
+        // Obstacles that go away by themselves are not reported.
         let now = view.now.wall_us;
         let is_in_hours = settings.hours.contain(now) || self.is_urgent(view);
         if !self.has_settled(view) || !is_in_hours || !self.has_rested(view) {

@@ -17,7 +17,7 @@ pub const PROMOTE_LACKS_BYTES: u64 = 1 << 20;
 /// A promote fences only when its target is also missing at most this many transactions.
 pub const PROMOTE_LACKS_TRANSACTIONS: u64 = 5000;
 
-/// How far something has come, and when it last made progress.
+/// The number of bytes that a transfer has reached, and when it last made progress.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct LastProgress {
     bytes: u64,

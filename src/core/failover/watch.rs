@@ -30,7 +30,7 @@ const ELECTION_MS: u64 = 10;
 /// The addition is halved after this time without a needless election.
 const HALF_LIFE_MS: u64 = 1_800_000;
 
-/// What has arrived from a peer.
+/// When something last arrived from a peer, and how late its messages have been.
 #[derive(Clone, Copy)]
 pub struct PeerActivity {
     pub last: Now,
@@ -124,7 +124,7 @@ impl MasterSilenceWatch {
     }
 
     /// Decides whether to ask the master or to declare it overdue. To be called after `set_master`, unless the master
-    /// is overdue already. No limit reaches `silence_ms`.
+    /// is overdue already. Does not declare it overdue if the timeouts for its answers add up to `silence_ms` or more.
     pub fn look(&mut self, signs: PeerActivity, silence_ms: u64, now: Now) -> Option<WatchAction> {
         let added_ms = self.added_ms(now);
         let master = self.master.as_mut()?;

@@ -288,7 +288,7 @@ pub(super) fn ask_set_member(
     }
 }
 
-/// Refuses if, without this voter, the cluster would tolerate fewer failures than now, and not even one.
+/// Refuses if, without this voter, the cluster would tolerate no failure at all, and would be worse off than now.
 fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<(), Rejection> {
     let view = consensus::view(own, cx);
     let in_step = |id: &NodeId| {
@@ -320,7 +320,7 @@ fn survives_without(id: NodeId, name: &str, own: &Beat, cx: &Context) -> Result<
         _ => ("once its voters are in sync,", &votes),
     };
     let (now, then) = (survives(None, works), survives(Some(id), works));
-    // After the last failure that it survives, the cluster would take no commits.
+    // `Some(n)`: the cluster survives n failures. None: it takes no commits even without a failure.
     if then < now && then < Some(1) {
         let told = |failures: Option<usize>| match failures {
             None => "would take no commits".to_owned(),

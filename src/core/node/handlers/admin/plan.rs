@@ -7,7 +7,7 @@ use crate::node::state::Context;
 
 /// What must be done to fulfil a request.
 pub(super) enum AdminRequestPlan {
-    /// Nothing, since the state is as requested already.
+    /// Nothing must be done, since the state is already as requested.
     Already(String),
     For(CommandKind),
 }

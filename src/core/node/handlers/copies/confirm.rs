@@ -114,7 +114,7 @@ impl MasterConfirmation {
         }
     }
 
-    /// What the request still waits for, in words that follow this node's name.
+    /// What the request still waits for, as the rest of a sentence that begins with this node's name.
     pub fn why_open(&self, cx: &Context) -> String {
         let master = cx.control.name_of(self.master);
         let is_master = self.master == cx.setup.id;
@@ -141,7 +141,7 @@ pub fn is_own_id(id: u64) -> bool {
     id & OWN_ID != 0
 }
 
-/// Why there is no master to ask, in words that follow this node's name.
+/// Why there is no master to ask, as the rest of a sentence that begins with this node's name.
 pub fn why_no_master(cx: &Context) -> &'static str {
     if cx.voter.is_unproved() {
         "has not heard from enough other nodes since its start"

@@ -86,7 +86,7 @@ struct BlockDownload {
     done: u64,
 }
 
-/// What stays known after the end of a fetch.
+/// What this process remembers of earlier base fetches.
 #[derive(Default, Serialize, Deserialize)]
 pub struct FetchHistory {
     /// The hash of the last fetched base, and its sources. Some of them are not asked for a while.

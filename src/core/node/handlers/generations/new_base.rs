@@ -25,8 +25,8 @@ use crate::storage::DiskError;
 use crate::storage::task::{DiskTask, FIRST, upload_name};
 use crate::types::{Chain, Generation, NodeId, Seq};
 
-/// The stage that a new base has reached. `FinishedBase` waits until the base is known to be the agreed one. The other
-/// stages wait for a job or for the disk.
+/// The stage that a new base has reached. `Built` waits until the base is known to be the agreed one. The other stages
+/// wait for a job or for the disk.
 #[derive(Serialize, Deserialize)]
 pub enum NewBaseStage {
     Building {
@@ -79,7 +79,7 @@ pub enum BaseStepOutcome {
 }
 
 impl NewBaseStage {
-    /// Starts to build `generation`, which a pack has sealed with P and F. The build skips damage that was examined.
+    /// Starts to build `generation`, whose pack marked at `p` and has its cut at `f`. The build skips examined damage.
     pub fn begin(generation: Generation, p: Seq, f: Seq, cx: &mut Context) -> NewBaseStage {
         let job = cx.jobs.next_job();
         let file = cx.file.shelf().name().to_string();

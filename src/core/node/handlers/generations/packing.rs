@@ -258,7 +258,7 @@ impl Generations {
     }
 
     /// Fails the build because the damage is too recent for this pack: it is in transactions that the pack needs whole,
-    /// or was found after the index had forgotten P.
+    /// or was found after the index had forgotten the state at which the pack marked (P).
     fn fail_for_damage(&mut self, cx: &mut Context) {
         let why = "its file is damaged, and no node can repair it: only a pack that starts later can skip the damage";
         slog::error!(cx.log, "pack: this node can't build the new generation"; "why" => why);

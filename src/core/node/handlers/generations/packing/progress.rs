@@ -132,8 +132,8 @@ impl Generations {
     }
 
     /// Estimates how many bytes of the current file a pack would drop: replaced records and unreachable objects. Only a
-    /// mark of this generation finds the latter. To cover objects that became unreachable since, they count as at least
-    /// the share of garbage that the last mark found, applied to what was committed since the last pack.
+    /// mark of this generation finds unreachable objects, and more may have become unreachable since. So their estimate
+    /// is at least the bytes committed since the last pack, times the share of garbage that the last mark found.
     pub fn garbage_bytes(&self, cx: &Context) -> u64 {
         let (generation, dead) = self.dead_bytes;
         let dead = if generation == cx.file.generation() { dead } else { 0 };
