@@ -18,7 +18,7 @@ use crate::types::{NodeId, Now};
 
 /// Clocks agree if they differ by at most this. A heartbeat that was delayed looks like a clock that is behind.
 pub const TOLERANCE_US: u64 = 5_000_000;
-/// A jump is accepted when the new time has held for as long as the jump, or for this long at most.
+/// A jump is accepted once the new time has lasted as long as the size of the jump, or this long if that is shorter.
 pub const SETTLED_US: u64 = 86_400_000_000;
 /// At a start, the clock is trusted if it shows at most this much after the last known time.
 pub const START_GRACE_US: u64 = 3_600_000_000;
@@ -62,7 +62,7 @@ pub struct ClockJumpFilter {
     believed: i64,
     /// The clock's present offset if it differs from `believed`, and when it was first seen.
     jump: Option<(i64, Now)>,
-    /// The clock has shown the believed time in this process.
+    /// Since this process started, the clock has agreed with `believed` at least once.
     was_seen: bool,
 }
 
@@ -189,7 +189,7 @@ impl ClusterClockEstimator {
         self.filter.map_or(0, |filter| filter.ages_us(self.now()))
     }
 
-    /// The time from which the age of something new counts. A recent jump back does not make it older.
+    /// The creation time to record for something new. A recent backward jump of the clock does not make it look older.
     pub fn birth_us(&self) -> u64 {
         let (now, jumped) = (self.now(), self.filter.filter(|filter| filter.jump.is_some()));
         now.wall_us.max(jumped.map_or(0, |filter| wall_us(filter.believed, now)))

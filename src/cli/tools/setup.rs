@@ -43,7 +43,7 @@ fn claim(home: &Home) -> Result<DirLock> {
     Ok(PosixDisk::new(home.path()).private().lock()?)
 }
 
-/// Locks the directory for a start. With `as_service`, a running node keeps the lock until everything else has worked.
+/// Locks the directory for a start. With `as_service`, returns `None` if a node is running, which keeps its lock.
 fn claim_to_start(home: &Home, as_service: bool) -> Result<Option<DirLock>> {
     check_service(home, as_service)?;
     match (process::find(home), SystemdUnit::of(home)) {

@@ -47,7 +47,7 @@ pub struct ArchiveStatus {
     pub gap: Option<String>,
 }
 
-/// The archive report of the node that has brought the present archive furthest.
+/// The report of the node that has written the most to the currently configured archive.
 pub(super) fn newest_report(view: &ClusterView) -> Option<&ArchiveReport> {
     let reports = view.heard.values().filter_map(|heard| heard.beat.report().archive.as_ref());
     let present = reports

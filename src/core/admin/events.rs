@@ -17,7 +17,7 @@ use crate::types::Now;
 /// Every election briefly changes the verdict and leaves all nodes without a role. Such changes count after this time.
 const SETTLE_MS: u64 = 1000;
 
-/// What a hook can wait for.
+/// The kinds of events that can trigger a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
@@ -149,7 +149,7 @@ impl EventDetector {
                 (EventKind::Promote, "master")
             }
             "pack start" | "restore start" => (EventKind::Pack, "started"),
-            // The first generation comes before the first master.
+            // The first generation is recorded before the first master serves, and is not the result of a pack.
             "generation" if self.opened.is_some() || self.started_wall_us.is_none() => {
                 (EventKind::Pack, "done")
             }

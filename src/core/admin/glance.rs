@@ -8,10 +8,10 @@ use super::words::NodeRole;
 use super::wrap::split_advice;
 use crate::replication::quorum::Durability;
 
-/// The headings for [`row`]. `age` is that of the other figures in the row.
+/// The headings for [`row`]. The column `age` shows how old the other figures in the row are.
 pub const COLUMNS: [&str; 8] = ["node", "role", "seq", "lag", "clients", "commit", "age", "state"];
 
-/// An older latency is not shown: the node's clients do not commit at present.
+/// A latency older than this is not shown, since the node's clients are not committing at present.
 const LATENCY_AGE_MS_MAX: u64 = 1500;
 
 /// The verdict, whether the data is safe, and what to run. A command that does not fit is left to the lines below.
@@ -87,7 +87,7 @@ pub fn row(node: &NodeStatus, age_ms: u64) -> [String; 8] {
         printable(&node.name),
         printable(&node.role),
         or_dash(has_data.then(|| node.seq.to_string())),
-        // The master's heartbeat can only be older than those of its slaves.
+        // The master has no lag, even if its heartbeat is older than those of its slaves.
         or_dash((has_data && !node.is(NodeRole::Master)).then(|| match node.lag.seconds {
             1.0.. => format!(
                 "{} ({})",

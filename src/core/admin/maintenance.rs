@@ -15,7 +15,7 @@ pub struct MaintenanceStatus {
     pub pause_until: Option<DueTime>,
     /// Nodes whose role automatic elections leave as it is.
     pub paused: Vec<PausedNode>,
-    /// Names of the nodes that are to have neither the mastership nor clients.
+    /// Names of the drained nodes, which should neither be master nor serve clients.
     pub drained: Vec<String>,
     /// `null` if no promote is scheduled.
     pub promote: Option<ScheduledPromoteStatus>,

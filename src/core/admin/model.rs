@@ -40,7 +40,7 @@ pub struct Status {
     pub epoch: u64,
     /// The current generation; `null` before the first master was elected.
     pub generation: Option<GenerationStatus>,
-    /// The open master, which takes commits; `null` if there is none.
+    /// The serving master, which takes commits; `null` if there is none.
     pub master: Option<String>,
     /// The member that leads Raft; `null` if the answering node knows of none.
     pub raft_leader: Option<String>,
@@ -118,11 +118,11 @@ impl Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// There is an open master, and every voter is in sync.
+    /// A master is serving, and every voter is in sync.
     Healthy,
-    /// There are an open master and a majority, but something is wrong.
+    /// A master is serving and has a majority, but something is wrong.
     Degraded,
-    /// There is no open master or no majority, or with durability `all` a voter is missing: commits wait.
+    /// There is no serving master or no majority, or with durability `all` a voter is missing: commits wait.
     Unavailable,
 }
 

@@ -1,4 +1,4 @@
-//! Warnings about what may keep an operator from going back in time: wrong clocks, and states that are no longer kept.
+//! Warnings about obstacles to a point-in-time restore: wrong clocks, and states that are no longer kept.
 
 use packmaster_proto::control::Beat;
 

@@ -24,7 +24,7 @@ pub struct ProxiesStatus {
     pub of_other_cluster: Vec<String>,
 }
 
-/// A proxy that a node hears.
+/// A proxy that is connected to a node, as that node reports it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProxyStatus {
     /// The name that it gives itself, and in parentheses what its connection proves.

@@ -84,7 +84,7 @@ pub enum Unavailable {
 
 pub(super) fn readiness(view: &ClusterView) -> ReadinessInputs {
     let is_built = view.state.pack.as_ref().is_some_and(|pack| !pack.ready.is_empty());
-    // The Raft leader has dated the generation, and clocks that agree may still differ by more than a switch takes.
+    // The Raft leader's clock dated the generation, and may differ from ours by more than a switch takes. Try both.
     let clocks = [Some(view.now_wall_us), leader_wall_us(view)];
     let is_new = view.state.generations.last().is_some_and(|current| {
         let is_recent = |now_us: u64| current.since_wall_us.abs_diff(now_us) < SWITCH_MS * 1000;
@@ -128,7 +128,7 @@ fn isolation(view: &ClusterView) -> Option<Isolation> {
     }
     let has_majority = |follows: &dyn Fn(&Beat) -> bool| {
         let counts = |id: &NodeId| {
-            // A slave need not hear the other slaves. Then it takes the master's word.
+            // A slave need not hear the other slaves. Without a recent heartbeat, it relies on the master's report.
             let is_recent = view.heard.get(id).is_some_and(|heard| heard.age_ms < limit_ms / 2);
             let confirms = hears(*id, master) && view.beat(*id).is_some_and(follows);
             *id == master

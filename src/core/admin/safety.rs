@@ -108,7 +108,7 @@ pub(super) fn shortfalls(view: &ClusterView) -> Vec<DegradedReason> {
             found.push(DegradedReason::Certificate { node, wrong });
         }
     }
-    // The state of a node already says that it gets no data from the master.
+    // Skip stalled links to the master: the node's own state already reports them.
     let is_new = |&[one, other]: &[NodeId; 2]| {
         view.stalled_from_master(one) != Some(other) && view.stalled_from_master(other) != Some(one)
     };

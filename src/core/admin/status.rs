@@ -394,7 +394,7 @@ fn raft(view: &ClusterView, id: NodeId) -> &'static str {
 }
 
 fn pack_status(view: &ClusterView, pack: &PackState) -> PackStatus {
-    // The master builds last.
+    // The master normally builds last, so the switch begins when the master is ready.
     let master = view.mastership().map(|elect| elect.master);
     let master_ready = master.is_some_and(|master| pack.ready.contains(&master));
     let phase = match (&pack.seal, pack.base_hash.is_empty()) {

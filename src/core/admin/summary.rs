@@ -199,7 +199,7 @@ fn degraded(view: &ClusterView, status: &Status) -> String {
     format!("Degraded: {master} is master, but {wrong}. {}", what_holds(status))
 }
 
-/// Everything that is wrong, as in "n2 is not in step (down) and n3 is behind".
+/// Everything that is wrong, as in "n2 is not in sync (down) and n3 is behind".
 fn what_is_wrong(view: &ClusterView, status: &Status) -> String {
     let text = |shortfall: &DegradedReason| match shortfall {
         DegradedReason::NotInStep(node) => {

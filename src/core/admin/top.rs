@@ -7,7 +7,7 @@ pub const COUNT_MS_MAX: u32 = 30_000;
 /// A node lists at most this many clients, and this many objects for each of their three counts.
 pub const ROWS_MAX: usize = 100;
 
-/// The answer of one node.
+/// The activity of one node's clients during the sampling period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeTop {
     /// The member's name.
@@ -24,7 +24,7 @@ pub struct NodeTop {
     pub objects: Vec<TopObject>,
 }
 
-/// How often something happened.
+/// The numbers of commits, conflicts and loads in the sampling period.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityCounts {
     /// Commits that were stored.

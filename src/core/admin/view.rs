@@ -31,7 +31,7 @@ pub struct ClusterView {
     pub accepting: BTreeSet<NodeId>,
     /// Members that run on a disk unknown to the cluster, and for each whether that disk can replace the known one.
     pub other_disks: BTreeMap<NodeId, bool>,
-    /// Members that take themselves for the only member: their directory is new, or from before the cluster grew.
+    /// Members that believe they are the only member: their directory is new, or from before the cluster grew.
     pub believe_to_be_alone: BTreeSet<NodeId>,
     /// A member that has a Raft leader knows the answering node by a different disk.
     pub own_disk_is_strange: bool,
@@ -262,8 +262,8 @@ impl ClusterView {
         self.state.mastership.as_ref().filter(|_| self.state.fencing.is_none())
     }
 
-    /// The master that takes commits, as far as this node knows: it was opened by decision, and reports now that it is
-    /// open.
+    /// The master that takes commits, as far as this node knows: the replicated state records that it has started
+    /// serving, and its latest heartbeat confirms that it still serves.
     pub fn open_master(&self) -> Option<NodeId> {
         let elect = self.mastership().filter(|_| self.state.opened)?;
         let master = NodeId(elect.master);

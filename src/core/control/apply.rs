@@ -80,7 +80,7 @@ impl State {
     /// Applies a committed command. Panics if `index` does not grow.
     pub fn apply(&mut self, index: u64, command: &pb::Command) -> ApplyOutcome {
         self.pass(index);
-        // A refused command is in the log too.
+        // Raise the level even if the command is refused, since it is in the log all the same.
         self.command_level = self.command_level.max(command.level);
         match self.decide(command) {
             Ok(()) => ApplyOutcome::Changed,
@@ -312,9 +312,9 @@ impl State {
         Ok(())
     }
 
-    /// Checks that enough members have reported their positions: one of every majority of the settled voters, or the
-    /// last elected master alone if the same process still runs (`lives` is its boot). The earliest versions did not
-    /// say who reported.
+    /// Checks that enough members have reported their positions: at least half of the settled voters, so that every
+    /// majority includes one of them, or the last elected master alone if the same process still runs (`lives` is its
+    /// boot id). Elections of the earliest versions do not list who reported, and pass.
     fn check_reported(&self, elected: &Mastership, lives: u64) -> CommandResult {
         let (Some(before), false) = (&self.mastership, elected.reported.is_empty()) else {
             return Ok(());

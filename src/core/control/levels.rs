@@ -69,8 +69,8 @@ pub(super) fn level_of(kind: &Kind) -> u32 {
 
 impl State {
     /// A member that keeps commands of this level from being proposed. `known` is the level in a member's newest
-    /// heartbeat, however old; None if there is none. A level that the log has already needs no heartbeats: no node
-    /// runs without knowing it.
+    /// heartbeat, however old; None if there is none. If the log already contains this level, heartbeats are not
+    /// checked, since no node can run without knowing the level.
     pub(crate) fn member_below(
         &self,
         level: u32,

@@ -137,7 +137,8 @@ impl State {
         let present = &self.members[&said.id];
         let role = if self.mastership.is_none() { said.role } else { present.role };
         let mut member = Member { role, ..present.after_report(said) };
-        // Until the first election, each node has the others as its own configuration describes them.
+        // Keep a member that may be master. Before the first election this is not checked, since the other members'
+        // values are only those in the local configuration.
         if self.mastership.is_some() && !self.can_lead_with(&member) {
             member.may_be_master = present.may_be_master;
         }
@@ -176,7 +177,7 @@ impl State {
         self.is_last_change(set.after)?;
         let node = NodeId(set.node);
         self.known(node)?;
-        // Until the first election, each node has the others as its own configuration describes them.
+        // Until the first election, each node takes the other members' values from its own configuration.
         refuse_if(self.mastership.is_none(), || {
             "the cluster has not had its first election yet: edit the configurations instead".into()
         })?;

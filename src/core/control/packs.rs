@@ -60,7 +60,7 @@ impl State {
         let generation = Generation(start.generation);
         let follows = generation == current.next();
         refuse_if(!follows, || format!("generation {generation} does not follow {current}"))?;
-        // An empty text would be lost when an election cancels the pack.
+        // Never store an empty `asked_by`: it would be lost when an election cancels the pack.
         let asked_by = Some(clip(&start.asked_by)).filter(|by| !by.is_empty());
         let asked_by = asked_by.unwrap_or(AUTOMATIC.into());
         let why = format!("generation {generation} is being built (pack {})", self.applied);

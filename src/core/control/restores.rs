@@ -74,7 +74,8 @@ impl State {
         Ok(())
     }
 
-    /// Completes the running restore, if any, once its generation is elected. `floor` is the last transaction before.
+    /// Completes the running restore, if any, once its generation is elected. `floor` is the last transaction before
+    /// the restore takes effect.
     pub(super) fn finish_restore(&mut self, at: u64, floor: Seq, asked_by: &str) {
         let Some(restore) = self.restores.running.take() else { return };
         let what = restore.source.as_ref().map_or("", |source| &source.what);

@@ -231,14 +231,14 @@ pub(super) fn definition(name: &str) -> Option<&'static SettingDefinition> {
     TABLE.iter().find(|definition| definition.name == name)
 }
 
-/// Why a setting cannot be changed like that.
+/// Why a setting's name or new value is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingError {
     #[error("unknown setting {0:?}; the settings are {names}", names = names())]
     Unknown(String),
     #[error("{name} cannot be {value:?}: the value must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Value { name: &'static str, value: String, kind: Kind },
-    /// The value is not repeated, since it may have a secret.
+    /// The error does not include the value, which may contain a secret.
     #[error("{name} must be {wanted}, or {DEFAULT:?}", wanted = kind.values())]
     Secret { name: &'static str, kind: Kind },
     #[error("{name}: {why}")]
@@ -249,7 +249,8 @@ fn names() -> String {
     TABLE.map(|definition| definition.name).join(", ")
 }
 
-/// [`check`] for what a person has typed. The result is proposed, since every version reads it alike.
+/// Like [`check`], for user input: also refuses ambiguous durations. The canonical text is what gets proposed, since
+/// every version parses it the same way.
 pub fn canonical(name: &str, value: &str) -> Result<Option<String>, SettingError> {
     if let Some(SettingDefinition { name, kind: Kind::Duration, .. }) = definition(name)
         && let Err(why @ (ParseError::MinutesOrMonths { .. } | ParseError::NoUnit(_))) =
@@ -319,7 +320,8 @@ impl SettingValue {
     }
 }
 
-/// Anything after the path of a URL, or before its host, could be a key, and the replicated state is no place for one.
+/// Parses an archive's location. A URL with credentials or options is refused, to keep keys out of the replicated
+/// state.
 fn parse_place(text: &str) -> Option<String> {
     let is_bucket = |rest: &str| {
         let bucket = rest.split('/').next().unwrap_or_default();
@@ -334,7 +336,7 @@ fn parse_place(text: &str) -> Option<String> {
     (is_place && !place.contains(char::is_control)).then(|| place.to_owned())
 }
 
-/// The checksums of the keys are left to `ctl` and to the archiver.
+/// Parses age public keys. Their checksums are not verified here, but by `ctl` and the archiver.
 fn parse_recipients(text: &str) -> Option<String> {
     let words = text.trim_start_matches("# public key:").split([',', ' ', '\n', '\r']);
     let keys: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -344,7 +346,7 @@ fn parse_recipients(text: &str) -> Option<String> {
     keys.iter().all(is_key).then(|| keys.join(","))
 }
 
-/// A leader of 0.2.0 proposes the text as it was typed, and there M means months.
+/// Parses a duration. Also accepts what a leader of 0.2.0 proposes: the user's text as given, in which M means months.
 fn parse_seconds(text: &str) -> Option<u64> {
     let time = parse::duration(text).ok().or_else(|| humantime::parse_duration(text).ok())?;
     (time.subsec_nanos() == 0 && time <= DURATION_MAX).then_some(time.as_secs())
@@ -374,7 +376,7 @@ impl HoursOfDay {
         spans.join(",")
     }
 
-    /// `wall_us` is the time by the caller's clock.
+    /// Whether the time `wall_us`, by the caller's clock, lies within these hours.
     pub fn contain(&self, wall_us: u64) -> bool {
         let hour = (wall_us / HOUR_US % 24) as u8;
         let inside = |(from, to): &(u8, u8)| {

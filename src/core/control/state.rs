@@ -315,7 +315,7 @@ pub struct LostTail {
     pub epoch: Epoch,
     /// An upper bound on the number of lost transactions.
     pub transactions: u64,
-    /// The last transaction before the cut, and the last one that was cut off.
+    /// The last transaction that was kept, and the last one that was cut off.
     pub after: Seq,
     pub to: Seq,
     /// The file in the node's data directory that has them now.
@@ -579,7 +579,8 @@ impl State {
         self.leaving.contains(&id)
     }
 
-    /// Whether this id may belong to a member that was added after this state. Before the first command, any may.
+    /// Whether this id may belong to a member that was added after this state. Before the first command, every unknown
+    /// id may.
     pub fn may_be_newer(&self, id: NodeId) -> bool {
         !self.members.contains_key(&id) && (id > self.last_node || self.applied == 0)
     }

@@ -219,7 +219,7 @@ fn parsed_file(disk: &dyn Disk, name: &str) -> Result<(IdentityFile, bool), Iden
     {
         return Err(IdentityError::Newer(format));
     }
-    // If the copy is damaged, the rest is intact. The copy's line is the one with tabs.
+    // If the checksummed copy is damaged, use the readable lines. The copy's line is the only one with tabs.
     let text = copy.unwrap_or_else(|| {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         text.split_inclusive('\n').filter(|line| !line.contains('\t')).collect()

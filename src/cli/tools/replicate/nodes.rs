@@ -72,8 +72,7 @@ struct FileList {
 }
 
 impl ClusterSource {
-    /// With `allow_stale`, the files of the node that holds most are taken if no node can confirm its files with a
-    /// majority.
+    /// With `allow_stale`, the node with the most data is used if no node can confirm its files with a majority.
     pub fn new(
         addresses: Vec<String>,
         credentials: Credentials,
@@ -120,7 +119,8 @@ impl ClusterSource {
         let FileList { files, provenance } = listing;
         if let (Some(origin), Some(node)) = (provenance.origin, &self.current) {
             let peers = usable(&node.address, provenance.peers.iter());
-            // A node that was reached by its public address still has the loopback addresses that another has named.
+            // Keep the loopback addresses learned from another node if this one, reached by its public address, adds
+            // none.
             if self.origin != Some(origin) || !peers.is_empty() {
                 (self.origin, self.learned) = (Some(origin), peers);
             }
@@ -185,7 +185,7 @@ impl ClusterSource {
         untried.min_by_key(|at| self.failed.iter().position(|failed| failed == *at)).cloned()
     }
 
-    /// Learns the members from the first hello that has some. A node that cannot list its files still knows its peers.
+    /// Learns the members from the first hello with an origin. A node that cannot list its files still knows its peers.
     fn learn(&mut self, address: &str, hello: &Hello) {
         let origin = origin_of(hello);
         if self.origin.is_none() && origin.is_some() {

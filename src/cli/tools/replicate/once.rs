@@ -44,8 +44,8 @@ pub(super) fn run(
     };
     replica.keep_note().map_err(ReplicaError::from)?;
     let is_confirmed = locked(&source).provenance().is_some_and(|said| said.confirmed);
-    // A file may merely lag behind another source of the replica. A majority cannot lag, and no archive may continue
-    // from a lagging source.
+    // A replica may be ahead of a plain file that merely lags. It is an error if a majority has confirmed the source,
+    // which then cannot lag, or if there is an archive, which must not continue from a lagging source.
     if report.way == UpdateMethod::Ahead && (is_confirmed || archiver.is_some()) {
         let why = format!(
             "{} is older than the replica: it lacks the replica's last transactions",
@@ -59,7 +59,7 @@ pub(super) fn run(
 
 fn copy(args: &Args, replica: &mut Replica) -> Result<(SharedSource, Report), Failure> {
     let source = reach(args).map_err(ReplicaError::from)?;
-    // The round reports a source that fails.
+    // Errors of the source are ignored here, since the round below reports them.
     if let Some(moment @ Moment::Time(_)) = args.at.moment() {
         let offers = locked(&source).files().unwrap_or_default();
         if let Ok(offer) = file_at(&source, &offers, moment) {
@@ -153,7 +153,7 @@ fn update_archive(
         replica.keep_note().map_err(ReplicaError::from)?;
         match updated.map_err(|error| archiver.failure(&error))? {
             Some(true) => break,
-            // Either the source is older than the archive, or another writer has been faster. A second round tells.
+            // Either the source is older than the archive, or another writer was faster. A second round shows which.
             Some(false) => {
                 current = UpToDateAt::now();
                 replica.round(source)?;

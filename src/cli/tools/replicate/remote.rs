@@ -109,7 +109,7 @@ pub struct RemoteSource {
     /// The hello that a node has sent.
     hello: Hello,
     count: u64,
-    /// Open reads: number of the request, offset and length.
+    /// Reads that are not answered yet: number of the request, offset and length.
     under_way: VecDeque<(u64, u64, u32)>,
     /// File and offset of the next byte to be received.
     at: (u32, u64),
@@ -217,7 +217,7 @@ impl RemoteSource {
         self.receive(id, SILENCE_MAX)
     }
 
-    /// Reads and drops the answers to all open reads.
+    /// Receives and discards the answers to all outstanding reads.
     fn forget(&mut self) -> Result<()> {
         self.have = Bytes::new();
         while let Some((id, ..)) = self.under_way.pop_front() {
@@ -226,7 +226,7 @@ impl RemoteSource {
         Ok(())
     }
 
-    /// Sends more reads until enough are open.
+    /// Sends more read requests until enough are outstanding.
     fn ask_ahead(&mut self, upto: u64) -> Result<()> {
         let (file, next) = self.at;
         loop {
@@ -320,7 +320,7 @@ impl Source for RemoteSource {
         let upto = upto.max(offset + buf.len() as u64);
         while !buf.is_empty() {
             if self.have.is_empty() {
-                // An earlier answer was shorter than requested, so this one begins too late.
+                // An earlier answer was shorter than requested, so the next outstanding read would leave a gap.
                 if self.under_way.front().is_some_and(|(_, offset, _)| *offset != self.at.1) {
                     self.forget()?;
                 }

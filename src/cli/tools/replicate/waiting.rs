@@ -106,7 +106,7 @@ impl ArchiveQueue {
         })))
     }
 
-    /// Queues the replica's file just before it loses its name.
+    /// Queues the replica's file just before a new file replaces it.
     pub fn retire(&self, held: ReplicaFile) {
         let mut state = lock(&self.0.state);
         let free = place(&self.0.replica)
@@ -150,7 +150,7 @@ impl ArchiveQueue {
         self.0.changed.notify_all();
     }
 
-    /// Waits until `until` or until a `ArchiverWakeReason` arrives, and returns that call.
+    /// Waits until `until` or until the writer is woken, and returns the reason for waking it.
     pub fn wait(&self, until: Instant) -> Option<ArchiverWakeReason> {
         let left = until.saturating_duration_since(Instant::now());
         let waited = self

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use packmaster_server::config::{RawConfig, host_and_port};
 use packmaster_server::enrolment::address::{joined, listening};
 
-/// The values on the command line. Without one, a node keeps the address that it has.
+/// The addresses on the command line. If an option is not given, the node keeps its current address.
 pub(super) struct AddressOptions<'a> {
     pub advertise: Option<&'a str>,
     pub peer: Option<&'a str>,
@@ -55,7 +55,7 @@ impl AddressOptions<'_> {
             raw.advertise.clone().filter(|_| is_ip(listening_host, IpAddr::is_unspecified));
         let present_host = advertised.as_deref().unwrap_or(listening_host);
         let (given_host, port) = match self.peer.map(|peer| split("--peer", peer)).transpose()? {
-            // The first invitation has moved such a port to the network, and the same command must not move it back.
+            // The first invitation moves a loopback port to the network. Repeating the command must not move it back.
             Some((host, port)) if is_ip(host, IpAddr::is_loopback) || host == "localhost" => {
                 (None, port)
             }

@@ -109,7 +109,7 @@ pub(super) fn check_unused_copy(file: &Path, home: &Home) -> Result<()> {
 fn has_never_served(home: &Home) -> Result<bool> {
     let disk = PosixDisk::read_only(home.path());
     if RaftLog::exists(&disk)? {
-        // The start says what is wrong with a log that cannot be read.
+        // An unreadable log is not an error here: the node reports it when it starts.
         return Ok(
             known_state(&disk).is_ok_and(|state| state.is_none_or(|state| state.epoch().0 == 0))
         );

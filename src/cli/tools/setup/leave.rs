@@ -104,7 +104,7 @@ fn leave(args: &Args) -> Result<()> {
     if rustix::process::geteuid().is_root() {
         std::os::unix::fs::chown(&file, Some(owner.uid()), Some(owner.gid()))?;
     }
-    // A file with the old name is not the one that was imported.
+    // If the new file has the name of the imported file, remove the marker file of that import.
     for earlier in earlier_imports(&file).iter().filter(|earlier| earlier.data == home.path()) {
         let _ = std::fs::remove_file(&earlier.mark);
     }
@@ -166,7 +166,7 @@ fn others(node: &RunningNode) -> Vec<&NodeStatus> {
 /// Writes the file once while the cluster still runs, so that whatever can fail does so now.
 fn try_writing(home: &Home, file: &Path) -> Result<()> {
     let trial = with_suffix(file, ".trial");
-    // An interrupted command may have left it.
+    // An interrupted command may have left the trial file behind.
     let _ = std::fs::remove_file(&trial);
     let written = write(&home.path().join(CURRENT), &trial);
     let _ = std::fs::remove_file(&trial);

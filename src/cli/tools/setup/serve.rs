@@ -255,8 +255,8 @@ fn begin(home: &Home, raw: RawConfig) -> Result<RawConfig> {
     Ok(raw)
 }
 
-/// Applies the options to the existing configuration. Once others know the peer address, only `AddressOptions` changes
-/// it.
+/// Applies the options to the existing configuration. Once other nodes know the peer address, only `AddressOptions`
+/// changes that address.
 fn resume(home: &Home, given: RawConfig, file: &Path) -> Result<RawConfig> {
     let (mut raw, note) = (home.read_node()?, home.note()?);
     match note.original {

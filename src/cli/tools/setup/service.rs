@@ -103,7 +103,7 @@ fn install(args: &Args) -> Result<()> {
             unit.file.display()
         );
     } else if restart_if_changed(&plan)? {
-        // The caller may be about to start the rest of the cluster.
+        // Do not wait for the cluster: the caller may be about to start the other nodes.
         wait::until_ready(unit, false).map_err(|error| after_failure(unit, is_first, &error))?;
         if was_running {
             wait::until_ready(unit, true).unwrap_or_else(|error| errln!("warning: {error}"));
@@ -162,7 +162,8 @@ pub(super) fn start(home: &Home) -> Result<()> {
     Ok(())
 }
 
-/// Refuses a directory that has other files, since the service's user gets all of it, or that is a copy of a service.
+/// Refuses a directory with unrelated files, which the service's user would get too, and a copy of a service's
+/// directory.
 pub(super) fn check_directory(home: &Home) -> Result<()> {
     let entries = std::fs::read_dir(home.path()).into_iter().flatten().flatten();
     let names =
@@ -232,7 +233,7 @@ fn write(home: &Home, chooses_user: bool) -> Result<SystemdUnitSpec> {
     Ok(plan)
 }
 
-/// The hash of all that a start reads, and that a repeated command may have changed.
+/// A hash of the files and settings that the service reads at its start, and that a repeated command may change.
 fn inputs(plan: &SystemdUnitSpec) -> Result<String> {
     let (unit, program) = (&plan.unit, plan.program.metadata()?);
     let mut hash = Sha1::new();

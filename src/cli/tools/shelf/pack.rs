@@ -51,8 +51,8 @@ pub(super) fn pack(file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Gives the old file a second name, as stock Durus does, and then its first name to the new file. Returns the second
-/// name.
+/// Keeps the old file as NAME.prepack, as stock Durus does, and renames the new file to NAME. Returns the name of the
+/// kept file.
 fn take_the_name(disk: &PosixDisk, dir: &Path, name: &str, fresh: &str) -> Result<String> {
     let kept = format!("{name}.prepack");
     match fs::remove_file(dir.join(&kept)) {

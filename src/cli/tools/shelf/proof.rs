@@ -57,7 +57,7 @@ impl Mismatch {
     }
 }
 
-/// Messages to the thread that hashes everything.
+/// Messages to the thread that verifies the seals, by hashing the file from its beginning.
 enum HashMessage {
     /// The next seal comes after this offset.
     Offset(u64),

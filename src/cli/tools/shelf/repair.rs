@@ -78,7 +78,7 @@ pub fn repair(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Reconstructs from `copy` the file of a node that started with the damage, and set its file aside from there on.
+/// Uses `copy` to reconstruct the file of a node that found the damage at its start, and set the damaged part aside.
 fn restore_kept(
     disk: &dyn Disk,
     kept: &SetAsideFile,

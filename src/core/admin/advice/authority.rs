@@ -59,7 +59,7 @@ fn adapted(view: &ClusterView, status: &Status, advice: Advice) -> Option<Advice
         Advice::RenewProxyCertificate { .. } if running_holders(status).next().is_none() => {
             return None;
         }
-        // A node whose certificate is revoked no longer gets the list that says so.
+        // A node with a revoked certificate no longer gets the revocation list, and only sees that it is refused.
         Advice::CheckConfiguration { ref why, .. }
             if let Some((_, reason)) = why.split_once(CERTIFICATE_REFUSED)
                 && let Some(own) = status.own().filter(is_enrolled) =>

@@ -72,7 +72,7 @@ pub(super) fn rescue(view: &ClusterView) -> Option<Advice> {
     (is_stuck && !has_successor(view)).then_some(Advice::Rescue { peer })
 }
 
-/// For a cluster that is stuck: a shorter way than a rescue, if two data nodes and a witness still have a Raft leader.
+/// Advises `promote --accept-loss` in place of a rescue, if two data nodes and a witness still have a Raft leader.
 pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice> {
     let dropped = status.nodes.iter().find(|node| node.is(NodeRole::Dropped))?;
     let is_possible = view.raft_leader.is_some() && view.raft_voters().len() == 3;
@@ -87,7 +87,7 @@ pub(super) fn accept_loss(view: &ClusterView, status: &Status) -> Option<Advice>
 pub(super) fn recovering(view: &ClusterView, member: &Member) -> Option<Advice> {
     let is_stuck = |member: &&Member| view.is_unrestored(NodeId(member.id));
     if is_stuck(&member) {
-        // One repaired file is enough for all that have the same damage.
+        // Advise only the first such node: one repaired file is enough for all nodes with the same damage.
         let first = view.data_members().find(is_stuck)?;
         return (first.id == member.id)
             .then(|| Advice::RepairFromBackup { at: NodeLocation::new(view, member) });

@@ -67,7 +67,7 @@ fn stalled_node(view: &ClusterView, stalled: &[[NodeId; 2]]) -> Option<Advice> {
         "data does not flow between {name} and {others}. Check that the firewalls allow connections to the peer port \
          in both directions, and that the network carries packets as large as the MTU of the hosts"
     );
-    // The log of another node may be out of reach.
+    // Name the answering node's log, since the log of another node may be out of reach.
     Some(Advice::ReadLog { name: view.name(view.own), why })
 }
 

@@ -169,7 +169,7 @@ pub struct CertificateStatus {
     /// The CA in the chain that expires at `expires`; `null` if the certificate itself does.
     #[serde(default)]
     pub limited_by: Option<String>,
-    /// The name of its owner; `null` if the node does not report it, like the next field.
+    /// The name of its owner. This field and `serial` are `null` if the node does not report them.
     #[serde(default)]
     pub name: Option<String>,
     /// Its serial number, in hexadecimal.

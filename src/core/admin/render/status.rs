@@ -195,7 +195,7 @@ fn nodes(status: &Status) -> Table {
         let cells = [name.add_attribute(Attribute::Bold)].into_iter().chain(figures);
         table.add_row(cells.chain([state.fg(colour(node))]));
     }
-    // Only texts may be broken.
+    // Only the columns with text may wrap, not those with figures.
     for figures in table.column_iter_mut().skip(2).take(5) {
         figures.set_constraint(ColumnConstraint::ContentWidth);
     }

@@ -65,7 +65,7 @@ ProtectProc=invisible
 /// An archive's directory is usually a mount below one of these, and is usually chosen after the services run.
 const MOUNTS: [&str; 2] = ["/mnt", "/media"];
 
-/// What a unit is made from.
+/// The values from which the text of a systemd unit is generated.
 pub(super) struct SystemdUnitSpec {
     pub unit: SystemdUnit,
     pub user: ServiceUser,
