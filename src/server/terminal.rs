@@ -20,7 +20,8 @@ pub fn escaped<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
         .into()
 }
 
-/// Escapes control characters except newlines and tabs. Each write must be whole characters, so any buffer goes inside.
+/// Escapes control characters except newlines and tabs. Each write must consist of whole UTF-8 characters, so a
+/// `BufWriter` must be wrapped by this writer, not the other way round.
 pub struct EscapingWriter<W>(pub W);
 
 impl<W: Write> Write for EscapingWriter<W> {

@@ -38,7 +38,7 @@ pub fn open(
     Ok(Some(tls))
 }
 
-/// Performs a TLS handshake. None if the connection is lost or denied. `from` describes it for the log.
+/// Performs a TLS handshake. None if the connection is lost or denied. `from` names the caller in the log.
 pub async fn handshake(
     tls: &PortTls,
     stream: TcpStream,
@@ -49,7 +49,7 @@ pub async fn handshake(
     let why = tokio::select! {
         done = timeout(HELLO_WITHIN, tls.accept(stream)) => match done {
             Ok(Ok(accepted)) => return Some(accepted),
-            // Load balancers check whether a port is open.
+            // Not logged: load balancers connect only to check whether the port is open.
             Ok(Err(HandshakeError::Io(_))) => return None,
             Ok(Err(why)) => why.to_string(),
             Err(_) => format!("no TLS handshake within {} s", HELLO_WITHIN.as_secs()),
@@ -63,11 +63,11 @@ pub async fn handshake(
 
 async fn watch(tls: Arc<PortTls>, mut hangup: Signal, log: Logger) {
     let (mut read, mut seen) = (tls.stamp(), tls.stamp());
-    // At the start, the check of the configuration has warned.
+    // The configuration check has already warned about expiry at the start, so the next warning can wait a day.
     let mut warned = Instant::now();
     loop {
         let is_asked = timeout(POLL_EVERY, hangup.recv()).await.is_ok();
-        // A network file system may hang.
+        // The files are read on a blocking thread, since a network file system may hang.
         let (looking, reading) = (tls.clone(), tls.clone());
         let Ok(now) = spawn_blocking(move || looking.files().stamp()).await else { return };
         if is_asked || now == seen && now != read {

@@ -255,7 +255,7 @@ fn run_node(
     };
     ask_for_admission(&config, log)
         .map_err(|source| ServeError::Start { what: "a thread", source })?;
-    // Passed sockets are closed with the core that has used them.
+    // Sockets from systemd are closed when their core ends, so a node that has any cannot restart within this process.
     let can_stay = passed.is_empty();
     loop {
         let exit = run_core(
@@ -275,7 +275,7 @@ fn run_node(
             return Ok(exit);
         }
         info!(log, "starting again with the verified file");
-        // A node with a `Home` changes its configuration while it runs.
+        // A node created by `serve` or `join` (it has a `Home`) rewrites its configuration while it runs.
         if Home::of_node(&config).is_some() {
             config = Config::load(&args.config, &args.overrides)?;
         }
@@ -457,7 +457,8 @@ fn check_host(config: &Config, log: &Logger) -> Result<HostSystemFiles, NodeErro
     }
 }
 
-/// Records that all data is synced, so that the next start need not write it again. If this fails, that start does.
+/// Records that all data is synced, so that the next start need not rewrite it. If recording fails, the next start
+/// rewrites the data.
 fn end_cleanly(disk: &dyn Disk, generation: Generation, log: &Logger) {
     let len = disk.open(CURRENT).and_then(|file| file.len());
     if let Err(error) = len.and_then(|len| synced::end(disk, generation, len)) {

@@ -59,7 +59,7 @@ const SOCKET_THREADS: usize = 2;
 /// it.
 pub(crate) const BUSY_POLL_US: u64 = 100;
 
-/// How long a node may take to hand over when the program that started it is gone.
+/// How long a node may take to hand over the master role and stop, when the program that started the node is gone.
 const ORPHAN_STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Why the node stopped.

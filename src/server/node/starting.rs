@@ -33,7 +33,7 @@ use crate::runtime::startup::{self, StartupStage};
 use crate::security::TransportSecurity;
 
 const SHOW_EVERY: Duration = Duration::from_millis(250);
-/// The log gets every fourth report.
+/// Every fourth progress report is also written to the log.
 const SHOWN_PER_LINE: u32 = 4;
 
 /// Answers on the node's ports during the start. Dropping it closes its ports and connections.

@@ -104,7 +104,8 @@ pub fn trial() -> Option<TrialRunParameters> {
     Some(TrialRunParameters { origin, ..told.unwrap_or_default() })
 }
 
-/// What both programs must agree on. A new address could turn out to be in use when the old program is already gone.
+/// The *terms* of a handover: the format of saved sessions and the listener settings, which must be the same in both
+/// programs. A new address could turn out to be in use when the old program is already gone.
 fn terms(config: &ProxyConfig) -> String {
     let ruled = config.listeners.iter().map(|listener| {
         format!(
@@ -158,7 +159,7 @@ pub struct HandoverSender {
     port: Arc<DurusPort>,
     /// Weak references, since the listeners must close when the proxy drains.
     listeners: Vec<Weak<BoundDurusListener>>,
-    /// The terms of this program. None if a listener uses TLS, whose connections cannot be handed over.
+    /// The result of `terms` for this program. None if a listener uses TLS, whose connections cannot be handed over.
     terms: Option<String>,
     /// The program of the last trial can take over commands that are still waiting.
     takes_waits: AtomicBool,

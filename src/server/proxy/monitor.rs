@@ -34,7 +34,7 @@ pub const SOCKET_PREFIX: &str = "packmaster-proxy-status.";
 /// The request for a reload. The answer is the reason of a failure, or nothing.
 pub const RELOAD: u8 = b'R';
 const READY_POLL: Duration = Duration::from_millis(200);
-/// After about five seconds.
+/// The readiness check at which "Not ready yet" is printed, after about five seconds.
 const EXPLAIN_AT_ATTEMPT: u64 = 25;
 
 /// The core's status, together with facts that only the process knows.

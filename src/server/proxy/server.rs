@@ -303,7 +303,7 @@ struct ProxyResources {
     config: ProxyConfig,
     dialer: Arc<Dialer>,
     members_file: Option<MembersFile>,
-    /// `join` has set this proxy up, so it says when it is ready.
+    /// `join` has set this proxy up, so the proxy prints a line when it is ready.
     has_console: bool,
     cluster: String,
     to_core: InputSender,

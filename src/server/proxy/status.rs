@@ -49,7 +49,7 @@ pub struct LocalProxyStatus {
     pub text: String,
 }
 
-/// Those that answer this user.
+/// The proxies of this host that answer the current user's status request.
 pub fn local_proxies() -> Vec<LocalProxyStatus> {
     let describe = |(report, _): (Report, _)| LocalProxyStatus {
         pid: report.pid,
@@ -218,7 +218,7 @@ fn text(report: &Report) -> String {
         certificate_days_left
             .map(|days| format!("tls     days until the certificate expires: {days}")),
     );
-    // Any user of this host can open such a socket.
+    // Escape the text, since any user of this host can create a socket that poses as a proxy's.
     wrap::labelled(&lines.iter().map(|line| printable(line) + "\n").collect::<String>(), 80)
 }
 

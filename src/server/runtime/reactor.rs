@@ -175,7 +175,7 @@ impl IdleAverage {
         self.usual_us = ((IdleAverage::COUNTS - 1) * self.usual_us + rest_us) / IdleAverage::COUNTS;
     }
 
-    /// Whether polling for that long will probably find something. The length of a pause in which the thread slept
+    /// Whether polling for `busy_poll` will probably find an input. The length of a pause in which the thread slept
     /// includes the time to wake it, hence the factor.
     fn end_within(&self, busy_poll: Duration) -> bool {
         u128::from(self.usual_us) < 2 * busy_poll.as_micros()
@@ -311,7 +311,7 @@ impl Reactor {
 
     fn detach(&mut self, id: SourceId) {
         if let Some(registration) = self.sources.remove(&id) {
-            // Fails only if the socket is no longer watched, which is the purpose.
+            // Deregistering fails only if the socket is no longer watched, which is the goal anyway.
             let fd = registration.source.fd().as_raw_fd();
             let _ = self.poll.registry().deregister(&mut SourceFd(&fd));
         }

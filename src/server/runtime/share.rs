@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const WINDOW: Duration = Duration::from_secs(1);
-/// A job is starved if it has had less processor time than this in a window.
+/// A job is starved if it has had less processor time than this within one `WINDOW`.
 const STARVED_BELOW: Duration = Duration::from_millis(100);
 /// A turn at normal priority ends after this much processor time, or after one window.
 const TURN: Duration = Duration::from_millis(200);

@@ -57,7 +57,7 @@ pub(crate) async fn show_readiness(ask: impl http::RequestFn, mut ends: oneshot:
     }
 }
 
-/// What the status text of a unit says. systemd keeps only a text, so its first words are fixed, and stand for these.
+/// The kind of a unit's status text. systemd stores only text, so the kind is encoded in the text's first words.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum StatusKind {

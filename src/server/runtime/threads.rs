@@ -31,7 +31,7 @@ use super::share::{Priority, ThreadCpuSample};
 pub trait RaftStore: Send {
     /// Makes a record durable.
     fn append(&mut self, record: &RaftRecord) -> Result<(), DiskError>;
-    /// Rewrites the log's files if one has lost its name or is found damaged. Returns true if they were rewritten.
+    /// Rewrites the log's files if one was removed, renamed or is found damaged. Returns true if they were rewritten.
     fn keep_names(&mut self) -> Result<bool, DiskError>;
 }
 
@@ -259,7 +259,7 @@ struct RunningJob {
     began: Instant,
     /// When the progress was last reported to the core.
     reported: Instant,
-    /// None until the job has ended, and if it was cancelled.
+    /// None until the job has ended. Stays None if the job was cancelled.
     result: Option<Result<JobOutcome, JobError>>,
 }
 

@@ -21,7 +21,7 @@ use super::report::{AffectedObject, Loss, Report, SalvagedVersionKind, Version};
 use super::source::DamagedFileReader;
 use super::survey::DamageScanFindings;
 
-/// An unverified oid counts as damaged if it is this far above the others: the offset map needs a slot per lower oid.
+/// An unverified oid this far above the other oids counts as damaged: the offset map needs a slot per lower oid.
 const OIDS_AHEAD_MAX: u64 = 1 << 21;
 /// The report names at most this many of the objects that refer to an affected one.
 const REFERRERS_MAX: usize = 10;

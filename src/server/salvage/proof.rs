@@ -24,8 +24,8 @@ const SEAL_BYTES: u64 = 8 + SEAL_RECORD_LEN as u64;
 const SEAL_CONSTANT_BYTES: usize = 79;
 /// Offset of the first record of the base.
 pub const BASE_START: u64 = 16;
-/// A damaged chain still verifies its transaction if this many of its bytes are right. Chance does that once in 2^47
-/// tries.
+/// A damaged chain hash still verifies its transaction if this many of its bytes are right. The odds that this happens
+/// by chance are 1 in 2^47.
 const EQUAL_BYTES_MIN: usize = 8;
 /// The search for a flipped bit can take a second, so it is limited to this many transactions, of at most this length.
 const SEARCHES_MAX: u32 = 16;

@@ -7,7 +7,7 @@ use crate::pickle;
 
 /// Length of the fixed part of a record in the file: its length, its oid twice, and the length of its data.
 pub const HEAD_BYTES: u64 = 28;
-/// A state that unpacks to more bytes counts as damaged.
+/// An object state that decompresses to more bytes than this counts as damaged.
 const STATE_BYTES_MAX: usize = 1 << 31;
 
 /// The fixed part of a record.

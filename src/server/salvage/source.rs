@@ -22,7 +22,7 @@ pub struct DamagedFileReader {
     /// The pieces in ascending order. Each piece is used from the end of the previous piece on.
     pieces: Vec<FileSegment>,
     len: u64,
-    /// By block: the checksum from the table beside the file, and that of the first read.
+    /// By block: the checksum from the table beside the file. The next field has the checksum of the first read.
     saved: Vec<Option<u32>>,
     seen: Mutex<Vec<Option<u32>>>,
     /// Bytes that a hash has verified, which are read in place of those in the file.

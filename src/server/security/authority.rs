@@ -193,7 +193,7 @@ pub(super) fn params(common_name: &str, validity: Duration) -> CertificateParams
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
     let now = SystemTime::now();
-    // The clocks of the hosts may differ.
+    // Backdate the certificate by a day, since the clocks of the hosts may differ.
     params.not_before = (now - DAY).into();
     params.not_after = (now + validity).into();
     params
@@ -232,7 +232,7 @@ fn write(options: &OpenOptions, path: &Path, text: &str) -> Result<(), SecurityE
 
 pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> Result<(), SecurityError> {
     let new = path.with_extension("new");
-    // An earlier attempt may have left it.
+    // An earlier attempt may have left the temporary file behind.
     let _ = fs::remove_file(&new);
     write_new(&new, text, mode)?;
     fs::rename(&new, path)

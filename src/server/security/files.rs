@@ -66,7 +66,7 @@ impl PemFilePaths {
         self.ca.with_file_name(LISTS)
     }
 
-    /// Reads and checks the files. Peers would refuse whatever this refuses.
+    /// Reads and checks the files. Fails for certificates that peers would refuse too.
     pub fn load(&self) -> Result<Keys, SecurityError> {
         self.load_after(None)
     }
@@ -93,7 +93,7 @@ impl PemFilePaths {
             }
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext { .. }))
                 if is_present => {}
-            // Such a node must run to get a new certificate, or to replace the CA.
+            // A node that renews its own certificate must still start, to get a new certificate or to replace the CA.
             Err(Error::InvalidCertificate(
                 CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYetContext { .. },

@@ -24,7 +24,8 @@ use super::{Identity, Keys, PemFilePaths, Role, SecurityError, pem, words};
 const VALID_DAYS: u32 = 365;
 /// A certificate is renewed when fewer days than this are left, so its host may be off for this long.
 const RENEW_DAYS: i64 = 180;
-/// A certificate is valid from this time (2020, in seconds since 1970), so a clock that is ahead cannot spoil it.
+/// Certificates are valid from this fixed time (2020, in seconds since 1970), so an issuer whose clock is ahead cannot
+/// issue one that is not valid yet.
 const VALID_FROM_S: u64 = 1_577_836_800;
 /// Marks certificates that come from invitations. A short-lived certificate issued by hand must not renew itself.
 const RENEWS_ITSELF: &str = "renews itself";
@@ -293,13 +294,14 @@ impl Authority {
         Ok(certificate)
     }
 
-    /// Renews a certificate. The new one never expires before the old one, so a clock that is behind cannot spoil it.
+    /// Renews a certificate. The new one never expires before the old one, even if this host's clock is behind.
     pub(crate) fn renew(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let Identity { role, name, .. } = &old.identity;
         self.issue_until(*role, name, &old.public_key, &old.hosts, old.expires.unsigned_abs())
     }
 
-    /// Like `renew`, but returns an earlier renewal until that is due itself. So callers cannot make `issued.pem` grow.
+    /// Like `renew`, but reuses an earlier renewal until that one is due for renewal too. So callers cannot make
+    /// `issued.pem` grow.
     pub(crate) fn renew_once(&self, old: &CertificateFields) -> Result<String, SecurityError> {
         let file = certificate_of(&self.directory, old.identity.role, &old.identity.name).cert;
         let is_good = |text: &String| {

@@ -109,7 +109,7 @@ impl PortTls {
         &self.files
     }
 
-    /// The state of the files that are in use.
+    /// The file system metadata that the files had when they were last loaded.
     pub fn stamp(&self) -> CertFilesStamp {
         self.loaded().stamp.clone()
     }

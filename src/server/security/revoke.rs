@@ -129,7 +129,7 @@ impl Authority {
         Ok(new.len())
     }
 
-    /// What the present list contains.
+    /// The entries of the current revocation list.
     fn revoked(&self) -> Result<Vec<RevokedCertParams>, SecurityError> {
         let path = self.directory.join(LISTS);
         let mut revoked = Vec::new();

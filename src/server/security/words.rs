@@ -7,7 +7,7 @@ use rustls::{AlertDescription, CertRevocationListError, CertificateError, Error,
 use super::verify::WrongName;
 use packmaster_core::admin::words::CERTIFICATE_REFUSED;
 
-/// The cause, if this is an error of TLS. "It" is the other side.
+/// Explains the error if it is a TLS error; otherwise None. "It" in the text is the other side.
 pub fn explain(error: &io::Error) -> Option<String> {
     error.get_ref()?.downcast_ref().map(of_tls)
 }

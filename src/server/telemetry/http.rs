@@ -98,7 +98,7 @@ where
 /// The query parameter of a health check that limits a slave's lag.
 #[derive(Deserialize)]
 struct LagQuery {
-    /// A slave that is further behind does not count.
+    /// A slave that lags by more bytes than this fails the check.
     lag_bytes: Option<u64>,
 }
 

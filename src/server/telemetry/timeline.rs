@@ -1,4 +1,4 @@
-//! The last hour as this process has seen it, for the page.
+//! Samples of the cluster's state over the last hour, as this process has seen it, for the status page.
 
 use std::collections::VecDeque;
 use std::time::Duration;

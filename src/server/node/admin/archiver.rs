@@ -125,7 +125,7 @@ fn take_turns(asker: &CoreClient, directory: &Path, log: &Logger) {
         (reported, stored) = (present, None);
         if orders.backup_wall_us > backup_wall_us {
             backup_wall_us = orders.backup_wall_us;
-            // The other nodes remember it too.
+            // A failed write is tolerable: the other nodes also remember the time of the backup.
             let _ = std::fs::write(&backup_file, format!("{backup_wall_us}\n"));
         }
         let (known, pause) =
@@ -232,7 +232,8 @@ impl ArchiverTerm {
                 Ok(false) => Instant::now() + TURN_EVERY,
                 Err(error) => {
                     self.fail(&error.to_string());
-                    // The store is opened again until it has worked, since that reads files such as AWS_CA_BUNDLE.
+                    // Reopen the store until an update has succeeded, since opening rereads files such as
+                    // AWS_CA_BUNDLE.
                     uploads.take_if(|uploads| {
                         uploads.current.is_none() && uploads.lacks_since.is_none()
                     });
@@ -261,7 +262,7 @@ struct ArchiveUploader {
 impl ArchiveUploader {
     fn new(term: &ArchiverTerm, store: Arc<dyn Store>) -> ArchiveUploader {
         let mut writer = Writer::new(store.clone());
-        // More would take memory and processor time from the node.
+        // More parallel transfers would take memory and processor time from the node.
         writer.lanes = 2;
         let mut settings = term.orders.settings.clone();
         settings.remove(ARCHIVE_URL);
@@ -346,7 +347,8 @@ impl ArchiveUploader {
         Ok(true)
     }
 
-    /// Handles an archive that has lost data. A directory may only be unmounted here; in S3, a new copy is started.
+    /// Handles an archive that has lost data. For a directory this is an error, since it may merely be unmounted on
+    /// this host. In S3, a new copy is started.
     fn on_failure(&mut self, term: &ArchiverTerm, error: anyhow::Error) -> Result<bool> {
         let Some(WriteError::Missing(why)) = error.downcast_ref() else { return Err(error) };
         ensure!(term.is_s3(), term.health.note_missing(why));
@@ -380,7 +382,7 @@ impl ArchiveUploader {
                 }
                 added => added?.flatten().is_some_and(|last| last >= needed),
             };
-            // The failure makes the leader name another node. If none of them has the file, there is a gap.
+            // Failing makes the leader name another archiver. If no node has the file, the archive gets a gap.
             if !is_whole
                 && find_other_holder(term, generation, old.is_some(), &mut search_ends)?
                 && self.lacks_since.get_or_insert_with(Instant::now).elapsed() < HOLDER_PATIENCE

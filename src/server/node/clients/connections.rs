@@ -469,7 +469,7 @@ impl WriteHalf<'_> {
             Ok(end) => end,
             Err(end) => return end,
         };
-        // Only after the reason is known, since the client closes its side when it sees this.
+        // Shut down only after the reason is known, since the client reacts by closing its own side.
         self.stream.shutdown();
         end
     }

@@ -102,7 +102,7 @@ pub struct InheritedClient {
     pub socket: OwnedFd,
 }
 
-/// Accepts connections `until` a signal. Closes them when the port stops, and waits for them to end.
+/// Accepts connections until the signal `until`. Closes them when the port stops, and waits for them to end.
 pub async fn accept(
     port: Arc<DurusPort>,
     listener: Arc<BoundDurusListener>,

@@ -170,7 +170,8 @@ fn founders(disk: &dyn Disk, config: &Config, log: &Logger) -> Result<Vec<NodeId
     let configured: Vec<NodeId> = config.members.iter().map(|member| member.id).collect();
     if disk.exists(MEMBERS)? && disk.exists("promise")? {
         match known_founders(disk, MEMBERS)? {
-            // The sole founder has lost the log naming later members. It decides nothing until a leader resends it.
+            // The sole founder has lost the log naming later members. It decides nothing until a leader resends the
+            // log.
             Some(known) if known.len() == 1 && !has_votes(disk)? => return Ok(configured),
             Some(known) => return Ok(known),
             None => {

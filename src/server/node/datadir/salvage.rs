@@ -86,7 +86,7 @@ impl ChecksumFileBackup {
         if matches!(disk.exists(RECOVERING), Ok(true))
             && let Err(error) = whole::write(disk, &format!("orphans/{}", self.name), &self.bytes)
         {
-            warn!(log, "cannot keep the block checksums of the damaged file: a salvage could prove less";
+            warn!(log, "cannot keep the block checksums of the damaged file: a salvage could verify less data";
                 "why" => %error);
         }
     }
@@ -156,7 +156,7 @@ fn lead(
     let loss = plan.loss();
     if !Loss::parse(accepted).is_some_and(|accepted| loss.is_within(accepted)) {
         return Err(RescueError::Refused(format!(
-            "a loss of {accepted} was accepted for the salvage, but now it is {loss}: type `packmaster ctl salvage` \
+            "a loss of {accepted} was accepted for the salvage, but now it is {loss}: run `packmaster ctl salvage` \
              with this node's data directory as its argument"
         )));
     }
@@ -191,8 +191,8 @@ fn follow(
     Ok(identity::mark_born(disk, &me.cluster, me.node, known)?)
 }
 
-/// Moves all data files except `keep` to `orphans/`. The current one keeps its checksums, under a name
-/// `DamagedFileReader` finds.
+/// Moves all data files except `keep` to `orphans/`. The current file keeps its checksums, under a name that
+/// `DamagedFileReader` looks for.
 fn put_data_aside(
     disk: &dyn Disk,
     keep: &str,

@@ -26,7 +26,7 @@ struct PeerAddresses {
     configured: BTreeMap<NodeId, String>,
     /// Addresses that members have announced while no majority could agree on them.
     announced: BTreeMap<NodeId, String>,
-    /// The name that each member has reported. After `ctl member set --name`, that is its former one.
+    /// The name that each member has reported. After `ctl member set --name`, that is the member's former name.
     reported_names: BTreeMap<NodeId, String>,
 }
 

@@ -90,7 +90,7 @@ pub async fn complete(
             .map_err(|source| PrepareError::Make { path: config.data.clone(), source })?;
         match announce(&PosixDisk::new(&config.data).private(), &config.me().name, new_disk) {
             Ok(announced) => new_disk = announced,
-            // The start of the core waits for space, and reports that.
+            // Ignored here: the start of the core waits for disk space, and reports that it does.
             Err(error) if error.space_needed().is_some() => {}
             Err(error) => return Err(error.into()),
         }
@@ -161,7 +161,8 @@ pub(in crate::node) fn forget_announced(disk: &dyn Disk) -> Result<(), DiskError
     Ok(())
 }
 
-/// Asks until the members are known and, unless this node `has_id`, include its name. `former` were known earlier.
+/// Asks until the members are known and, unless this node `has_id`, include this node's name. `former` lists the
+/// members that were known earlier.
 async fn wait_for_members(
     config: &Config,
     former: &[control::Member],

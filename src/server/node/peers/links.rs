@@ -17,7 +17,8 @@
 //! a timer.
 //!
 //! The task of the bulk lane sends a pulse whenever it has been idle for a short time. So the peer can distinguish a
-//! stopped process from a busy core (`failover::silence`). That lane is used as the core's thread never writes to it.
+//! stopped process from a busy core (`failover::silence`). Pulses use this lane because the core's thread never
+//! writes to it.
 //!
 //! A peer accepts our connections when they carry the token that it has sent to our address (`tokens`).
 
@@ -104,7 +105,7 @@ struct LinkSender {
     peer: NodeId,
     lane: Lane,
     limits: Arc<LimitHitCounters>,
-    /// The short messages of this round, and their era.
+    /// The short messages of this round. `round_era` is their era (see `SendGate::era`).
     round: BytesMut,
     round_era: u64,
 }
@@ -114,8 +115,8 @@ struct LinkSender {
 struct SendGate {
     /// Whether new messages are queued; otherwise they are dropped.
     accepts: AtomicBool,
-    /// Messages of an earlier era are dropped unless a part of them was sent. They were meant for a connection that is
-    /// lost, and perhaps for a process that is gone.
+    /// A counter that grows when queued messages become obsolete. Messages queued in an earlier era are dropped unless
+    /// a part of them was sent: they were meant for a lost connection, and perhaps for a process that is gone.
     era: AtomicU64,
     queued_bytes: AtomicUsize,
     queued_bytes_max: usize,

@@ -231,7 +231,7 @@ async fn converse(
     let (shown, user) = match identified {
         Ok(identified) => identified,
         Err((why, needs_tls)) => {
-            // Strangers learn no more than they need for the right connection.
+            // An unauthenticated caller learns only what it needs to connect correctly.
             let answer = Hello {
                 cluster: port.me.cluster.clone(),
                 node: port.me.node.0,
@@ -272,7 +272,7 @@ async fn converse(
         )),
         Err(why) => Some(why.to_string()),
     };
-    // The hello has the greatest id of a member, and must be no newer than the list of members.
+    // Build the hello before reading the members: its greatest member id must be no newer than that list.
     let mut hello_back = port.me.hello(lane);
     if let Some((member, peer)) = hello_back
         .member
@@ -310,7 +310,7 @@ async fn converse(
             _ = place => Err(ProtocolError::Crowded),
         },
         PeerKind::Peer { node, lane, disk_uuid } => {
-            // Members do not use the limited places for unknown connections.
+            // Members do not occupy the limited slots for unidentified connections.
             drop(place);
             debug!(port.log, "a peer has connected"; "from" => from, "node" => node.0, "lane" => lane.as_str_name());
             let (number, replaced) = port.current.enter(node, lane);

@@ -23,7 +23,7 @@ use crate::system::lock;
 
 /// Length of a token in bytes.
 const LEN: usize = 16;
-/// Number of tokens kept for a member besides the proved one, since anyone can send some.
+/// Number of unproved tokens kept for a member. It is limited, since anyone can send such tokens.
 const CLAIMED_MAX: usize = 3;
 /// A process whose connections are refused for longer than this has not just started.
 const START: Duration = Duration::from_secs(1);

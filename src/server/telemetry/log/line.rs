@@ -11,7 +11,7 @@ use time::macros::format_description;
 use super::rooms;
 use crate::terminal::escaped;
 
-/// One line of the log. Fields may be added, but never changed.
+/// One line of the log. Later releases may add fields, but must not change existing ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Line {
     /// RFC 3339 with a fixed length, so that lines can be sorted as text.

@@ -1,4 +1,4 @@
-//! A room is a part of the program that has its own level in the log.
+//! Log levels by component. A component, which the code calls a *room*, is a part of the program with its own level.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -10,10 +10,10 @@ use slog::Level;
 
 use crate::telemetry::lock;
 
-/// The most important first.
+/// The names of the log levels, most important first.
 pub const LEVELS: [&str; 6] = ["critical", "error", "warning", "info", "debug", "trace"];
 pub(super) const DECISIONS: &str = "decisions";
-/// All other modules of packmaster.
+/// The room of all packmaster modules that no other room lists.
 const NODE: &str = "node";
 /// Administrators do not need a library's INFO records, so only warnings and errors pass by default.
 const LIBRARIES: &str = "libraries";
@@ -94,7 +94,7 @@ pub(super) struct Levels {
     configured: Level,
     /// By room: the level, and when it ends.
     raised: Mutex<BTreeMap<&'static str, (Level, Instant)>>,
-    /// The least important level that any room logs. Other records cost only a look at this.
+    /// The least important level that any room logs. Less important records are rejected without taking the lock.
     widest: AtomicUsize,
 }
 
@@ -123,7 +123,7 @@ impl Levels {
             && (room != LIBRARIES || level.is_at_least(Level::Warning))
     }
 
-    /// Without a `room`, this is for all but the libraries.
+    /// Raises the level of `room` until the time `until`. Without a `room`, applies to all rooms except `libraries`.
     pub fn set(&self, room: Option<&str>, level: Level, until: Instant) {
         let mut raised = lock(&self.raised);
         for name in names().filter(|name| room.map_or(*name != LIBRARIES, |room| room == *name)) {

@@ -16,7 +16,7 @@ pub struct LogThrottle(Mutex<LastLogged>);
 #[derive(Default)]
 struct LastLogged {
     at: Option<Instant>,
-    /// How often it has happened since the last line.
+    /// How often the event has happened since the last line.
     left_out: u64,
 }
 

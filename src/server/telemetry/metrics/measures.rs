@@ -58,7 +58,7 @@ pub fn reason_name(reason: Reason) -> String {
 pub struct Measures {
     pub started_wall_us: u64,
     pub commit: Histogram,
-    /// The members of `by_part`, in the order in which a commit passes them.
+    /// The histograms in `by_part`, one for each phase of a commit, in the order of the phases.
     pub parts: [(&'static str, Histogram); 3],
     pub load: Histogram,
     pub sync: Histogram,

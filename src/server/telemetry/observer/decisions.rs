@@ -11,8 +11,8 @@ use crate::telemetry::otlp::Span;
 /// Logs the cluster's decisions, and follows the election in progress.
 pub(super) struct DecisionLogger {
     node: String,
-    /// The time at which this process started. The process applies older decisions again, which an earlier process has
-    /// logged and counted.
+    /// The time at which this process started. Older decisions are replayed from the Raft log, and an earlier process
+    /// has already logged and counted them.
     started_wall_us: u64,
     election: Option<ElectionTrace>,
 }

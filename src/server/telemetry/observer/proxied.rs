@@ -63,8 +63,8 @@ fn add(buckets: &mut Vec<Durations>, us: u64) {
     buckets[nth].sum_us = buckets[nth].sum_us.saturating_add(us);
 }
 
-/// Adds a proxy's measures to the node's. A master has already timed these commits for its page, though not their wait
-/// for an election.
+/// Adds a proxy's measures to the node's. A master has already timed these commits for the status page, though not
+/// their wait for an election.
 pub(super) fn count(measured: &Measured, is_master: bool, measures: &Measures) {
     let commits = observe(&measured.commits, &measures.commit);
     observe(&measured.loads, &measures.load);

@@ -241,7 +241,7 @@ fn merge(samples: &[Sample]) -> Sample {
 /// A vertical axis.
 #[derive(Clone, Copy)]
 enum VerticalScale {
-    /// From 0 to this number, whose half is round as well.
+    /// From 0 to this round number, chosen so that its half is round as well.
     Count(f64),
     /// Between these powers of ten. On a linear axis, one failover would flatten the whole hour.
     Milliseconds(i32, i32),

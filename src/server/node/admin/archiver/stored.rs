@@ -52,7 +52,7 @@ impl ArchiveReportFile {
         }
         (self.last, self.at) = (report.clone(), Instant::now());
         let new = self.path.with_extension("new");
-        // A crash may have left it.
+        // A crash may have left the temporary file behind.
         let _ = fs::remove_file(&new);
         let mut file = create_file(&new)?;
         file.write_all(&report.encode_to_vec())?;

@@ -15,7 +15,7 @@ use crate::system::lock;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The archive is listed this often, and whenever the writer has seen a change.
 const REVIEW_EVERY: Duration = Duration::from_secs(86_400);
-/// While there is a fault or an error, it is listed this often.
+/// While there is a fault or an error, the archive is listed this often.
 const AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// Old folders are removed at most this often. An attempt reads a whole folder, so a retry waits up to a day.
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
@@ -101,8 +101,8 @@ impl ArchiveMaintenance<'_> {
         if may_verify {
             self.verification_due = self.reviewed + self.pause(AGAIN_AFTER);
         }
-        // The writer can only repair the newest folder. The review that it requests afterwards must not trigger it
-        // again.
+        // The writer can only repair the newest folder. The review that the writer requests after a repair must not
+        // trigger another repair.
         let damaged = report.verification.map(|pass| pass.fault_folder).unwrap_or_default();
         term.is_damaged.fetch_or(is_due && damaged == report.folder, Ordering::Relaxed);
         term.is_doubted.fetch_or(is_due, Ordering::Relaxed);

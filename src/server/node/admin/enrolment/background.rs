@@ -25,7 +25,7 @@ use crate::runtime::reactor::InputSender;
 use crate::security::issuing::{CertificateFields, TrustBundle};
 use crate::system::lock;
 
-/// The pause until the node is ready.
+/// The pause between rounds of background work while the node is not ready yet.
 const SOON: Duration = Duration::from_millis(200);
 /// For this long a failed refresh is repeated without a warning: the node may not have heard from the others yet.
 const QUIET_AFTER_START: Duration = Duration::from_secs(5);
@@ -176,7 +176,7 @@ pub(super) fn refresh(this: &EnrolmentService, status: &Status) -> Result<()> {
     }
     let ask = |node: &&NodeStatus| {
         let reply = renewal::ask(&this.home, &node.addresses.peer)?;
-        // `--replace` writes the same files.
+        // Take the lock, since `ctl authority --replace` writes the same files.
         let _turn = lock(&this.issuer);
         if reply.is_elsewhere { Ok(()) } else { take(reply) }
     };

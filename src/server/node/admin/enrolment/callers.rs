@@ -100,7 +100,7 @@ async fn answer(
     else {
         return refuse("this request needs a certificate of this cluster");
     };
-    // It may not be on the revocation list yet, because that needs the CA key.
+    // A revoked certificate may not be on the revocation list yet, because signing that list needs the CA key.
     if this.blocking(|this| Ledger::read(&this.home)).await?.revoked.contains(&caller.serial) {
         return refuse("this certificate was revoked");
     }

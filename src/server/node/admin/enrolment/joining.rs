@@ -62,7 +62,7 @@ fn ask(home: &Home, peer: &str) -> Result<()> {
     let mut failure = None;
     for address in note.nodes.iter().filter(|address| note.is_joining && *address != peer) {
         let call_back = CallBack { peer: peer.to_owned(), is_joining: true };
-        // A member of 0.3.0 refuses this request, and is asked all the same.
+        // A member that runs 0.3.0 refuses the call-back request. It is still asked for admission.
         if let Err(error @ EnrolmentError::NotNow(_)) =
             call_node(address, &tls, None, node_request::Kind::CallBack(call_back))
         {

@@ -38,7 +38,8 @@ pub(super) fn announce(this: &EnrolmentService, status: &Status) -> Result<()> {
             this.home.read_node()?.join.into_iter().flatten().filter(|address| *address != peer),
         );
     } else if own.in_step {
-        // Such a member may have been off while this node moved. An old copy of this node is never in sync.
+        // A member that refuses this node may have been off while this node moved. A stale copy of this node is never
+        // in sync, so it does not get here.
         let refuses = |node: &&NodeStatus| {
             !node.answering
                 && node.disbelieved.iter().any(|oddity| oddity.is(OddityKind::TurnsAway))

@@ -14,7 +14,8 @@ use crate::security::entry;
 use crate::security::issuing::CertificateFields;
 use crate::system::lock;
 
-/// Asks the other members if this node's certificate is invalid or none answers. Returns whether this node was removed.
+/// If this node's certificate is invalid or no member answers, asks the other members anonymously. Returns whether this
+/// node was removed.
 pub(super) fn ask(this: &EnrolmentService, status: &Status) -> Result<bool> {
     let file = this.home.files().cert;
     let certificate = std::fs::read_to_string(&file).map_err(|source| failed(&file, source))?;

@@ -19,7 +19,7 @@ use crate::enrolment::{Result, refuse, token};
 use crate::security::entry;
 use crate::system::lock;
 
-/// How often a name is chosen again because another member has chosen the same one at the same time.
+/// How many attempts are made to choose a name, when another member chooses the same name at the same time.
 const ATTEMPTS: usize = 3;
 const PAUSE_MS_MAX: u64 = 200;
 

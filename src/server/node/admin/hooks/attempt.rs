@@ -120,7 +120,7 @@ async fn post(url: &Url, json: String) -> Result<(), AttemptError> {
     // A redirect would turn the request into a GET without the event.
     let mut client = reqwest::Client::builder().no_proxy().redirect(Policy::none());
     if url.scheme() == "http" {
-        // The host need not have root certificates.
+        // Plain HTTP needs no root certificates, and the host may have none.
         client = client.tls_certs_only([]);
     }
     let request = client.build()?.post(url.clone()).header("content-type", "application/json");

@@ -135,7 +135,7 @@ fn compare(
     is_current: bool,
     classes: &mut BTreeMap<String, ObjectChangeCounts>,
 ) -> Result<bool> {
-    // What the root did not reach may have been packed away since, and does not come back.
+    // Objects that the root did not reach may have been packed away since, and are not restored.
     let mut oids = if is_current { RoaringTreemap::new() } else { reached.clone() };
     oids.extend(present.oids().map(|oid| oid.0));
     let mut is_same = true;
@@ -250,7 +250,7 @@ impl EarlierRestoreSeqs {
 fn commits(files: &CommittedDataFiles, after: Moment) -> Result<CommitRangeSummary> {
     let (mut commits, restores) = (CommitRangeSummary::default(), EarlierRestoreSeqs::of(files)?);
     let state = if let Moment::Seq(seq) = after { Some(seq) } else { None };
-    // A discarded state may also be missing earlier commits of the present state.
+    // If an earlier restore discarded the target state, that state may also lack present commits with lower seqs.
     let after =
         if state.is_some_and(|seq| restores.give_up(seq)) { Moment::Seq(Seq(0)) } else { after };
     let is_unaffected =

@@ -31,7 +31,7 @@ const _: () = assert!(BACKOFF.longest.as_millis() + 100 < FOUND_AFTER_MS as u128
 /// Longest pause if the peer answers but refuses the connection. The listener reports when that may have changed
 /// (`InboundPeerNotifier::heard`).
 const TURNED_AWAY_BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// A refusal is logged only after this time: until both sides have connected once, both are refused (`tokens`).
+/// A refusal is logged only after this time: each side is refused until both have connected once (`tokens`).
 const TURNED_AWAY_LOG_AFTER: Duration = Duration::from_secs(1);
 /// A dying process closes its listening socket and its connections one after the other. A connection made in between is
 /// reset, and another attempt shows whether the port refuses. Usually the reset comes from closing the listening

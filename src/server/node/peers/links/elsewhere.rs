@@ -78,7 +78,7 @@ impl OutboundLinkTask {
         let hello = self.me.hello(Lane::Control);
         let answered = tokio::select! {
             answered = self.greet(configured, &hello) => answered,
-            // The member itself connects, so it can be reached again.
+            // The member has just connected to this node, so stop looking and dial it again.
             () = self.gate.dial_now.notified() => {
                 self.gate.dial_now.notify_one();
                 return;

@@ -15,7 +15,7 @@ use crate::security::Principal;
 
 const TOOL_IDLE: Duration = Duration::from_secs(120);
 
-/// Answers one request at a time. A tool must wait for each answer.
+/// Answers one request at a time. A tool must wait for each answer before it sends its next request.
 pub(in crate::node) async fn answer_admin(
     port: &PeerPort,
     mut frames: FrameReader<impl AsyncRead + AsyncWrite + Unpin>,

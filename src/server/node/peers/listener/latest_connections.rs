@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use crate::system::lock;
 
-/// The newest connection of each peer and lane. It replaces the previous one, whose other end is gone.
+/// The newest connection of each peer and lane. A new connection replaces the previous one, whose other end is gone.
 #[derive(Default)]
 pub struct LatestConnections {
     next: AtomicU64,
