@@ -24,7 +24,7 @@ const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 struct ArchiveMaintenance<'a> {
     term: &'a ArchiverTerm,
     store: Arc<dyn Store>,
-    /// `Review::next_removal_us` of the last review.
+    /// `InspectedListing::next_removal_us` of the last review.
     next_removal_us: Option<u64>,
     oldest_piece: Option<(String, String)>,
     /// The former oldest piece, if the archive has lost it. It may come back before the writer has noticed the loss.
