@@ -45,7 +45,7 @@ fn imports(file: &Path, text: &str) -> Vec<PathBuf> {
     }
     let code = text.lines().take_while(|line| *line != "mod tests {");
     let code = String::from_iter(code.flat_map(|line| [line.split("//").next().unwrap(), " "]));
-    // A visibility is no import.
+    // `pub(in crate::...)` is a visibility, and must not count as an import.
     let code = code.replace("pub(in crate", "");
     let mut found = Vec::new();
     let mut group: Option<&str> = None;
@@ -90,8 +90,8 @@ fn the_picture_is_the_tree() {
     }
 }
 
-/// A folder uses those below it in the picture. It may use the single files at the top of its crate, but no others
-/// that lie beside it: those connect the folders.
+/// A folder may import the folders below it in the picture, and the files at the top of its crate. It may not import
+/// other files in its parent folder, because those files connect the folders.
 #[test]
 fn imports_run_downward() {
     let folders = picture();
@@ -120,7 +120,7 @@ fn imports_run_downward() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// A test with only one of the two marks would run in the wrong run, or never.
+/// A long-run test needs both the name prefix and the `ignore` attribute, or it runs in the wrong suite, or never.
 #[test]
 fn tests_of_the_long_run_have_its_name_and_are_ignored() {
     let (name, mark) = (concat!("fn long_", "run_"), concat!("#[ignore = ", "\"the long run\"]"));

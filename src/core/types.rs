@@ -44,7 +44,7 @@ number! {
     Seq
 }
 number! {
-    /// The number of a mastership.
+    /// The number of a master's term of office.
     Epoch
 }
 number! {
@@ -210,7 +210,7 @@ impl From<NodeId> for u64 {
     }
 }
 
-/// [`crate::parse::bytes`] without the reason.
+/// Like [`crate::parse::bytes`], but returns None instead of an error.
 pub fn parse_bytes(text: &str) -> Option<u64> {
     crate::parse::bytes(text).ok()
 }

@@ -52,8 +52,8 @@ impl fmt::Display for Protocols {
     }
 }
 
-/// The other side of a connection shares no protocol version with this program. The text follows "it", or that side's
-/// address.
+/// The other side of a connection shares no protocol version with this program. The message has no subject: the caller
+/// puts "it", or that side's address, before it.
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error(
     "runs packmaster {program} with {theirs}, and packmaster {PROGRAM_VERSION} uses {PROTOCOLS}. Versions may differ \

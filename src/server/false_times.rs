@@ -108,7 +108,7 @@ impl TimeChecker {
     fn verdict(self, now_us: u64) -> Option<UntrustedTimesError> {
         let last = self.previous;
         if self.ahead_us.is_some() {
-            // Without a jump in this file, all its times are ahead.
+            // If no clock jump was found in this file, all its timestamps count as too far ahead.
             let trusted = self.before_jump.unwrap_or_default();
             if trusted.time_us <= self.wanted_us {
                 return Some(UntrustedTimesError {

@@ -18,7 +18,7 @@ use super::prefetch::UncachedReadResult;
 use crate::storage::{CHECK_BLOCK, DiskError, DiskFile};
 use crate::types::Oid;
 
-/// Bytes of a read when loads move forward in the file.
+/// The size of a read-ahead, used when successive loads move forward in the file.
 const AHEAD_BYTES: u64 = 32 << 10;
 
 /// Whether a read may wait for the disk.
@@ -33,7 +33,7 @@ pub(super) enum MayWaitForDisk {
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StepReadCache(Mutex<Option<CachedRead>>);
 
-/// What is kept during one step.
+/// The last read and the prefetched data, which are kept during one step.
 #[derive(Default, Serialize, Deserialize)]
 struct CachedRead {
     /// The offset of the last read. `bytes` holds its data, and is empty if nothing was read yet.
@@ -49,7 +49,7 @@ impl CachedRead {
 }
 
 impl StepReadCache {
-    /// Begins a step (true), or ends it. Drops what was kept in both cases.
+    /// Enables the cache at the start of a step (true), or disables it at the end (false). Both drop the cached data.
     pub fn keep(&self, keep: bool) {
         *self.lock() = keep.then(CachedRead::default);
     }
@@ -61,7 +61,7 @@ impl StepReadCache {
         }
     }
 
-    /// The place of an object according to the disk, if it was prefetched. Can be taken once.
+    /// Takes the prefetched result of looking up the object's offset on disk, if there is one.
     pub fn place(&self, oid: Oid) -> Option<Result<Option<u64>, DiskError>> {
         self.lock().as_mut()?.prefetched.as_mut()?.places.remove(&oid)
     }

@@ -80,7 +80,7 @@ pub struct Shelf {
     #[serde(skip)]
     ends: Vec<u64>,
     tip: Tip,
-    /// Time of the tip.
+    /// The timestamp of the transaction at the tip.
     time_us: u64,
     indexed: Seq,
     #[serde(skip)]
@@ -98,7 +98,8 @@ pub struct Shelf {
     step_reads: StepReadCache,
     #[serde(skip)]
     records: RefCell<RecordCache>,
-    /// Replaced at each cut, and when a saved index is adopted. Prefetched data is valid only while this is unchanged.
+    /// An identity token, replaced whenever the file is truncated or a saved index is adopted. Prefetched data is valid
+    /// only while the token is unchanged.
     lineage: Arc<()>,
     /// A page of the saved index could not be read.
     has_lost_page: Cell<bool>,
@@ -226,7 +227,7 @@ impl Shelf {
         self.base_hash
     }
 
-    /// The transaction up to which the base has the objects.
+    /// The seq of the last transaction whose objects are in the base.
     pub fn cut(&self) -> Seq {
         self.seal.cut
     }
@@ -330,13 +331,13 @@ impl Shelf {
         Ok(Some((end, meta, chain)))
     }
 
-    /// Behaves as if the newest transactions were older than `recent` reaches.
+    /// For tests: empties the cache of recent chain records.
     #[cfg(test)]
     pub(crate) fn forget_recent(&mut self) {
         self.recent.clear();
     }
 
-    /// Behaves as if the newest transactions were older than `undo` reaches.
+    /// For tests: empties the index's undo log.
     #[cfg(test)]
     pub fn forget_undo(&mut self) {
         self.index.forget_undo();
@@ -499,8 +500,8 @@ impl Shelf {
         applied
     }
 
-    /// Removes all transactions after `seq`. The caller cuts the file. If more of them were visible than `undo`
-    /// remembers, the index is built again from the file, which takes time. After an error nothing has changed.
+    /// Removes all transactions after `seq`. The caller truncates the file. If more of them were visible than the undo
+    /// log covers, the index is rebuilt from the file, which takes time. After an error nothing has changed.
     pub fn cut_to(&mut self, seq: Seq) -> Result<(), ShelfError> {
         let Some(tip) = self.tip_at(seq)? else {
             panic!("cut to seq {seq}, not between the seal at {} and {}", self.seal.cut, self.tip);

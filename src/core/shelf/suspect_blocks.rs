@@ -20,7 +20,7 @@ use crate::replay_log;
 use crate::storage::{CHECK_BLOCK, DiskError};
 use crate::types::{Chain, Seq, Tip};
 
-/// If a read of more blocks fails, only this many at its start become suspect.
+/// If a failed read covers more blocks than this, only its first blocks, up to this number, become suspect.
 const BLOCKS_OF_A_READ_MAX: u64 = 256;
 
 /// Offsets of suspect blocks.

@@ -108,7 +108,7 @@ pub struct BuiltTx {
     pub chain: Chain,
 }
 
-/// The place of an object record in its transaction.
+/// The location of an object record within its transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RecordAt {
     /// The object whose state the record has.
@@ -451,8 +451,8 @@ pub fn parse_into(
     Ok((meta, chain, tx.len() as u64))
 }
 
-/// Lists the records of a transaction of stock Durus. A transaction that resembles a chained one is an error, because
-/// it would be a damaged one.
+/// Lists the records of a transaction of stock Durus. Fails if the transaction resembles a chained transaction, because
+/// then it is a chained transaction that has been damaged.
 pub fn parse_plain_into(bytes: &[u8], records: &mut Vec<RecordAt>) -> Result<u64, TxError> {
     let tx = &bytes[..whole_len(bytes)?];
     walk(tx, records)?;

@@ -84,13 +84,13 @@ impl IndexUndoLog {
         self.from
     }
 
-    /// The places that the remembered transactions have replaced.
+    /// The objects that the remembered transactions have overwritten, each with the offset of its previous record.
     pub fn replaced(&self) -> impl Iterator<Item = (Oid, u64)> + '_ {
         self.places.iter().filter_map(|(oid, place)| Some((*oid, (*place)?)))
     }
 
-    /// Removes the newest transaction if it begins at `offset` or later. Returns the earlier places of its objects, the
-    /// last one first, and the earlier amount of garbage in bytes.
+    /// Removes the newest transaction if it begins at `offset` or later. Returns the previous offsets of its objects,
+    /// in reverse order, and the previous amount of garbage in bytes.
     pub fn take_newest(
         &mut self,
         offset: u64,

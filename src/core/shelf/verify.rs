@@ -1,4 +1,4 @@
-//! Verifies a file that is in use by its chain, as a scrub does.
+//! Verifies the hash chain of a file while the file is in use, as a scrub does.
 
 use serde::{Deserialize, Serialize};
 

@@ -21,7 +21,7 @@ pub struct BlockPatch {
     /// Bytes by offset. Each entry begins at the start of a block and is at most a block long. If it is shorter, the
     /// file must not have grown in this block since the bytes were verified.
     pub blocks: Vec<(u64, Bytes)>,
-    /// A new file for the old bytes: `header`, and then the old blocks in order.
+    /// The name of a new file that receives `header`, and then the old blocks in order.
     pub keep_as: String,
     /// Text that tells a person what the saved blocks are.
     pub header: String,

@@ -160,7 +160,7 @@ impl BlockChecksumTable {
         &self.sums[from..known.map_or(to, |gap| from + gap)]
     }
 
-    /// Nothing is known after this offset.
+    /// An upper bound: the table has no entries after this offset.
     fn bound(&self) -> u64 {
         let pieces = self.pieces.last_key_value().map_or(0, |(_, piece)| piece.to);
         pieces.max(self.sums.len() as u64 * CHECK_BLOCK)

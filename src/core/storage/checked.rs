@@ -76,12 +76,12 @@ impl CheckedDisk {
         }
     }
 
-    /// Number of reads that returned wrong bytes twice.
+    /// Number of reads that failed the checksum again when they were retried.
     pub fn rotten_reads(&self) -> u64 {
         self.counts.rotten.load(Ordering::Relaxed)
     }
 
-    /// Number of reads that returned wrong bytes only once.
+    /// Number of reads that failed the checksum, but passed it when they were retried.
     pub fn transient_reads(&self) -> u64 {
         self.counts.transient.load(Ordering::Relaxed)
     }
@@ -152,7 +152,7 @@ impl Disk for CheckedDisk {
         let Some(data) = self.data_name(name)? else { return self.disk.create(name) };
         let mut tables = self.tables();
         let table = tables.entry(data.clone()).or_default().clone();
-        // An existing file is emptied: handles that are open are of the same file.
+        // `create` empties an existing file, so its open handles stay valid and must keep sharing this table.
         let changing = table.change();
         let file = self.disk.create(name)?;
         table.begin_anew();

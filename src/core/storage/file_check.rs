@@ -45,7 +45,7 @@ pub struct ExpectedFiles {
     pub file: Arc<dyn DiskFile>,
     /// The name of `file` in the directory.
     pub name: String,
-    /// The generation of this file, and the offset up to which it is durable. None while a cut will lower it.
+    /// The generation of this file, and the offset up to which it is durable. None while a truncation is pending.
     pub synced: Option<(Generation, u64)>,
     /// The promised epoch; None if this disk has lost its promise.
     pub promised: Option<Epoch>,
@@ -185,7 +185,7 @@ pub fn copy(disk: &dyn Disk, file: &dyn DiskFile, to: &str) -> Result<(), DiskEr
         made.write_at(at, &read(file, at, bytes)?)?;
     }
     made.sync()?;
-    // A disk may have returned the data of another place.
+    // Compare the copy, because a misdirected read may have returned the data of another offset.
     for (at, bytes) in pieces() {
         let mut there = vec![0; bytes];
         made.read_at(at, &mut there)?;

@@ -41,8 +41,8 @@ pub trait DiskLayer: Send + Sync {
     }
 }
 
-/// Hooks around another file; each is a `DiskFile`. As in that trait, special reads and writes default to ordinary
-/// ones.
+/// Hooks around another file. Every implementation is a `DiskFile`. As in that trait, special reads and writes default
+/// to ordinary ones.
 pub trait FileLayer: Send + Sync {
     /// The file below this layer.
     fn file(&self) -> &dyn DiskFile;

@@ -54,7 +54,7 @@ impl LossBound {
         has: impl Fn(&Tip) -> bool,
     ) -> bool {
         // A later epoch begins with everything that was committed before, so its epoch start is enough, committed or
-        // not. Requiring a commit would block: if most nodes are recovering, nothing is committed until they count.
+        // not. Requiring a commit would deadlock: if most nodes are recovering, no majority can acknowledge one.
         let began = epoch > self.epoch && durable.epoch == epoch;
         let grown = generation > self.generation || durable.offset >= self.end;
         began || (announced && grown) || self.bound.is_some_and(|bound| has(&bound))

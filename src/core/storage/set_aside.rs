@@ -1,4 +1,4 @@
-//! Records where the parts of a damaged data file are that a start has put aside.
+//! Records where the parts of a damaged data file are, after the node has moved them aside at startup.
 //!
 //! A start uses a damaged file up to the damage, and moves the rest into `orphans/`; if the base is damaged, the whole
 //! file. Nearly all of these bytes are right, and no other node may have them. So the file can be put together again as
@@ -26,7 +26,7 @@ pub struct SetAsidePiece {
     pub name: String,
 }
 
-/// A data file as it was when a start found it damaged.
+/// A data file as it was when the node found it damaged at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SetAsideFile {
     /// The file's generation.
@@ -47,7 +47,7 @@ pub struct SetAsideFile {
 }
 
 impl SetAsideFile {
-    /// The files that make up the data file. Where they overlap, the earlier one counts.
+    /// The files that make up the data file. Where they overlap, the earlier one in the list takes precedence.
     pub fn layers(&self) -> Vec<SetAsidePiece> {
         let rest = SetAsidePiece { offset: 0, name: self.file.clone() };
         self.pieces.iter().cloned().chain([rest]).collect()

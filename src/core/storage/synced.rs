@@ -73,11 +73,11 @@ struct NewestRecord {
     note: SyncedPosition,
 }
 
-/// Records that the file of `generation` is durable up to `offset`. The name of the record's file may be lost at the
-/// next power failure. Then nothing is known.
+/// Records that the file of `generation` is durable up to `offset`. The directory is not synced, so a power failure may
+/// lose a newly created `synced` file. Then no part of the data file is known to be durable.
 pub fn write(disk: &dyn Disk, generation: Generation, offset: u64) -> Result<(), DiskError> {
     let more = |before: SyncedPosition| before.generation == generation && before.offset > offset;
-    // The earlier record belongs to another file of the same generation.
+    // An earlier record with a greater offset belongs to another file of this generation, and must not survive.
     let slots =
         if read(disk)?.is_some_and(more) { SlotsToOverwrite::Both } else { SlotsToOverwrite::One };
     put(disk, SyncedPosition { generation, offset, clean: false }, slots)
@@ -184,7 +184,7 @@ fn decode_old(bytes: &[u8]) -> Option<SyncedPosition> {
     Some(SyncedPosition { generation: Generation(number(0)?), offset: number(8)?, clean: false })
 }
 
-/// The bytes before a valid CRC32C.
+/// The bytes without their trailing CRC32C; None if that checksum is wrong.
 fn sealed(bytes: &[u8]) -> Option<&[u8]> {
     let (numbers, sum) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
     (u32::from_be_bytes(sum.try_into().ok()?) == crc32c::crc32c(numbers)).then_some(numbers)

@@ -4,10 +4,9 @@
 //! but not which blocks.
 //!
 //! All other checks are independent of it. Reads are checked with the table in memory, which each start makes from
-//! bytes that a chain has verified, or takes from the saved index.
-//! Repairs are verified by chains or agreed hashes. So a missing or old table does no
-//! harm. The only exception is a base that does not match its hash: then the blocks that match the saved table count as
-//! undamaged. A table names the file to which it belongs, and each chunk of it has its own checksum.
+//! bytes that a chain has verified, or takes from the saved index. Repairs are verified by chains or agreed hashes. So
+//! a missing or old table does no harm. The only exception is a base that does not match its hash: then the blocks that
+//! match the saved table count as undamaged. A table names its data file, and each chunk of it has its own checksum.
 //!
 //! Integers are big-endian.
 //!

@@ -126,7 +126,7 @@ pub enum TaskDone {
     Nothing,
     /// The result of [`DiskTask::Create`]: the empty file, open.
     Created(Arc<dyn DiskFile>),
-    /// Of [`DiskTask::Mend`].
+    /// The result of [`DiskTask::Mend`].
     Mended(RepairOutcome),
     /// The result of [`DiskTask::LookAtNames`].
     Looked(file_check::FileCheckFindings),
@@ -349,7 +349,7 @@ fn cut_back(
     }
     kept.sync()?;
     disk.sync_dir()?;
-    // A disk may return the data of another place. So the copy is compared before the original is cut off.
+    // A read may be misdirected to another offset. So the copy is compared before the original is truncated.
     let mut at = offset;
     while at < end {
         let len = CHUNK.min(end - at) as usize;

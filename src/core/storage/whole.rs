@@ -16,7 +16,7 @@ pub fn write(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError>
     })
 }
 
-/// Like `write`, but the name is durable only after `sync_dir`.
+/// Like `write`, but the directory entry is durable only after the caller has called `sync_dir`.
 pub fn write_unnamed(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
     while_removed(|| put(disk, name, bytes))
 }

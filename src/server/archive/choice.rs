@@ -47,7 +47,7 @@ impl std::fmt::Display for FolderUpToPiece {
 #[derive(Debug)]
 pub struct RestoreObstacle {
     pub why: String,
-    /// The newest complete state before the requested one is in one of this many oldest folders.
+    /// The number of folders, from the oldest on, to search for the newest complete state before the requested state.
     pub folders: usize,
 }
 
@@ -102,7 +102,7 @@ pub fn choose(survey: &mut ArchiveListing, moment: Option<Moment>) -> Result<Cho
             continue;
         }
         let fault = folder.fault();
-        // If the next folder begins with the next transaction, the last state of this one has lasted until then.
+        // If the next folder begins with the next seq, this folder's last state was current until that transaction.
         let adjoins = first.zip(folder.summary().last()).is_some_and(|(next, last)| {
             next.seq == last.seq + 1 && first_timeline == folder.name.timeline && fault.is_none()
         });

@@ -21,7 +21,7 @@ use super::store::Store;
 /// Limits of what is fetched ahead: pieces, and their bytes.
 const AHEAD_MAX: usize = 64;
 const AHEAD_BYTES_MAX: u64 = 32 << 20;
-/// Bytes of pieces that are kept after they were read, in addition to the last piece. Scans step back a little.
+/// Bytes of already read pieces that stay cached in addition to the last piece, because scans seek back a little.
 const KEPT_BYTES_MAX: u64 = 8 << 20;
 
 /// Reads the pieces of a folder as one file, with read-ahead.

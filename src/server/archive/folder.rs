@@ -38,7 +38,7 @@ pub struct Folder {
     row: Arc<[Piece]>,
     /// The result of reading the head; None before `examine`.
     head: Option<Result<Head, ObjectError>>,
-    /// The pieces that were taken out, each with the rest of a sentence that says why.
+    /// The pieces that were removed from `pieces`, each with the reason, worded to follow the piece's name.
     bad: BTreeMap<Piece, String>,
     /// The row is known to have reached this offset.
     known_end: u64,
@@ -154,7 +154,7 @@ impl Folder {
         if !last.encrypted || !last.recipients.is_empty() {
             return Ok(FolderRecipients::To(last.recipients.clone()));
         }
-        // A cluster has recorded its settings with each piece.
+        // No recipients are recorded. Derive them from the settings, which a cluster stores with each piece.
         let set = |summary: &PieceSummary| {
             summary.settings.get(ARCHIVE_RECIPIENT).map(|list| key_names(list))
         };

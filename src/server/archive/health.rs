@@ -59,8 +59,8 @@ impl InspectedListing {
         Ok((InspectedListing { survey, findings }, false))
     }
 
-    /// A folder becomes removable once no state before the returned time must be kept. None if there is only one
-    /// folder.
+    /// The time that the start of the retention period must pass before a folder can be removed. None if there is only
+    /// one folder.
     pub fn next_removal_us(&self) -> Option<u64> {
         let firsts = self.findings.ranges.iter().skip(1).filter_map(|range| range.first);
         firsts.map(|first| first.time_us).filter(|time_us| *time_us > 0).min()
@@ -81,7 +81,7 @@ impl ArchiveHealthTracker {
     /// `known` is the newest report of any node, and `recipients` the present setting.
     pub fn new(url: &str, mut known: ArchiveReport, recipients: &str) -> ArchiveHealthTracker {
         let keys = key_names(recipients).join(",");
-        // 0.3.0 has not reported its keys.
+        // Version 0.3.0 did not report its keys.
         if known.keys != keys && !known.folder.is_empty() {
             (known.current_wall_us, known.first_wall_us, known.verified_wall_us) = (0, 0, 0);
             known.verification = None;
@@ -110,8 +110,8 @@ impl ArchiveHealthTracker {
         (expected.folder.is_some() || report.current_wall_us > 0).then_some(expected)
     }
 
-    /// Records that the archive reaches this generation and seq, the newest at `current_us`. True if this clears an
-    /// error.
+    /// Records that the archive reaches this generation and seq, which was the database's newest state at `current_us`.
+    /// Returns true if this clears an error.
     pub fn note_written(
         &self,
         writer: &Writer,
@@ -213,7 +213,7 @@ impl ArchiveHealthTracker {
         Ok(review)
     }
 
-    /// Records for the status how far back all folders are complete, readable, and open with the present key.
+    /// Records for the status how far back all folders are complete, readable, and decryptable with the present key.
     pub(super) fn note_reach(&self, review: &InspectedListing) {
         let mut report = self.lock();
         let damaged = report.verification.as_ref().map_or("", |pass| &pass.fault_folder);

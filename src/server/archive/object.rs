@@ -72,7 +72,7 @@ pub struct TransactionRef {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LastCompleteTransaction {
     pub end: u64,
-    /// Where transactions of stock Durus begin after the last seal.
+    /// The offset at which unchained transactions, written by stock Durus, begin after the last seal.
     pub foreign: Option<u64>,
     pub chained: Option<SealAndChainTip>,
 }
@@ -232,8 +232,8 @@ fn get_stored<T: DeserializeOwned>(
     Ok((header, bytes.slice_ref(payload)))
 }
 
-/// Reads a whole piece of either version, and checks it. Version 1 has an empty summary. Of an encrypted piece without
-/// an identity, only the checksum is checked, and there are no bytes.
+/// Reads and checks a whole piece of either version. Version 1 has an empty summary. If the piece is encrypted and
+/// there is no secret key, only its checksum is checked, and no bytes are returned.
 pub fn get_piece(
     store: &dyn Store,
     folder: &FolderName,

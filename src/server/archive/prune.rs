@@ -14,8 +14,8 @@ use super::object::TransactionRef;
 use super::store::Store;
 use super::survey::ArchiveListing;
 
-/// Prunes all but the states from `since_us` on. Returns how many folders were removed, if any, and the first state
-/// left.
+/// Removes the folders that no state from `since_us` on needs. Returns how many folders were removed, if any, and the
+/// oldest remaining state.
 pub fn prune(
     store: &Arc<dyn Store>,
     since_us: u64,
@@ -56,7 +56,8 @@ fn first_needed(
         let Some(first) = first.filter(|first| (1..=since_us).contains(&first.time_us)) else {
             continue;
         };
-        // After a rollback, a file has transactions from before it. But until then, the earlier timeline was in effect.
+        // A file written after a rollback contains older transactions, but does not replace the earlier timeline for
+        // points in time before the rollback.
         let timeline = folders[nth].name.timeline;
         let Some(before) =
             folders[..nth].iter_mut().rfind(|folder| folder.name.timeline != timeline)
@@ -79,7 +80,7 @@ fn first_needed(
     Ok(None)
 }
 
-/// Removes a folder. Once its first three objects are gone, the rest looks like an unfinished upload.
+/// Removes a folder. Once `next`, `head` and the first piece are gone, the rest looks like an unfinished upload.
 fn remove(store: &dyn Store, folder: &Folder) -> Result<(), SourceError> {
     let pieces = folder.pieces.iter().map(ToString::to_string);
     let mut names = Vec::from_iter([NEXT, HEAD].map(str::to_owned).into_iter().chain(pieces));

@@ -53,8 +53,8 @@ impl FileToArchive<'_> {
         self.held.origin.map_or(self.base.hash.clone(), |origin| origin.to_string()[..16].into())
     }
 
-    /// Whether a rollback has discarded commits of this file, which may still seem to continue a timeline without
-    /// commits.
+    /// Whether a rollback has discarded commits of this file. Such a file can still look like a continuation of the new
+    /// timeline, as long as that timeline has no commits of its own.
     pub fn was_given_up(&self, folder: &Folder) -> bool {
         self.archived_object().filter(|(old, _)| old.timeline < folder.name.timeline).is_some_and(
             |(old, piece)| {

@@ -38,7 +38,7 @@ pub struct S3Store {
     client: Mutex<Client>,
     root: Path,
     runtime: Runtime,
-    /// No keys are given, so the client asks for those of this machine's role.
+    /// No keys are configured, so the client requests the credentials of this machine's IAM role.
     asks_machine: bool,
     proxy_variable: Option<&'static str>,
     keys: Keys,

@@ -113,7 +113,7 @@ impl AwsVariables {
         Ok(Some(url))
     }
 
-    /// Whether the keys are to come from the role of this machine, which only Amazon's own service accepts.
+    /// Whether the keys are to come from this machine's IAM role, whose credentials only Amazon's own service accepts.
     pub fn asks_machine(&self, has_endpoint: bool) -> Result<bool, String> {
         let has = |name: &str| self.get(name).is_some();
         let has_other_source = has("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")

@@ -533,14 +533,14 @@ impl Writer {
         update: &ArchiveUpdateRequest,
         pieces: &[(Piece, PieceSummary)],
     ) -> Result<u64, ReplicaError> {
-        // On a very slow link, a piece arrives in time only if it has the link to itself.
+        // After a failure, upload one piece at a time: on a very slow link, parallel uploads would all time out.
         let lanes = if self.has_failed { 1 } else { self.lanes };
         Upload { store: &*self.store, folder: &folder.name, listed: &folder.pieces, lanes }
             .run(&update.held, pieces)
     }
 
-    /// The summary from which an upload starts: the position of `position`, and the database of the update or of
-    /// `known`.
+    /// The summary from which an upload starts. The file position comes from `position`. The origin and the cluster
+    /// name come from `update`, or else from `known`.
     fn summary_after(
         &self,
         position: &PieceSummary,

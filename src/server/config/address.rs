@@ -5,8 +5,8 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Longest name of a Unix socket in bytes. The address has one more byte: the zero at the end of a path, or the one
-/// that marks an abstract name.
+/// Longest name of a Unix socket in bytes. The address has one more byte: the zero at the end of a path, or the leading
+/// zero of an abstract name.
 const UNIX_NAME_BYTES_MAX: usize = 107;
 /// The default ports, for a host that is named without a port.
 pub const DURUS_PORT: u16 = 2972;

@@ -281,7 +281,7 @@ fn check_timing(timing: RawTiming) -> Result<RawTiming> {
             return Err(invalid(key, format!("{value} is out of range: {min} to 600000")));
         }
     }
-    // Requests never follow each other that slowly while clients are busy, so longer polling would only waste a
+    // The limit is low because busy clients send requests at short intervals. Longer polling would only waste a
     // processor.
     check_busy_poll("timing.busy_poll_us", timing.busy_poll_us)?;
     let usual = Timing::default();

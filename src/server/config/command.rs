@@ -88,7 +88,7 @@ fn report(file: &Path, what: &str, findings: Vec<Finding>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Not `print!`, which panics if the reader has left.
+/// Prints `text`. Avoids `print!`, which panics if the reader has closed the pipe.
 fn print(text: &str) -> ExitCode {
     ExitCode::from(u8::from(std::io::stdout().write_all(text.as_bytes()).is_err()))
 }

@@ -1,4 +1,4 @@
-//! The checks of `host` for the ports of clients and browsers, and for the permissions of files.
+//! Host checks (see `host`) for exposed Durus and HTTP ports, and for file permissions.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;

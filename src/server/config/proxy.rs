@@ -44,18 +44,18 @@ pub struct RawProxy {
 
 /// The checked configuration of a proxy.
 pub struct ProxyConfig {
-    /// Peer addresses, each one once.
+    /// The peer addresses of the nodes, without duplicates.
     pub nodes: Vec<String>,
-    /// Where it remembers the other members. None: the default, which depends on its surroundings.
+    /// The file in which the proxy remembers the members. None: in systemd's directory, or else beside a Unix socket.
     pub members_file: Option<PathBuf>,
-    /// None: that of the certificate, or any.
+    /// The cluster's name. None: the name in the certificate; without a certificate, any cluster is accepted.
     pub cluster: Option<String>,
-    /// None: the name of the host.
+    /// The proxy's name. None: the name of the host.
     pub name: Option<String>,
     pub cache_bytes_max: u64,
     /// How long clients may stay after the signal to stop.
     pub drain: Duration,
-    /// How old the state may be with which a sync is answered. None: every sync is confirmed by the cluster.
+    /// The maximum age of the state from which a client's sync is answered. None: the cluster confirms every sync.
     pub max_staleness: Option<Duration>,
     /// As `timing.busy_poll_us` of a node.
     pub busy_poll_us: Option<u64>,
@@ -63,7 +63,7 @@ pub struct ProxyConfig {
     pub listeners: Vec<Listener>,
     pub unix: UnixSocketPermissions,
     pub allow: AllowedNetworksByPort,
-    /// HOST:PORT and its rules.
+    /// The HTTP address as HOST:PORT, and its access rules.
     pub http: Option<(String, Http)>,
     pub tls: Option<PemFilePaths>,
     pub limits: Limits,

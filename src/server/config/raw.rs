@@ -231,7 +231,7 @@ pub(super) fn parse<T: DeserializeOwned>(
         set(&mut table, given)
             .map_err(|why| ConfigError::Override { given: given.clone(), why: why.to_string() })?;
     }
-    // By way of text, since `Table::try_into` would compile a second deserializer for every type above.
+    // Convert through text, since `Table::try_into` would compile a second deserializer for every type above.
     let text = table.to_string();
     let read = DeTable::parse(&text).and_then(|table| T::deserialize(Deserializer::from(table)));
     read.map_err(|error| ConfigError::Syntax {

@@ -4,7 +4,7 @@ use packmaster_core::replica::{FileOffer, Source, SourceError};
 use packmaster_core::shelf::{CHAIN_RECORD_LEN, SEAL_RECORD_LEN, parse_chain_record};
 use packmaster_core::types::{Chain, Epoch, Seq};
 
-/// The last transaction of a file. Of two states of one database, the later one is greater.
+/// The last transaction of a file. Values are ordered so that the later of two states of a database is greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LastTransaction {
     pub epoch: Epoch,

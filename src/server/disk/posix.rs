@@ -213,9 +213,9 @@ impl PosixDisk {
         }
     }
 
-    /// Records for `sync_dir` that `path` has changed. Must be called after the change, successful or not. If it came
-    /// before, `sync_dir` of another thread could take the record and sync the directory before the change. If that
-    /// happens between the change and the record, the record remains for the caller's own `sync_dir`.
+    /// Records for `sync_dir` that `path` has changed. Call this after the change, successful or not. Otherwise another
+    /// thread's `sync_dir` could consume the record and sync the directory before the change. A `sync_dir` between the
+    /// change and this call is harmless: the record remains for the caller's own `sync_dir`.
     fn changed(&self, path: &Path) {
         self.shared.reached(TestHookPoint::Changed, path);
         let parents = path.ancestors().skip(1).take_while(|dir| *dir != self.root);
@@ -247,7 +247,7 @@ impl PosixDisk {
         if empty {
             inner.file().set_len(0).map_err(failed("create", &self.root.join(name)))?;
             if self.rules == CreationPermissions::Copies {
-                // Also if an interrupted run has left the file: what is written now is a new copy.
+                // Restrict the mode even if an interrupted run has left the file, since its content will be a new copy.
                 private::restrict(&inner.file(), private::parent(&self.root.join(name)));
             }
         }
@@ -266,7 +266,7 @@ impl PosixDisk {
         }
     }
 
-    /// Syncs a directory. An error also says whether changes may be lost, which they are not if opening it has failed.
+    /// Syncs a directory. The flag in an error is true if changes may be lost, and false if only the open has failed.
     fn sync_one_dir(&self, dir: &Path) -> Result<(), (bool, io::Error)> {
         let dir = File::open(dir).map_err(|error| (false, error))?;
         match dir.sync_all() {
@@ -357,8 +357,8 @@ impl Disk for PosixDisk {
         Ok(names)
     }
 
-    /// Runs on one thread at a time. A caller whose records were taken by another thread must wait until that one has
-    /// synced them. After an error that may have lost changes, all calls fail, because the records are gone.
+    /// Runs on one thread at a time: a caller must wait while another thread syncs the directories that the caller has
+    /// changed. After an error that may have lost changes, all calls fail, because the list of changes is gone.
     fn sync_dir(&self) -> Result<(), DiskError> {
         let mut syncing = self.shared.syncing();
         if let Some(why) = &*syncing {

@@ -20,7 +20,7 @@ const REST_TIMES: u32 = 3;
 /// The longest sleep. A piece that took long has waited for a processor, and the space should be free soon.
 const REST_MAX: Duration = Duration::from_millis(3);
 
-/// Drops a value on another thread. That has normal priority, since it takes allocator locks that others wait for.
+/// Drops a value on another thread. The thread has normal priority, since others wait for its allocator locks.
 pub(crate) fn drop_behind(large: Box<dyn Send>) {
     behind(move || drop(large));
 }

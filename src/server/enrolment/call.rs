@@ -36,7 +36,7 @@ pub(crate) fn call_node(
     name: Option<&str>,
     request: node_request::Kind,
 ) -> Result<Reply> {
-    // The other node makes a call of its own for this one.
+    // To answer a `CallBack`, the other node must make a call of its own, so the time limit is longer.
     let is_nested = matches!(request, node_request::Kind::CallBack(_));
     let within = if is_nested { ANSWER_WITHIN } else { CONNECT_WITHIN };
     let request = NodeRequest { kind: Some(request) };

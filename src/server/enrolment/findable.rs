@@ -1,5 +1,5 @@
-//! A node without a known place for its files also has its socket for `ctl` under an abstract name, which commands on
-//! its host find in /proc.
+//! Lets commands find the nodes on their host. A node from `serve` or `join` can have its directory anywhere, so it
+//! also listens for `ctl` on an abstract Unix socket, which commands look up in /proc.
 
 use std::collections::BTreeSet;
 

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! packmaster.toml   the configuration; an administrator has none
-//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json with the `EnrolmentMetadata`, and a node's
-//! ledger.json authority/        on nodes that have the CA key: as `packmaster cert` makes it removed           marks a
-//! node that was removed from its cluster
+//! tls/              ca.pem, cert.pem, key.pem, crl.pem, enrolment.json (`EnrolmentMetadata`), and a node's ledger.json
+//! authority/        on nodes that have the CA key: the CA, as `packmaster cert` creates it
+//! removed           marks a node that was removed from its cluster
 //! ```
 
 use std::io::{self, ErrorKind};
@@ -107,7 +107,7 @@ impl Home {
         self.0.join(CONFIGURATION)
     }
 
-    /// The name of the configuration after `packmaster leave`.
+    /// The path to which `packmaster leave` renames the configuration file.
     pub fn left(&self) -> PathBuf {
         with_suffix(&self.configuration(), ".left")
     }

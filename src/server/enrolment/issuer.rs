@@ -45,7 +45,7 @@ pub struct NewInvitation {
 /// Issues invitations and certificates. Each process has one, behind a lock.
 pub struct Issuer {
     home: Home,
-    /// Since when all members trust the new CA. `certified` is since when all have certificates from it.
+    /// The time since which all members trust the new CA. `certified` is the same for having certificates from it.
     trusted: Option<Instant>,
     certified: Option<Instant>,
 }
@@ -309,8 +309,9 @@ impl Issuer {
         })
     }
 
-    /// Answers a refresh. The caller's revocation `lists` may, for a member, have entries from another holder of the
-    /// key.
+    /// Answers a request for the current CAs and revocations, and renews the caller's certificate if it is due. If the
+    /// caller is a member, its revocation `lists` are merged, since another holder of the CA key may have added
+    /// entries.
     pub(crate) fn refresh(
         &self,
         caller: &CertificateFields,
@@ -425,7 +426,7 @@ impl Issuer {
         }
         self.with_ledger(|ledger| {
             ledger.left_behind.clone_from(&left);
-            // Their tokens name the old CA.
+            // Withdraw the open invitations, because their tokens name the old CA.
             let open = ledger.invitations.iter_mut().filter(|open| open.is_open(now_s()));
             open.for_each(|open| open.is_withdrawn = true);
             Ok(())

@@ -31,7 +31,7 @@ pub(crate) struct Ledger {
     /// The names of all past and present members, and of all who have used an invitation. By default they are not
     /// given out again.
     pub names: BTreeSet<String>,
-    /// The owner's name for the serial number of each certificate. Serial numbers are hexadecimal.
+    /// Maps the serial number of each certificate, in hexadecimal, to the name of its owner.
     pub issued: BTreeMap<String, String>,
     /// Serial numbers that a member with the CA key must put on the revocation list.
     pub revoked: BTreeSet<String>,
@@ -48,7 +48,7 @@ pub(crate) struct Ledger {
 #[serde(default)]
 pub(crate) struct Invitation {
     pub name: String,
-    /// A number of `entry::Role`.
+    /// The invited role, as the numeric value of an `entry::Role`.
     pub role: i32,
     /// SHA-256 of the invitation's secret, in hexadecimal.
     pub secret: String,
@@ -206,7 +206,7 @@ impl Ledger {
         })
     }
 
-    /// The first of `names` that nobody has, had, or is invited under.
+    /// The first of `names` that is not in use, was never used, and has no invitation.
     pub fn free_name(
         &self,
         mut names: impl Iterator<Item = String>,
@@ -278,7 +278,7 @@ impl Ledger {
             member.serials.extend(serial.clone());
             member.current = serial.or(member.current.take());
         }
-        // A node that reads its log again has states from before a member was added.
+        // A node that replays its log sees old states without the newer members, which must not count as removed.
         let is_current = status.own().is_some_and(|own| own.in_step);
         let is_removed = |id: &u64, known: &mut MemberCertSerials| {
             is_current

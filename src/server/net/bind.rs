@@ -170,7 +170,7 @@ pub(crate) fn unix(listener: std::os::unix::net::UnixListener) -> io::Result<Uni
 }
 
 impl BoundDurusListener {
-    /// Returns the next client, its address unless it is on this host, and a description of it for the log.
+    /// Returns the next client, its IP address (None on a Unix socket), and a description of it for the log.
     pub async fn accept(&self) -> io::Result<(Accepted, Option<IpAddr>, String)> {
         match &self.socket {
             ListeningSocket::Tcp(listener) => {

@@ -46,10 +46,10 @@ enum CertificateChange {
 
 impl CertificateWatch {
     pub fn open(files: &PemFilePaths) -> Result<(Arc<KeysInUse>, CertificateWatch), SecurityError> {
-        // A change while they are read is noticed later.
+        // Take the stamp first, so that the next poll notices a change made while the files are being read.
         let read = CertFilesStamp::of(files);
         let keys = Arc::new(KeysInUse::open(files.clone())?);
-        // At the start, the check of the configuration has warned.
+        // The configuration check at startup has already warned of the expiry.
         let warned = expires_soon(&keys).then(Instant::now);
         let (seen, unused) = (read.clone(), String::new());
         Ok((keys.clone(), CertificateWatch { keys, read, seen, unused, warned }))

@@ -29,7 +29,7 @@ const LOOK_UP_BESIDE: Duration = Duration::from_millis(200);
 /// Number of remembered addresses at which no packmaster node answers.
 const MUTE_MAX: usize = 8;
 
-/// Why there is no connection.
+/// Why an attempt to connect to a peer has failed.
 #[derive(Debug, PartialEq)]
 pub enum Failure {
     /// All addresses of the peer refuse, so it is not running.

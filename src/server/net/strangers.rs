@@ -25,7 +25,7 @@ pub(crate) fn reduce_places(permille: usize) {
 /// Resolves when a newer connection needs the place. Dropping it frees the place.
 pub type Place = oneshot::Receiver<()>;
 
-/// The connections that have a place, oldest first.
+/// The connection slots of one port that are in use, oldest first.
 pub struct StrangerSlots {
     held: VecDeque<oneshot::Sender<()>>,
     max: usize,

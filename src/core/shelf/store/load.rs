@@ -107,8 +107,8 @@ impl Shelf {
         }
     }
 
-    /// Collects what loads of these objects would have to wait for, as of transaction `seq` if that state is known.
-    /// Another thread reads it.
+    /// Prepares a request for the disk reads that loads of these objects would need, as of transaction `seq` if that
+    /// state is known. Another thread executes the request.
     pub fn prefetch(&self, oids: &[Oid], seq: Seq) -> UncachedReadRequest {
         let before = self.before.as_ref().filter(|before| before.knows(seq));
         let place = |oid| match before.and_then(|before| before.place(oid, seq)) {

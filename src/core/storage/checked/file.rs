@@ -214,7 +214,7 @@ impl CheckedFile {
     ) -> Vec<PartialBlockChecksum> {
         let mut rests: Vec<PartialBlockChecksum> = outside(piece, range.clone()).collect();
         let mut bytes = vec![0; (piece.to - piece.from) as usize];
-        // Two attempts, because the first read may return the data of another place.
+        // Two attempts, because the first read may be misdirected and return the data of another offset.
         let is_sound = (0..2).any(|_| self.holds(piece, &range, new, &mut bytes));
         for rest in rests.iter_mut().filter(|_| is_sound) {
             rest.sum = Some(crc::of(within(&bytes, piece.from, rest.range())));

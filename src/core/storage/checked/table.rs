@@ -19,7 +19,7 @@ pub(super) struct FileChecksumState {
     blocks: RwLock<BlockChecksumTable>,
     /// All bytes that were known before this offset are on the medium.
     pub synced: AtomicU64,
-    /// Number of cuts and of writes over known bytes.
+    /// How often the file was truncated, or bytes with a known checksum were overwritten.
     pub changes: AtomicU64,
     saving: Mutex<SavedTableExtent>,
     /// Locked while the bytes of the file or its table are changed, or must not change.
@@ -47,7 +47,7 @@ impl FileChecksumState {
         self.saving().of = None;
     }
 
-    /// Records that the file was renamed, so that no table is saved under its new name yet.
+    /// Records that the file was renamed. No table has been saved under the new name yet.
     pub fn is_renamed(&self) {
         let mut saving = self.saving();
         *saving = SavedTableExtent { blocks: 0, changes: 0, ..*saving };
