@@ -174,7 +174,7 @@ pub fn start_with(
     let voter = standing::voter(&*disk, &votes, promised, &shelf, reconstructed, now, &log)?;
     let founders: Vec<NodeId> = votes.founders.iter().map(|member| member.id).collect();
     let rank = founders.iter().position(|id| *id == setup.id).expect("checked by members()");
-    // The number is different on every node, so that two of them rarely campaign at the same time.
+    // The election timeout is different on every node, so that two nodes rarely campaign at the same time.
     let election_ticks = setup.timing.raft_election_ticks as usize + 3 * rank;
     let raft = Driver::new(setup.id, &founders, votes.recovered, election_ticks, &log)?;
     let checker = at(shelf.name(), checker.map_or_else(|| remember(&shelf), Ok))?;
@@ -221,7 +221,7 @@ fn open_data(
         None => data_file::open_current(disk, promised, log, now, others, was_used, hashing)?,
     };
     let (shelf, reconstructed) = put_back::put_back(&**disk, shelf, log, || {
-        // The time is in the names of orphans, which must differ from those that were just made.
+        // The names of orphan files contain the time, and must differ from those that the first open has used.
         let now = Now { wall_us: now.wall_us + 1, ..now };
         data_file::open_current(disk, promised, log, now, others, true, Box::new(Sha1::new()))
     })?;

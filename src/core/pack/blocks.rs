@@ -257,8 +257,8 @@ impl CheckCopyJob {
             // An unreadable block counts as missing, like one that was never written.
             let there = file.read_at(blocks.offset(block), &mut bytes).is_ok();
             let proved = there && blocks.proves(block, &bytes);
-            // After a killed process or a failed sync, a valid block may be only in the page cache. From now on it must
-            // be durable.
+            // After a killed process or a failed sync, a valid block may be only in the page cache. It is written
+            // again, so that the next sync makes it durable.
             if proved && !mutants::broken(Mutant::BelievedFromCache) {
                 file.write_at(blocks.offset(block), &bytes)?;
             }

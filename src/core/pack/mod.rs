@@ -110,11 +110,11 @@ pub enum JobOutcome {
     Built(FinishedBase),
     /// The result of [`Job::Open`].
     Opened(Box<Opened>),
-    /// The result of [`Job::HashBlocksJob`].
+    /// The result of [`Job::List`].
     Listed(BaseBlockHashes),
-    /// The result of [`Job::CheckCopyJob`].
+    /// The result of [`Job::Check`].
     Checked(blocks::CopyCheckResult),
-    /// The result of [`Job::ReadBlockJob`].
+    /// The result of [`Job::Read`].
     Read(Bytes),
     /// The result of [`Job::Verify`].
     Verified(VerifySummary),

@@ -315,7 +315,7 @@ impl BlockVerifier {
         let right = !self.wrong;
         let mut judged =
             BlockVerdict { right, rot: std::mem::take(&mut self.rot), ..BlockVerdict::default() };
-        // Only these blocks: other damaged ones may not be covered completely by the hashes.
+        // Only the suspect blocks get new checksums: the hashes may not cover other damaged blocks completely.
         for offset in self.ours.keys().filter(|_| right) {
             let bytes = &self.patches[offset];
             file.vouch(*offset, bytes);

@@ -54,13 +54,14 @@ impl HeartbeatSender {
     }
 
     pub fn on_peer_down(&mut self, peer: NodeId, refused: bool) {
-        // An election may wait for this news, so it is sent without the delay `BEAT_SOON_US`, once for each process.
+        // An election may wait for the news that the peer's process is gone. So the next heartbeat skips the delay
+        // `BEAT_SOON_US`, once for each such process.
         if self.told.remove(&peer).is_some() && refused {
             self.sent = None;
         }
     }
 
-    /// Logs that a peer comes with an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
+    /// Logs that a peer runs on an unknown disk, at most once per `COMPLAIN_EVERY_MS`.
     pub fn complain_about_disk(&mut self, from: NodeId, cx: &Context) {
         if self.complained.entry(from).or_default().take(COMPLAIN_EVERY_MS, cx.now) {
             slog::error!(cx.log, "a node comes with another disk than the cluster knows; its messages are ignored. If \
@@ -70,8 +71,8 @@ impl HeartbeatSender {
 }
 
 /// Remembers what the sender has promised and acknowledged, to remind the sender if its disk is rolled back. A wrong
-/// number would accuse a sound disk. So a number is only remembered when this node's own log or file confirms that it
-/// is possible.
+/// number would quarantine a node whose disk is intact. So a number is only remembered when this node's own log or file
+/// confirms that it is possible.
 fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     let fenced = beat.promise_durable <= cx.control.epoch().0;
     if fenced || mutants::broken(Mutant::ViewBelieved) {
@@ -82,7 +83,8 @@ fn note_what_it_had(from: NodeId, beat: &Beat, cx: &mut Context) {
     if let Some(tip) = tip.filter(|tip| cx.file.shelf().find(tip).unwrap_or(false)) {
         cx.peers.health_mut().on_acked(from, beat.promised, tip.seq.0);
     }
-    // A witness has no file to compare, and trusts the master. Nobody else can remind a data node elected alone.
+    // A witness has no file to compare, and trusts the master. If a data node was elected as the only data voter, no
+    // other node can tell it that its disk was rolled back.
     let is_master = cx.control.master() == Some((from, BootId(beat.boot)))
         && beat.promised == cx.control.epoch().0;
     if let Some(tip) = tip.filter(|_| is_master && members::is_witness(cx)) {

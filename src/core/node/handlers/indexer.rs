@@ -82,7 +82,7 @@ impl Indexer {
     ) {
         let is_large = cx.file.tip().offset >= cx.setup.index_bytes_min;
         if self.of != cx.file.base_hash() {
-            // The index of a large file is replaced in a moment.
+            // The old index of a large file need not be removed, because a new index soon replaces it.
             if self.cancel(cx) && !is_large {
                 local_file::remove(vec![INDEX.into()], cx);
             }
@@ -156,7 +156,8 @@ impl Indexer {
         // After commits were discarded, the file may have been truncated below the end of the index.
         let saved =
             self.saved.filter(|saved| shelf.end_of(saved.tip.seq) == Some(saved.tip.offset));
-        // A start scans a part that is shorter than the index about as fast as it reads the index.
+        // A new index is worthwhile only when the unindexed part is at least as long as the index: a start scans a
+        // shorter part about as fast as it reads the index.
         let end_min =
             saved.map_or(bytes_min, |saved| saved.tip.offset + saved.bytes.max(bytes_min / 4));
         let is_due = shelf.end_of(seq).is_some_and(|end| end >= end_min)

@@ -9,7 +9,7 @@
 //! * `repair` repairs damaged blocks, and `reconstruct` a damaged file from the damaged files of others.
 //! * `scrub` verifies the whole file, and `file_check` checks that the files still exist.
 //! * `indexer` saves the index by which the next start opens a large file.
-//! * `heartbeats` sends and receives those. `admin` answers administrators, and `copies` the tools that copy files.
+//! * `heartbeats` exchanges heartbeats. `admin` answers administrators, and `copies` answers tools that copy files.
 
 pub(super) mod admin;
 pub(super) mod clients;

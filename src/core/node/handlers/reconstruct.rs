@@ -46,7 +46,7 @@ const BYTES_PER_PAUSE_MS: u64 = 10_000;
 /// How often a request is repeated. The first request to a node is not repeated, since version 0.2.0 never answers.
 const REPEATS_MAX: u32 = 3;
 
-/// The present attempt, and the comparisons for other nodes.
+/// The handler that reconstructs this node's damaged file, and compares blocks for other nodes that do the same.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct Reconstruction {
     /// The file that a start has put aside, while this node recovers.

@@ -41,7 +41,7 @@ use task::{RepairTask, new_case};
 use crate::node::state::{Context, Event, RepairBlocker, local_file};
 use crate::types::NodeId;
 
-/// The present repair, and the reads for other nodes.
+/// The handler that repairs this node's damaged blocks, and reads blocks for the repairs of other nodes.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::node) struct BlockRepair {
     case: Option<RepairTask>,

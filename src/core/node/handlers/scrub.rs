@@ -75,7 +75,8 @@ impl ScrubScheduler {
         self.fatal.as_deref()
     }
 
-    /// Whether a pass is owed, and would cover the unread prefix if it began now. A cut may have shortened the prefix.
+    /// Whether a pass is owed, and would cover the unread prefix if it began now. The prefix is shorter if the file was
+    /// cut back.
     fn can_begin_owed(&self, cx: &Context) -> bool {
         let until = cx.file.committed().min(cx.file.durable().seq);
         self.owed.is_some_and(|owed| until >= owed.min(cx.file.tip().seq))

@@ -23,8 +23,8 @@ impl Core {
 
     fn flip_if_complete(&mut self) -> bool {
         let Some(next) = self.generations.take_elected(&mut self.cx) else { return false };
-        // This must be computed when the next file has what came after the cut. Otherwise those objects would count as
-        // removed.
+        // The difference is computed only now that the next file has the transactions after the cut. Earlier, the
+        // objects that those transactions created would count as removed.
         let removed =
             next.removed.unwrap_or_else(|| self.cx.file.shelf().oids() - next.shelf.oids());
         self.flip_to(next.shelf, next.durable, removed, true);
@@ -34,7 +34,7 @@ impl Core {
     /// Makes `shelf` the current file. `continues` is false if the old file had another history.
     fn flip_to(&mut self, shelf: Shelf, durable: Tip, removed: RoaringTreemap, continues: bool) {
         let is_restored = shelf.is_restored();
-        // The build of a restore does not know what was created after the earlier state.
+        // A restore also removes the objects that were created after the restored state, which its build does not know.
         let removed = if is_restored && continues {
             self.cx.file.shelf().oids() - shelf.oids()
         } else {

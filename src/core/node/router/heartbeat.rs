@@ -1,4 +1,4 @@
-//! Collects this node's heartbeat and report from the handlers. `status::heartbeats` decides when they are sent.
+//! Collects this node's heartbeat and report from the handlers. `handlers::heartbeats` decides when to send them.
 
 use packmaster_proto::control::Beat;
 

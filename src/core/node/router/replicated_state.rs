@@ -11,7 +11,7 @@ impl Core {
     pub(super) fn poll_raft(&mut self) {
         consensus::poll_raft_clock(&mut self.cx);
         if self.cx.raft.driver().has_just_won() {
-            // A fence that is proposed now needs no syncs of its own.
+            // A fence that is proposed now shares the Raft log syncs of the new leader's first entry.
             self.cx.decide_soon();
             self.poll_leader();
         }

@@ -179,7 +179,7 @@ fn check_file_end(
 fn lacks_a_sector(file: &dyn DiskFile, tip: &Tip) -> Result<bool, DiskError> {
     let len = shelf::u64_at(&read_unchecked(file, tip.offset, 8)?, 0).unwrap_or_default();
     let end = file.len()?.min(len.saturating_add(tip.offset + 8));
-    // Objects may contain zeros, and lengths begin with some.
+    // Zeros alone prove nothing: objects may contain zeros, and length fields begin with zeros.
     let flipped = flipped_bit(file, tip.offset, &tip.chain)?.map(|(at, _)| at);
     let mut from = tip.offset;
     while from < end {
@@ -203,7 +203,7 @@ struct DamagedFileAtStart<'a> {
     noted: u64,
 }
 
-/// Makes the loss durable, together with the place where the damaged part of the file is kept.
+/// Records durably that data was lost, and where the damaged part of the file is kept.
 fn note_loss(
     disk: &dyn Disk,
     loss: LossBound,

@@ -1,7 +1,7 @@
 //! Puts a damaged file back into use after the previous process, or `packmaster shelf repair`, has reconstructed it.
 //!
-//! The pieces in `orphans/` and the saved result stay as they are until the loss has ended. So after a crash the next
-//! start does the same again.
+//! The pieces in `orphans/` and the saved result stay as they are until the node has recovered the lost data. So after
+//! a crash the next start does the same again.
 
 use super::{StartError, at};
 use crate::shelf::Shelf;

@@ -16,7 +16,7 @@ use crate::types::{Epoch, Now, Tip};
 const ALONE: &str = "This is the only node of the cluster: put raft-a.log or raft-b.log back as they were when the \
     node last ran. No object is lost: current.durus is a Durus file, which stock Durus opens";
 
-/// Creates the voter, and makes durable what limits it. `reconstructed` is the end of a reconstructed file.
+/// Creates the voter, and records durably why it may not vote. `reconstructed` is the end of a reconstructed file.
 pub(super) fn voter(
     disk: &dyn Disk,
     votes: &RecoveredVotingState,
@@ -30,7 +30,7 @@ pub(super) fn voter(
     let is_promise_lost = lost.promise && !mutants::broken(Mutant::PromiseWithoutBarrier);
     let recovering = still_lost(disk, shelf, loss::read(disk, promised)?, reconstructed)?;
     put_back::forget(disk)?;
-    // The loss counts from now on, so it must be durable.
+    // The node acts on the record of the loss from now on, so that record must be durable.
     recovering.map_or(Ok(()), |loss| loss::write(disk, loss))?;
     let recovering = recovering.filter(|_| !mutants::broken(Mutant::LossForgotten));
     let quarantined = quarantine_at_start(disk, lost, others)?;
@@ -63,9 +63,9 @@ pub(super) fn voter(
     Ok(Voter::new(promised, trust, memory, is_promise_lost, rollback_check, recovering))
 }
 
-/// Returns the loss, unless it was made good. A file that has the bound again, because it was put back or repaired, has
-/// everything that was acknowledged before the loss. The same holds for `reconstructed`, the end of a reconstructed
-/// file.
+/// Returns `loss`, unless the lost data is back. A file that contains `loss.bound` again, because it was put back or
+/// repaired, has everything that was acknowledged before the loss. The same holds for `reconstructed`, the end of a
+/// reconstructed file.
 fn still_lost(
     disk: &dyn Disk,
     shelf: &Shelf,

@@ -218,7 +218,7 @@ impl Context {
         Some(action)
     }
 
-    /// Has a value that grows with the database dropped outside of this step, since freeing it takes long.
+    /// Passes a large value to the shell, which drops it on another thread, since freeing it takes long.
     pub fn free(&mut self, large: impl Send + 'static) {
         self.out.push(Action::Free(Box::new(large)));
     }

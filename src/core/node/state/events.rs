@@ -29,7 +29,7 @@ pub enum Event {
     LacksFloor(Position, NodeId),
     /// The current file was cut back to this transaction in memory.
     Cut(Seq),
-    /// The disk has finished the cut.
+    /// The disk has finished cutting back the file.
     CutDone,
     /// A base is complete and has this node's own transactions after the cut: it replaces the current file.
     Rebased(Box<RebasedFile>),

@@ -1,4 +1,4 @@
-//! The inputs and actions of the core. The core of a proxy uses those for clients, links and administrators.
+//! The inputs and actions of the core. A proxy's core uses only the variants for clients, links and administrators.
 
 use bytes::Bytes;
 use packmaster_proto::admin::{AdminReply, AdminRequest};
@@ -122,7 +122,7 @@ pub enum Input {
         /// The connection, from `ClientOpened`.
         conn: ConnId,
     },
-    /// Answers `Action::UncachedReadRequest`.
+    /// Answers `Action::Prefetch`.
     Prefetched {
         /// The client that waits for the objects.
         conn: ConnId,
@@ -248,8 +248,7 @@ pub enum Action {
         /// The key of the limit that was exceeded, if this is the reason.
         limit: Option<&'static str>,
     },
-    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by
-    /// `UncachedReadResult`.
+    /// Read objects from the disk that a client needs. Any thread may do this, in any order. Answered by `Prefetched`.
     Prefetch {
         /// The client that waits for the objects.
         conn: ConnId,
@@ -401,7 +400,7 @@ pub const SMALL_COMMIT_BYTES_MAX: u64 = 64 << 10;
 /// * Later messages of a session can overtake its large commit. This can only be the end of the session
 ///   (`FreeSession`). Then its oids belong to no session or to another one, and the commit is checked accordingly. A
 ///   second copy of the commit can arrive during the session's next commit reservation, and end that; nothing depends
-///   on a reservation (`durus::Reservations`).
+///   on a reservation (`durus::ReservationQueue`).
 /// * The question what became of a large commit (`again`) must not overtake the commit, so both use the same lane.
 /// * An answer can arrive before the appends that it refers to. Sessions wait until these are applied. The answer that
 ///   a commit is stored always needs an append with the new committed position, so both leave in one write.

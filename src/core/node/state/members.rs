@@ -189,7 +189,7 @@ pub fn on_moved(node: NodeId, disk: [u8; 16], peer: String, certified: bool, cx:
     }
 }
 
-/// Members that wait to be found at a new address, with that address.
+/// Members that have reported a new address and are not admitted there yet, with that address.
 pub fn waiting_elsewhere(cx: &Context) -> impl Iterator<Item = (&Member, &ReportedMemberAddress)> {
     cx.members.moved.iter().filter_map(|(id, moved)| {
         let member = cx.control.member(*id)?;
@@ -248,7 +248,7 @@ pub fn believes_to_be_alone(id: NodeId, cx: &Context) -> bool {
 pub fn others_behind(member: NodeId, own: &Beat, cx: &Context) -> Vec<NodeId> {
     let view = consensus::view(own, cx);
     let voters = cx.control.voters();
-    // Each of two voters has every commit, and without the other one there may be no master to be in sync with.
+    // With two voters, each has every commit. Without `member`, the other may have no master to be in sync with.
     let is_sound = |beat: &Beat| voters.len() == 2 && beat.takes_part && beat.quarantined.is_none();
     let has_all = |id: NodeId| {
         view.is_alive(id)
@@ -292,7 +292,7 @@ pub fn on_newcomer(member: MemberMessage, last_node: u64, cx: &mut Context) {
         && cx.control.is_open()
         && cx.raft.driver().is_up_to_date();
     if is_alone && last_node > cx.control.last_node().0 && cx.voter.quarantined().is_none() {
-        // Only this node could have given out that id.
+        // Only this node, the only voter, can have assigned the id `last_node`. So its disk has forgotten that.
         voter::quarantine_amnesiac(
             "another node of this cluster knows of members that were added later",
             cx,

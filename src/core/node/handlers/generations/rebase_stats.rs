@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{Generation, Now};
 
-/// The rate is measured over this time.
+/// The window over which the rate of progress is measured.
 const RATE_WINDOW_MS: u64 = 5000;
 const RATE_SAMPLE_MS: u64 = 250;
 /// The methods of a rebase. A rebase that uses several of them counts as the one that comes last in this list.
 const METHODS: [RebaseMethod; 3] = [RebaseMethod::Local, RebaseMethod::Tail, RebaseMethod::Base];
 
-/// Counts since this process started, and the rebase in progress. Arrays are in the order of `METHODS`.
+/// Rebase counters since this process started, and the rebase in progress. Arrays are in the order of `METHODS`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct RebaseStats {
     finished: [u64; METHODS.len()],

@@ -57,7 +57,7 @@ enum TailFetchStage {
     },
     /// The disk is writing what was fetched. Then the next request follows.
     Writing,
-    /// The last answer was of no use, and the peer is asked again after `ms`. Until then all its answers are ignored.
+    /// The last answer was useless, and the peer is asked again after `ms`. Until then all its answers are ignored.
     /// If every repeated answer caused another request, the number of requests would grow without limit.
     Resting {
         since: Now,
@@ -266,7 +266,7 @@ impl Generations {
         let now = cx.now;
         let Some(fetch) = &mut self.tail_fetch else { return };
         if let TailFetchGoal::Floor(_) = fetch.goal {
-            // Only the source is known to have the floor. If it is dead, the election ends by its own timeout.
+            // Only the source is known to have the floor. If the source is dead, the election ends by its own timeout.
             fetch.stage = TailFetchStage::Resting { since: now, ms: ASK_HOLDER_AGAIN_MS };
             return;
         }
@@ -371,7 +371,7 @@ impl Generations {
         let len = len.ok_or_else(|| format!("node {from} has {end} after {point}"))?;
         fetch.next = Some(next);
         fetch.stage = TailFetchStage::Fetching { asked: None };
-        // All of the transaction may have arrived in other ways.
+        // The whole transaction may already be here, from appends or from an earlier fetch.
         if cx.file.incoming().has(&next) == len {
             let whole = cx.file.incoming_mut().take_out(&next);
             self.take_fetched(Bytes::from(whole), end.seq, cx)
@@ -390,7 +390,7 @@ impl Generations {
             if tip.seq >= until {
                 break;
             }
-            // The rest of the last transaction is fetched after the disk has written these.
+            // The rest of an incomplete transaction is fetched after the disk has written the complete ones.
             let Ok(tx) = tx else { break };
             let bytes = data.slice_ref(tx);
             match shelf::verify(&tip.chain, &bytes) {

@@ -26,7 +26,7 @@ impl OldestMissingByMember {
             let known = self.0.get(&member.id).filter(|(known, _)| *known == seq);
             let read =
                 || Some(cx.file.shelf().meta_at(seq).ok()??.time_us).filter(|time_us| *time_us > 0);
-            // A transaction that is packed already is at most as old as the member's newest one.
+            // If a pack has removed the transaction, the time of the member's newest transaction is a lower bound.
             let time_us = known.map(|(_, time_us)| *time_us).or_else(read);
             Some((member.id, (seq, time_us.unwrap_or(beat.report().tip_wall_us))))
         });

@@ -24,7 +24,7 @@ const CHECKS: u64 = 20;
 pub struct DeadProxyDetector {
     missed: BTreeMap<BootId, u64>,
     checked: RetryTimer,
-    /// The proxy that blocks the root, and since when no node has heard from it.
+    /// The proxy that holds the oid of the missing root object, and since when no node has heard from that proxy.
     blocker: Option<(BootId, Now)>,
 }
 
@@ -33,7 +33,8 @@ impl DeadProxyDetector {
         self.checked.take(cx.setup.timing.proxy_forgotten_ms / CHECKS, cx.now)
     }
 
-    /// Forgets the proxy that blocks the root if it stays silent. `own`: the proxies that use this node.
+    /// Forgets `blocker`, the proxy that holds the oid of the missing root object, if it stays silent. `own`: the
+    /// proxies that use this node.
     pub fn poll_root(&mut self, blocker: Option<BootId>, own: &[ProxyReport], cx: &mut Context) {
         let is_silent = |proxy: &BootId| {
             let others = cx.control.members().map(|member| member.id);

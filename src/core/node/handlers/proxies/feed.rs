@@ -22,7 +22,7 @@ use crate::replication::requests::put_oid_set;
 use crate::replication::wire::put_chain;
 use crate::types::{ConnId, Generation, LinkId, Oid, Seq};
 
-/// Disk reads share their numbers with client connections. The numbers of reads for proxies begin at this value.
+/// Disk reads and client connections use one range of ids. The ids of reads for proxies begin at this value.
 pub const FIRST_READ: u64 = 1 << 63;
 /// A message ends with the transaction or record that reaches one of these limits.
 const CHANGES_MAX: usize = 1024;
@@ -143,7 +143,7 @@ impl ProxyFeedSender {
         cx: &mut Context,
     ) -> bool {
         let end = (newest(cx), cx.file.generation());
-        // The proxy may come from a node that is ahead.
+        // The proxy may be ahead of this node, if it has followed another node before.
         if self.seq > end.0 || self.generation > end.1 || end.0 < cx.file.shelf().cut() {
             return false;
         }
@@ -199,7 +199,7 @@ impl ProxyFeedSender {
                     cx,
                 );
             }
-            // It is not known any more whether the record is current.
+            // It is no longer known whether the record is current, so the load is answered again from the beginning.
             Some(NextRecordPart::End(long)) => self.loads.push_front(long.load),
         }
         true

@@ -32,7 +32,7 @@ pub struct FollowingProxy {
     feed: ProxyFeedSender,
     claim: Option<ClaimedPosition>,
     proof: PositionVerdict,
-    /// The master's answer, while the proof is pending.
+    /// The master's answer to the registration, held back until the proxy's position is verified.
     registered: Option<pb::RegisterReply>,
     is_admitted: bool,
     /// Commits based on a transaction before this one may have read data that is lost.
@@ -131,7 +131,7 @@ impl FollowingProxy {
         reads: &mut u64,
         cx: &mut Context,
     ) -> bool {
-        // Without this enrollment, the proxy's position may be one of another history.
+        // Unless the replicated state has the proxy's enrollment, the proxy's position may belong to another history.
         if cx.control.enrolled(self.proxy) != Some(self.enrolled) {
             return false;
         }
@@ -168,10 +168,10 @@ impl FollowingProxy {
     pub fn pass_register(&self, mut register: pb::Register, cx: &mut Context) -> HandlerResult {
         let is_own = |said: &&mut pb::Enrollment| said.incarnation == self.incarnation;
         let Some(said) = register.proxy.as_mut().filter(is_own) else {
-            return bad("it registers in the name of another");
+            return bad("it registers under the identity of another proxy");
         };
         if register.boot != self.proxy.0 {
-            return bad("it registers in the name of another");
+            return bad("it registers under the identity of another proxy");
         }
         said.leaves |= self.proof == PositionVerdict::Lost;
         if let Some(claim) = self.claim.filter(|_| self.proof == PositionVerdict::Pending) {
@@ -207,7 +207,7 @@ impl FollowingProxy {
             _ => true,
         };
         if (boot, incarnation) != (self.proxy, self.incarnation) || !is_own_commit {
-            return bad("it asks in the name of another");
+            return bad("it sends a request under the identity of another proxy");
         }
         if let Some(why) = self.refusal(&request.ask, cx) {
             let reply = ReplyEnvelope { epoch, boot, id, answer: Answer::Refused(why) };

@@ -47,10 +47,10 @@ pub struct ConnectedProxies {
     /// What `poll` has last acted on: the state, the newest transaction for proxies, and the last Raft index.
     polled: (NodeState, Seq, u64),
     due_us: u64,
-    /// Number of disk reads so far.
+    /// The number of disk reads for proxies so far.
     reads: u64,
     expiry: DeadProxyDetector,
-    /// The proxies that this process has seen with a position in its history (`proof`).
+    /// The proxies whose positions this process has seen to be in this node's history (`proof`).
     known: BTreeSet<BootId>,
     /// The members that keep data, as they are reported to proxies.
     members: Vec<Member>,

@@ -1,7 +1,7 @@
 //! Decides whether a proxy's position belongs to this node's history.
 //!
-//! If all disks are put back from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know
-//! that. Only a proxy that has lived through it remembers the lost history. So a proxy names the chain at its position,
+//! If all disks are restored from snapshots, the cluster uses the same seqs, epochs and oids again, and cannot know
+//! that. Only a proxy that kept running remembers the lost history. So a proxy names the chain at its position,
 //! and the node compares it with its own.
 //!
 //! That is impossible if packs have removed the file with that chain, or if the proxy is of version 0.2.0. Then it is
@@ -51,7 +51,7 @@ impl ClaimedPosition {
     /// Checks the position against this node's history. `is_known`: this process has seen the proxy in that history.
     pub fn verify(&self, is_known: bool, cx: &Context) -> PositionVerdict {
         let (shelf, newest) = (cx.file.shelf(), newest(cx));
-        // A generation begins with an election, whose transaction follows all positions in earlier generations.
+        // A generation begins with an election, whose epoch start comes after every position of an earlier generation.
         let lacks_start = self.generation < shelf.generation() && self.seq == newest;
         if self.seq > newest || self.generation > shelf.generation() || lacks_start {
             return PositionVerdict::Pending;

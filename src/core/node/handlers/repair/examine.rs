@@ -1,6 +1,6 @@
 //! Finds out whether damage that no node can repair holds only garbage.
 //!
-//! A job marks what the root reaches, as a pack does, and skips the damaged blocks (`pack::damage_map`). If the job
+//! A job marks what the root reaches, as a pack does, and skips the damaged blocks (`pack::skip_damage`). If the job
 //! needs none of their bytes, a pack will not either. Otherwise the job is repeated after increasing pauses, since
 //! clients may replace or unlink the damaged object. The repair is still tried meanwhile.
 
@@ -16,10 +16,10 @@ use crate::node::state::{
 use crate::pack::{Job, JobError, JobOutcome, Mark};
 use crate::types::Seq;
 
-/// The progress of the examination. Its result is in `Damage`.
+/// The progress of the check whether damaged blocks hold only garbage. Its result is in `Damage`.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ExaminationProgress {
-    /// The job, and the transaction as of which it marks.
+    /// The number of the running mark job, and the transaction as of which it marks.
     running: Option<(u64, Seq)>,
     /// When the last attempt was made, and how many in a row have failed.
     tried: RetryTimer,
@@ -75,7 +75,7 @@ impl BlockRepair {
             Err(error) => {
                 examining.failures += 1;
                 examining.lost_at = matches!(error, JobError::Lost { .. }).then_some(seq);
-                // Further damage may still be repaired.
+                // If the job has failed on further damage, there is no result yet: that damage may still be repaired.
                 if !done.damaged {
                     local_file::note_finding(DamageRelevance::Needed(error.to_string()), cx);
                 }

@@ -40,7 +40,7 @@ const CASE_BYTES_MAX: u64 = 64 << 20;
 /// Greatest number of characters of a peer's text that are shown.
 const SAID_MAX: usize = 200;
 
-/// One repair, see the module `repair`.
+/// The repair of one group of suspect blocks that the same hashes cover. See the module `repair`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RepairTask {
     /// Identifies this task's requests to peers.

@@ -31,7 +31,7 @@ pub fn on_confirm(from: NodeId, confirm: pb::Confirm, cx: &mut Context) -> Handl
     Ok(())
 }
 
-/// The process and the disk of a member whose messages this node accepts.
+/// The boot id and the disk uuid under which this node knows the member. None if either is unknown.
 fn identify(id: NodeId, cx: &Context) -> Option<Voter> {
     let (boot, disk) = if id == cx.setup.id {
         (cx.setup.boot.0, cx.setup.disk_uuid)

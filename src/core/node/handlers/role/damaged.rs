@@ -8,8 +8,8 @@ use crate::storage::loss::LossBound;
 use crate::storage::task::DiskTask;
 
 impl Role {
-    /// Whether this node is master and has damaged transactions that perhaps no other node has. These can be neither
-    /// sent nor committed.
+    /// Whether this node is master and has damaged transactions that perhaps no other node has. Such transactions can
+    /// be neither sent nor committed.
     pub fn is_master_of_rot(&self, cx: &Context) -> bool {
         let known = cx.file.shelf().end_of(cx.file.committed()).unwrap_or(0);
         let from = known - known % CHECK_BLOCK;

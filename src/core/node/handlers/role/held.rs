@@ -1,7 +1,7 @@
 //! Commits that the master must delay before it checks them: until another session's reservation ends
-//! (`durus::Reservations`), until it is known which node answers them (`handover`), or until a large commit before them
-//! is built (`large_commits`). Each of these has a limit. Also here: clients that wait for the first root of an empty
-//! database.
+//! (`durus::ReservationQueue`), until it is known which node answers them (`handover`), or until a large commit before
+//! them is built (`large_commits`). Each of these delays is bounded. Also here: clients that wait for the first root of
+//! an empty database.
 
 use std::sync::Arc;
 

@@ -4,8 +4,9 @@
 //! on the master refuses requests of older incarnations, which may still be in flight through another node. A proxy's
 //! first registration is answered only when Raft has enrolled the proxy (`control::proxies`).
 //!
-//! A proxy with a position or oids that this history never gave it has outlived a reset of all disks, and is forgotten.
-//! Every proxy may look like that to a master that was replaced, but Raft refuses the commands of an ended epoch.
+//! If a proxy has a position or oids that this history never gave it, all disks were rolled back while the proxy kept
+//! running, and the master ends its enrollment. A master that was replaced may wrongly conclude that of any proxy, but
+//! Raft refuses the commands of an ended epoch.
 
 use std::collections::BTreeMap;
 
@@ -82,7 +83,7 @@ impl Master {
         }
         let (said, shelf) = (register.proxy?, cx.file.shelf());
         let (generation, tip) = (shelf.generation().0, shelf.tip().seq.0);
-        // The election of a generation follows all positions in earlier ones.
+        // The epoch start that begins a generation comes after every position of an earlier generation.
         let is_beyond = if said.generation < generation { said.seq >= tip } else { said.seq > tip };
         if said.generation > generation || said.generation > 0 && is_beyond {
             return Some("it has seen transactions that the master does not have");
@@ -91,7 +92,7 @@ impl Master {
         if register.pools.iter().flat_map(|pool| &pool.oids).any(|oid| *oid > limit) {
             return Some("it has oids that were never given out");
         }
-        // A later registration may be overtaken by the commits that use its oids.
+        // Only the oids of a first registration are checked: commits that use them may overtake a later registration.
         let holder = SessionHost::Proxy(BootId(register.boot));
         let is_first = !self.registered.contains_key(&holder);
         let block = register.pools.iter().filter(|pool| is_first && pool.session == BLOCK_SESSION);
@@ -175,7 +176,8 @@ impl Role {
             self.take_registration(from, register, 0, cx);
             return Ok(());
         };
-        // A command counts in the epoch of the state, and must not outlive this mastership.
+        // A proposed command carries the epoch of the replicated state. That must be this master's epoch, so that Raft
+        // refuses the command after this mastership has ended.
         if cx.control.epoch().0 != register.epoch {
             return Ok(());
         }
@@ -320,8 +322,8 @@ fn is_revived(oid: Oid, cx: &Context) -> bool {
     cx.control.last_restore().is_some() && is_in_base()
 }
 
-/// Adds the oids of `pools` that have objects to `revoked`. Only their holder knows whether its session has stored
-/// them, or whether a lost history allocated them or a restore has brought their objects back.
+/// Extends `revoked` by those oids of `pools` for which an object exists. Only their holder knows whether its session
+/// has stored them, or whether a lost history allocated them or a restore has brought their objects back.
 fn with_stored(
     revoked: Vec<(u64, Vec<Oid>)>,
     pools: &[(u64, Vec<Oid>)],

@@ -88,8 +88,8 @@ pub(super) fn send_sign_of_life(to: RequestKey, cx: &mut Context) {
     }
 }
 
-/// Checks the position of which a client was notified in advance: transaction `seq` of `epoch` in its node's file.
-/// Returns `seq` if this node's file has that transaction, and therefore all before it. No two transactions have
+/// Checks a position that a client was told of before it was committed: transaction `seq` of `epoch` in its node's
+/// file. Returns `seq` if this node's file has that transaction, and therefore all before it. No two transactions have
 /// the same epoch and seq.
 fn known_ahead(epoch: Epoch, seq: Seq, cx: &Context) -> HandlerResult<Option<Seq>> {
     if seq == Seq(0) || seq > cx.file.tip().seq {
@@ -350,7 +350,7 @@ impl Role {
     ) -> HandlerResult<CommitVerdict> {
         let acknowledged = acknowledged_for(asker, cx);
         let Role::Master(master) = &*self else { return Err("not master".into()) };
-        // This master serves before Raft has its `Opened`.
+        // A master serves before Raft has recorded its `Opened`. While `opened_seq` is 0, its epoch start is used.
         let restored =
             cx.control.last_restore().map_or(Seq(0), |restore| match restore.opened_seq {
                 0 => master.start.unwrap_or_default(),

@@ -20,7 +20,7 @@ use crate::{shelf, work};
 
 mod cut_back;
 
-/// The master that this node follows.
+/// This node's state as a slave: the master that it follows, and how far its file matches the master's.
 #[derive(Serialize, Deserialize)]
 pub struct Slave {
     pub(super) epoch: Epoch,
@@ -478,7 +478,7 @@ impl Role {
         let whole = cx.file.incoming_mut().take_whole(&key).filter(|_| append.prev == tip);
         if let Some((bytes, chain)) = whole {
             let mut is_bad = true;
-            // A right chain does not make it the master's transaction. It must also be the one that was named.
+            // A valid chain is not enough: the assembled transaction must end with the chain that the master announced.
             let took = if bytes.ends_with(&key.end.chain.0) {
                 take_one(append, bytes, Some(chain), cx)
             } else {

@@ -177,7 +177,7 @@ pub fn on_peer_odd(peer: NodeId, kind: OddityKind, what: &str, cx: &mut Context)
             OddityKind::Configuration => {
                 slog::warn!(cx.log, "a member has a different configuration"; "node" => node, "what" => what);
             }
-            // These are logged where they are found.
+            // These kinds are logged by the code that detects them.
             OddityKind::Number | OddityKind::Unprotected | OddityKind::TurnsAway => {}
         }
         cx.heartbeat_soon();
@@ -314,7 +314,7 @@ pub fn check_level(command: &Command, cx: &Context) -> Result<(), Refusal> {
     .into())
 }
 
-/// On the leader: takes a command from any node. A request for a pack is checked first (`Leader::decide`).
+/// On the leader: takes a command from any node. A request for a pack is checked first (`ControllerRunner::decide`).
 pub fn consider(command: Command, cx: &mut Context) {
     match &command.kind {
         Some(CommandKind::PackStart(_)) => cx.raft.packs_asked.push(command),
@@ -353,7 +353,7 @@ pub fn tell_of_decisions(before: &State, cx: &Context) {
     }
 }
 
-/// Logs which node's base was outvoted.
+/// Logs which node has built a base that differs from the base that other nodes agree on.
 fn tell_of_bases(before: &State, cx: &Context) {
     let known: Vec<_> = before.odd_builds().collect();
     for (node, odd) in cx.control.odd_builds().filter(|odd| !known.contains(odd)) {
@@ -514,8 +514,8 @@ pub fn poll_raft_clock(cx: &mut Context) {
         if !voter::is_silent(cx) {
             cx.raft.driver.tick();
         }
-        // A late tick counts as one tick, so that a process that was suspended does not conclude that it has
-        // waited.
+        // A late tick counts as one tick, so that the time for which the process was suspended does not count towards
+        // Raft's timeouts.
         cx.raft.tick_due_us = cx.now.mono_us + cx.setup.timing.raft_tick_ms * 1000;
     }
     peers::watch_master(cx);

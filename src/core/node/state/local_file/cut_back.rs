@@ -9,7 +9,7 @@ use crate::storage::task::DiskTask;
 use crate::types::{Seq, Tip};
 
 impl LocalFile {
-    /// The first positions to send to a master that looks for the common point.
+    /// The coarse sample of positions that is sent first to a master that looks for the common point.
     pub fn coarse_points(&self) -> Vec<Tip> {
         self.tips_at(&points::coarse(self.shelf.cut(), self.shelf.tip().seq))
     }

@@ -414,7 +414,7 @@ pub fn rot_report(cx: &Context) -> Option<pb::Rot> {
     Some(report)
 }
 
-/// A slave reports that the data after this transaction has a wrong chain.
+/// Marks the block after `tip` as suspect, because a slave reports that the data there has a wrong chain.
 pub fn suspect_after(tip: &Tip, cx: &mut Context) {
     if tip.offset < cx.file.durable.offset && cx.file.shelf.find(tip).unwrap_or(false) {
         let generation = cx.file.shelf.generation();

@@ -48,7 +48,7 @@ impl UnreportedCutTails {
         self.untold.len()
     }
 
-    /// Drops all losses but the first `untold` ones, since the cut did not happen.
+    /// Drops all losses but the first `untold` ones, since the file was not cut back after all.
     pub fn forget_newer(&mut self, untold: usize) {
         self.untold.truncate(untold);
     }

@@ -60,7 +60,7 @@ pub struct LocalFile {
     checker: CommitChecker,
     /// What has arrived of a transaction that is sent in pieces.
     incoming: TransactionAssembler,
-    /// If the current file has lost its name: why the name cannot be given back.
+    /// If the current file was removed from the directory while open: why its name cannot be restored.
     nameless: Option<String>,
     /// What was written to the current file while it had no name. It counts as durable when the file has its name
     /// again.
@@ -151,7 +151,7 @@ impl LocalFile {
         self.checker.jumped(end);
     }
 
-    /// The disk has finished a cut. All earlier appends were written before the cut, and nothing was appended since.
+    /// The disk has truncated the file. All earlier appends were written before that, and nothing was appended since.
     pub fn end_cut(&mut self) {
         (self.cutting, self.durable) = (false, self.shelf.tip());
     }

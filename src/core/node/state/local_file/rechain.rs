@@ -10,7 +10,7 @@ use crate::types::{Chain, Tip};
 /// Greatest number of bytes that are read at once.
 const READ_BYTES: u64 = 1 << 20;
 
-/// A long transaction. It is read and hashed in pieces, so that no step takes too long.
+/// The state of re-chaining one long transaction. It is read and hashed in pieces, so that no step takes too long.
 #[derive(Serialize, Deserialize)]
 pub struct LongTransactionRechain {
     /// The end of the transaction before it in the current file, and its own length in bytes.
@@ -105,7 +105,7 @@ pub fn rechain_onto(
     (!blob.is_empty()).then(|| (next.tip(), begin, blob.into()))
 }
 
-/// Like `rechain_onto`, for the file of a restore, which discards these transactions: it gets them without objects.
+/// Like `rechain_onto`, for the file of a restore, which discards these transactions: `next` gets them without objects.
 fn give_up_onto(shelf: &Shelf, next: &mut Shelf, bytes_max: u64) -> Option<(Tip, u64, Bytes)> {
     let (begin, mut blob) = (next.tip().offset, Vec::new());
     while (blob.len() as u64) < bytes_max
@@ -127,7 +127,7 @@ fn rechain_long(
     (from, len): (Tip, u64),
     bytes_max: u64,
 ) -> Option<(Tip, u64, Bytes)> {
-    // After a cut, the file may have another transaction at this place.
+    // After it was cut back, the file may have another transaction at this place.
     long.take_if(|tx| tx.from != from || tx.len as u64 != len);
     let pending =
         long.get_or_insert_with(|| LongTransactionRechain::new(from, len, &next.tip().chain));

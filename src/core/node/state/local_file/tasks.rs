@@ -61,7 +61,7 @@ pub enum DiskTaskPurpose {
     Reconstruct,
     /// The names of all files are checked.
     Names,
-    /// Nothing follows, for example after a file was removed.
+    /// No handler acts on the result, for example when a file is removed.
     Housekeeping,
 }
 
@@ -212,7 +212,7 @@ pub fn note_synced(cx: &mut Context) {
         noted.generation == generation
             && (noted.offset == offset || cx.now.since_ms(noted.at) < NOTE_SYNCED_MS)
     };
-    // During a cut, the durable position is about to decrease.
+    // While the file is being cut back, the durable position is about to decrease.
     if cx.file.synced_noted.as_ref().is_some_and(is_enough) || cx.file.cutting {
         return;
     }

@@ -18,7 +18,7 @@ const HEARD_HEARTBEATS: u64 = 4;
 /// The interval of keepalives. It is independent of the configuration, which may differ between the ends of a link.
 const KEEPALIVE_EVERY_MS: u64 = 300;
 
-/// The result of the last check.
+/// The result of the last check for stalled links.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct StallCheckResult {
     at: Now,
@@ -66,7 +66,7 @@ fn observe(own: &FlowReport, limits: StallTimeouts, cx: &mut Context) {
     let elapsed_ms = now.since_ms(cx.peers.checked.at).min(2 * timing.raft_tick_ms);
     cx.peers.checked.at = now;
     let heard_ms = HEARD_HEARTBEATS * timing.beat_ms;
-    // The others may ignore a node that takes no part, and a new one.
+    // No link is checked while this node takes no part, because the other nodes may ignore such a node, or a new one.
     let peers = if voter::is_silent(cx) { Vec::new() } else { others(cx) };
     cx.peers.flow.retain(|id| peers.contains(&id));
     let reports = peers.iter().filter_map(|id| recent_heartbeat(*id, cx)?.flow.as_ref());
@@ -121,7 +121,7 @@ fn send_keepalives(cx: &mut Context) {
         {
             cx.send(id, Kind::Keepalive(probe));
         }
-        // Heartbeats do this for the lane `Control`.
+        // The lane `Control` needs no keepalives, because it carries the heartbeats.
         for lane in [Lane::Live, Lane::Requests].into_iter().filter(|_| is_due) {
             cx.send(id, Kind::Keepalive(Keepalive { lane: lane.into(), ..Keepalive::default() }));
         }

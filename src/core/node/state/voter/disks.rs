@@ -57,7 +57,8 @@ pub fn note_newer_disk(
     let applied = cx.raft.driver().applied();
     let is_newer = match &beat.replacements {
         Some(theirs) => outdates(theirs, from, &known, applied),
-        // 0.2.0 reports none. A replaced disk never applies its replacement, so it is ahead only after a rollback.
+        // Version 0.2.0 reports no replacements. A replaced disk never applies the command that replaces it, so such a
+        // disk is ahead of this node only after a rollback.
         None => beat.raft_applied > applied && !cx.control.replacements().was_disk_of(from, &disk),
     };
     if is_newer && has_same_rescues(beat, cx) {

@@ -64,7 +64,7 @@ fn heartbeats_of_voters(cx: &Context) -> Option<Vec<&Beat>> {
 
 fn recover_up_to(Position { generation, tip, .. }: Position, cx: &mut Context) {
     let own = cx.voter.recovering.map_or(Some(cx.file.durable()), |loss| loss.bound);
-    // A loss without a bound covers everything already.
+    // If a loss without a bound is recorded, the node already waits for all data.
     if members::is_witness(cx) || own.is_none_or(|own| own.order() >= tip.order()) {
         return;
     }

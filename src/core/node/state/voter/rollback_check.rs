@@ -243,7 +243,8 @@ pub fn quarantine_amnesiac(why: &str, cx: &mut Context) {
     mark_amnesiac(cx);
 }
 
-/// Writes the rollback's marker files for the next process. By then, the nodes that remember it may have restarted.
+/// Writes the marker files that tell the next process of the rollback. By then, the nodes that noticed the rollback may
+/// have restarted and forgotten it.
 pub fn mark_amnesiac(cx: &mut Context) {
     for name in [CONFIRMED, AMNESIAC] {
         cx.disk(DiskTaskPurpose::Housekeeping, DiskTask::Create { name: name.into() });
