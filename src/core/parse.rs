@@ -6,7 +6,7 @@ use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
 use time::{Date, Time, UtcOffset};
 
-/// Longer durations could overflow a time.
+/// The longest accepted duration. A longer one could overflow when it is added to a time.
 pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// Why a text is not understood. The message does not repeat the text.
@@ -42,7 +42,7 @@ pub enum ParseError {
 /// Reads "17", "500MB" (powers of 1000), or "1.5 GiB" and "20G" (powers of 1024), in either case.
 pub fn bytes(text: &str) -> Result<u64, ParseError> {
     let text = text.trim();
-    // No size has more, and the library overflows.
+    // No valid size has more than 20 digits, and more would overflow in the parsing library.
     if text.bytes().filter(u8::is_ascii_digit).count() > 20 {
         return Err(ParseError::TooLarge);
     }

@@ -18,7 +18,7 @@
 //! | `RaftSnapshot.index`, `.term` | the snapshot's data has the same numbers; this node's log does not limit them |
 //! | `FenceRequest.epoch`, `Append.epoch`, `Beat.promised` | fenced in this node's state, or at most [`EPOCH_AHEAD_MAX`] ahead |
 //! | `Beat.promise_durable`, `PeerView.promised` | fenced in this node's state: no node promises earlier |
-//! | `Beat.boot` of another process than before | unless it may be an ended one; then when it keeps sending |
+//! | `Beat.boot` of another process than before | that process cannot be an older one, or it keeps sending |
 //! | `Beat`: seqs | base, durable and committed are at most the written one |
 //! | `Beat.position` of an open master, as what it had | its chain is in this node's own file |
 //! | `PeerView.acked_seq`, `.promised`, `.disk_uuid` about this node | see "claims"; the sender must have that seq itself |
@@ -27,7 +27,7 @@
 //! | `Append.acknowledged_seq` | at most [`SEQ_AHEAD_MAX`] after what this node and the master's heartbeat have |
 //! | `Append.prev`, `AppendReply` tips and points, `CommonPoint`, `Probe`, `ProbeReply.match` | the chain is in this node's file |
 //! | `FenceReport`, `AppendReply`, `CommonPoint`, `Confirm`: epochs | equal to the epoch that was asked about, or that is served |
-//! | `Register`, `ClientRequest`, `ClientReply`, their answers: epochs | the same |
+//! | `Register`, `ClientRequest`, `ClientReply`, their answers: epochs | as in the row above |
 //! | `FenceReport.position.generation`, first election | equal to that in the heartbeats of the same process |
 //! | `FenceReport.position` | always: if no node has that position, the elected master cannot open, and the next election asks again |
 //! | `Commit.session` | at most [`SESSION_MAX`]; a proxy's oids pass to that session, so a false number costs the true one its connection |
@@ -35,7 +35,7 @@
 //! | `ProbeReply.file_len` for a tool's list of files | always: that request waits for so many bytes, and is refused after its time limit |
 //! | `ClientReply.copy` | that of the last question, or 0; the question is repeated |
 //! | `ClientReply.oids` | at most [`OID_AHEAD_MAX`] above the applied limit |
-//! | `Register.told_generation`, `Told.generation`, `RemovedOidsStillCached.generation` | at most the master's own |
+//! | `Register.told_generation`, `Told.generation`, `StillCached.generation` | at most the master's own |
 //! | `Reserve.hold_ms` | up to half of the master's `limits.wait_max` |
 //! | `Propose.command.at_wall_us` | never: the leader uses its own time |
 //! | `Propose`: `OidBlock.below` | from the epoch's master, at most [`OID_AHEAD_MAX`] above the limit and the leader's file |
@@ -124,7 +124,7 @@ pub enum PeerClaimKind {
     OtherLog,
 }
 
-/// The present claims by peer.
+/// Counts the claims that each peer currently makes, to decide when a claim is accepted.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct PeerClaimCounter {
     made: BTreeMap<(NodeId, PeerClaimKind), ClaimCount>,

@@ -129,7 +129,7 @@ fn lines_in(folder: &str, is_it: impl Fn(&str, &[String]) -> bool) -> Vec<String
 
 const NO_LINES: [String; 0] = [];
 
-/// `Core` gives access to all handlers.
+/// Only the router may use `Core`, because `Core` gives access to all handlers.
 #[test]
 fn only_the_router_uses_the_core() {
     let takes_it = |line: &str| line.starts_with("impl Core ") || line.contains(": &mut Core");
@@ -155,7 +155,7 @@ fn the_state_and_each_handler_use_only_the_state_and_themselves() {
     assert_eq!(wrong, NO_LINES);
 }
 
-/// Every module could call a method of the context, and would not show what it depends on.
+/// The context must stay small: any module can call its methods, which would hide what the module depends on.
 #[test]
 fn the_context_has_one_small_block_of_methods() {
     let is_impl = |line: &str| line.starts_with("impl") && line.contains("Context {");

@@ -194,7 +194,7 @@ pub mod io_error {
     }
 }
 
-/// Serializes a `Vec<u8>` that may be long in one piece, or finds at once that it does not fit.
+/// Serializes a possibly long `Vec<u8>` as one byte string, so that exceeding the log's limit is noticed at once.
 pub fn at_once<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }

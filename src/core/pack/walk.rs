@@ -29,11 +29,11 @@ pub(super) struct HistoryScan {
     pub index: OidMap,
     /// After the first call of `aim`: all oids that were stored or referred to since.
     pub touched: Option<RoaringTreemap>,
-    /// The last seq to read. None: all of the file, to which nothing is written. It may be a plain one of stock Durus.
+    /// The last seq to read. None: read the whole file, which must not be growing, and may be a plain Durus file.
     wanted: Option<Seq>,
     /// Whether transactions that stock Durus wrote after the last seal count too.
     pub takes_foreign: bool,
-    /// Reads a damaged file up to where `scan` begins.
+    /// For a damaged file: reads the part before the start of `scan`, and skips the damaged blocks.
     passage: Option<DamageSkippingScan>,
     lost: UnverifiableByteRanges,
 }

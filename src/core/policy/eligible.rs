@@ -2,8 +2,8 @@
 //!
 //! **Who may.** [`is_meant_to_lead`] is what administrators have set, and [`is_ready`] is the node's condition
 //! according to its heartbeat. An election checks the former, and takes the condition from the node's report, which is
-//! newer (`failover::election::Report`). [`electable`] checks the same for `ctl promote` and the status, and gives the
-//! reason.
+//! newer (`failover::election::VoterPositionReport`). [`electable`] checks the same for `ctl promote` and the
+//! status, and gives the reason.
 //!
 //! **The order.** Elections, the choice of a transfer target for a working master, and the status compare nodes as
 //! [`CandidateRank`]s. The first difference decides:
@@ -175,7 +175,7 @@ fn right_file(beat: &Beat, file: AgreedFile) -> Result<(), IneligibleReason> {
     let Some(position) = &beat.position else {
         return Err(IneligibleReason::NoPosition);
     };
-    // Before the first election there is no agreed file. The node that has data brings it in.
+    // Before the first election there is no agreed file. The node that has data provides the first file.
     let Some((Generation(current), base)) = file else { return Ok(()) };
     let has = position.generation;
     match has.cmp(&current) {
@@ -239,8 +239,8 @@ impl PartialOrd for CandidateRank {
 
 /// The winner of an election for `reason`.
 pub fn best(candidates: &[CandidateRank], reason: Reason) -> Option<&CandidateRank> {
-    // A new generation must begin on a node that has everything. And after a master that did not open, clients have
-    // waited long enough.
+    // These elections do not wait for the winner to fetch transactions. A new generation must begin on a node that has
+    // everything, and after a master that never began to serve, clients have waited long enough.
     let may_fetch = !matches!(reason, Reason::GenerationSwitch | Reason::NotOpened);
     let has_choice = may_fetch
         && candidates.iter().any(|candidate| !candidate.passed_over && !candidate.failing);

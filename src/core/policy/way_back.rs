@@ -25,7 +25,7 @@ pub fn ways_back(
 ) -> Vec<PreRestoreFiles> {
     let of = |restore: &Restore| {
         let (number, record) = (restore.generation, record(restore.generation)?);
-        // If there were commits while the restore ran, only its own file says which of them was the last.
+        // If there were commits during the restore, only the new generation's file says which of them was the last.
         let last = if restore.opened_seq == record.cut_seq + 1 { number - 1 } else { number };
         let until_wall_us = record.since_wall_us.saturating_add(KEPT_US);
         let is_kept = number > released && ages_wall_us < until_wall_us;
@@ -38,7 +38,8 @@ pub fn ways_back(
     restores.iter().filter_map(of).collect()
 }
 
-/// The newest release that a node has reported. A release of a restore that the cluster does not know is ignored.
+/// The generation of the newest restore that a node reports as released by `ctl restore --release`; 0 if none. A
+/// restore that the cluster does not know is ignored.
 pub fn released(restores: &[Restore], reported: impl Iterator<Item = u64>) -> u64 {
     let is_known = |number: &u64| restores.iter().any(|restore| restore.generation == *number);
     reported.filter(is_known).max().unwrap_or(0)

@@ -14,7 +14,7 @@ use crate::mutants::{self, Mutant};
 use crate::shelf;
 use crate::types::Oid;
 
-/// Limit for the free oids, since every registration lists them all. The next master finds the dropped ones.
+/// Limit for the free oids, since every registration lists them all. The next master reclaims the dropped oids.
 const FREE_MAX: usize = 1 << 16;
 
 /// The oids that the master has given to this proxy, free or lent to sessions.
@@ -43,7 +43,8 @@ impl ProxyOidPool {
         ProxyOidPool { size, ..ProxyOidPool::default() }
     }
 
-    /// What must go to the master for a session's request. Only the master knows who may get the oid of a missing root.
+    /// Handles a session's request, and returns what must go to the master; None if this pool will answer. While there
+    /// is no root object, requests for oids go to the master, which alone decides who gets the root's oid.
     pub fn on_ask(
         &mut self,
         id: u64,
@@ -80,7 +81,7 @@ impl ProxyOidPool {
         self.waiting.front().is_some_and(|(.., count)| self.free.len() >= *count as usize)
     }
 
-    /// The id of the oldest request and its oids, if there are enough.
+    /// Serves the oldest waiting request, if enough oids are free. Returns the request's id and the lent oids.
     pub fn give(&mut self) -> Option<(u64, Vec<Oid>)> {
         let (id, session, count) = self.can_give().then(|| self.waiting.pop_front())??;
         let oids: Vec<Oid> = self.free.drain(..count as usize).collect();
@@ -88,8 +89,8 @@ impl ProxyOidPool {
         Some((id, oids))
     }
 
-    /// Drops the free oids after a pack, so that its holes are used first, as in stock Durus. The next master finds
-    /// them.
+    /// Drops the free oids after a pack, so that the new base's holes are used first, as in stock Durus. The next
+    /// master reclaims the dropped oids.
     pub fn on_packed(&mut self) {
         self.free.clear();
     }

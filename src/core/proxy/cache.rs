@@ -18,7 +18,7 @@ use crate::durus::{ReadError, UncommittedTail, View};
 use crate::mutants::{self, Mutant};
 use crate::types::{Chain, CommitId, Generation, Oid, Seq};
 
-/// Memory of an entry beside its record.
+/// Memory overhead of one cache entry in bytes, in addition to its record.
 const ENTRY_BYTES: u64 = 128;
 /// One record may take at most 1/`SHARE_MAX` of the cache, so that it does not displace all others.
 const SHARE_MAX: u64 = 8;
@@ -30,8 +30,8 @@ pub struct FeedPosition {
     pub generation: Generation,
     pub acknowledged: Seq,
     pub has_root: bool,
-    /// The chain and commit id of transaction `seq`, if a node has sent them. The next node proves the position by
-    /// them.
+    /// The chain and commit id of transaction `seq`, if a node has sent them. When the proxy changes its node, the new
+    /// node uses them to verify this position.
     pub chain: Option<Chain>,
     pub commit_id: Option<CommitId>,
     /// Earlier positions were not verified, so no commit may be based on them.

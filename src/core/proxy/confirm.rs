@@ -32,7 +32,7 @@ pub struct SyncConfirmer {
     rounds: BTreeMap<u64, SyncConfirmRound>,
     /// The links on which an answer is late.
     late: BTreeSet<LinkId>,
-    /// The voters of the last complete round, which only a mutant uses.
+    /// The voters of the last complete round. Only a deliberate bug for tests (`mutants`) reads this.
     earlier_voters: Vec<Voter>,
     /// How many rounds were completed.
     pub completed: u64,

@@ -147,7 +147,7 @@ impl Proxy {
         self.poll_trial();
     }
 
-    /// Asks the followed node if it is silent while clients wait, and leaves it if it does not answer.
+    /// Probes the followed node if it is silent while clients wait, and changes the node if no answer comes.
     pub(super) fn watch_node(&mut self) {
         let ProxyRegistration { requests, loads, .. } = &self.enrollment;
         let clients_wait = !requests.is_empty() || loads.oldest().is_some();
@@ -394,7 +394,7 @@ impl Proxy {
         Ok(())
     }
 
-    /// The first position comes as a gap, too.
+    /// Jumps to the position in a `Gap` message. The proxy's very first position also arrives in such a message.
     fn on_gap(&mut self, gap: pb::Gap) -> Result<(), LinkError> {
         let (seq, generation) = (Seq(gap.seq), Generation(gap.generation));
         let before = self.enrollment.position.unwrap_or_default();

@@ -19,13 +19,13 @@ use crate::durus::{Access, RequestToMaster, SavedReferences, SavedSessions, Save
 use crate::node::{Action, Input};
 use crate::types::{BootId, Chain, CommitId, ConnId, Epoch, Generation, Now, Oid, Seq};
 
-/// The version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the
-/// encoding of postcard 1. Only processes with the same one hand over.
+/// The format version of what [`Proxy::save`] returns: `SavedProxy`, `SavedProxyExtension` and `SavedReferences` in the
+/// encoding of postcard 1. A handover needs the same format version in both processes.
 pub const SAVED_FORMAT: u32 = 1;
 /// The wait for answers ends early if clients send more than this many bytes meanwhile.
 const HELD_BYTES_MAX: usize = 256 << 20;
 
-/// Why the sessions stay with this process.
+/// Why a handover has failed. The sessions then stay with the old process.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
     /// The proxy was asked to stop, or has no position although the next program needs one.
@@ -68,7 +68,7 @@ struct SavedProxy {
     sent: BTreeMap<ConnId, Vec<u8>>,
 }
 
-/// Follows `SavedProxy`. Version 0.2.0 neither writes nor reads it.
+/// Further state, which is encoded after `SavedProxy`. Version 0.2.0 neither writes nor reads it.
 #[derive(Default, Serialize, Deserialize)]
 struct SavedProxyExtension {
     chain: Option<Chain>,

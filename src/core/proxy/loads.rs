@@ -13,7 +13,7 @@ use crate::types::{ConnId, Oid, Seq};
 /// After so many failed reads, the load fails. That is long enough to try several nodes.
 const FAILURES_MAX: u32 = 32;
 
-/// Pieces after which their arrival is reported. The node sends only a few pieces without such a report.
+/// The proxy acknowledges after this many pieces of a long record. The node sends only a few unacknowledged pieces.
 const PIECES_PER_REPORT: u32 = 2;
 
 /// A request for object records that no node has answered yet.
@@ -63,8 +63,8 @@ impl PendingLoads {
         self.push(PendingLoad { is_ahead, ..PendingLoad::new(conn, oids, as_of) });
     }
 
-    /// Asks for objects that a client only reads ahead. A node sends a long record only if it is the first of a load,
-    /// so an oid without an object goes first.
+    /// Requests objects that a client only reads ahead. A node sends a long record only if it is the first of a load.
+    /// So `MARKER`, an oid without an object, goes first, and no long record is sent.
     pub fn add_optional(&mut self, conn: ConnId, mut oids: Vec<Oid>, as_of: Seq) {
         oids.insert(0, MARKER);
         oids.truncate(OIDS_AT_ONCE);

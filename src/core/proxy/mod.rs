@@ -344,7 +344,7 @@ impl Proxy {
             match Action::for_client(action) {
                 Ok(action) => self.out.push(action),
                 Err(SessionAction::Prefetch { conn, mut oids, as_of, are_optional }) => {
-                    // The session needs the first one even if it is cached: in an earlier state.
+                    // The first oid is requested even if it is cached: the session then needs an earlier version.
                     let first = oids.first().copied();
                     let only = first.filter(|_| oids.len() == 1);
                     oids.retain(|oid| Some(*oid) == first || !self.cache.contains(*oid));
@@ -376,7 +376,7 @@ impl Proxy {
         }
     }
 
-    /// Answers a bounded number of requests for oids, since a client may have sent any number ahead.
+    /// Answers a bounded number of requests for oids, since a client may have pipelined any number of them.
     fn give_oids(&mut self) {
         for _ in 0..self.enrollment.block.waiting() {
             let Some((id, oids)) = self.enrollment.block.give() else { break };

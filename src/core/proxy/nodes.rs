@@ -24,10 +24,10 @@ use crate::types::{Epoch, LinkId, Now, Seq};
 const NEAR_US: u64 = 500;
 /// A node gets more time while it has to move commits: a millisecond for this many bytes.
 const BYTES_PER_MS: u64 = 20 << 10;
-/// How often the time limits double, while changing the node does not help.
+/// The time limits double with each change of the node that does not help, at most this many times.
 const STUCK_DOUBLINGS_MAX: u32 = 6;
 const SILENT_DOUBLINGS_MAX: u32 = 2;
-/// A proxy is not ready if no node has given it what it waits for in this time, and a millisecond for each KiB of
+/// A proxy is not ready if it has waited this long for data from any node, plus a millisecond for each KiB of pending
 /// commits.
 const STARVED_MS: u64 = 5000;
 
@@ -40,9 +40,9 @@ pub struct NodeSelector {
     followed: Option<usize>,
     /// The origin of the first node that was followed. Clients must never end up in another database.
     origin: Bytes,
-    /// The origin is that of an earlier process, and no node has shown it yet.
+    /// `origin` was remembered from an earlier process, and no node has reported the same origin yet.
     is_remembered: bool,
-    /// Since when a node of the list has answered, while the cluster was not chosen.
+    /// When a configured node first answered while the proxy had not chosen its cluster yet.
     other_since: Option<Now>,
     /// Since when only nodes of another cluster are reached.
     stray_since: Option<Now>,
@@ -84,12 +84,12 @@ struct NodeConnection {
     round_trip_us: Option<u64>,
 }
 
-/// The best comes first.
+/// How suitable a node is to be followed. The variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum NodeSuitability {
     Fit,
     Drained,
-    /// Until this time.
+    /// The node was slow or has failed, and is avoided until this time.
     Avoided(u64),
     NoMaster,
     NotServing,
@@ -238,7 +238,8 @@ impl NodeSelector {
         (self.origin, self.epoch) = (origin, epoch);
     }
 
-    /// The later epochs are lost. So is what nodes have said of them on links whose end is not noticed yet.
+    /// Returns to `epoch` after the cluster was rolled back. Also forgets the nodes' reports of later epochs, which may
+    /// remain from links that have not been noticed as closed yet.
     pub fn go_back_to(&mut self, epoch: Epoch) {
         self.epoch = epoch;
         for node in &mut self.all {
@@ -258,7 +259,7 @@ impl NodeSelector {
             .filter(|_| self.older_since.is_some_and(|since| now.since_ms(since) >= OLDER_EPOCH_MS))
     }
 
-    /// False if the link is not wanted: its node has ceased to be a member while it was made.
+    /// Records a new link. Returns false if the link is not wanted, because its node was removed in the meantime.
     pub fn on_opened(&mut self, id: LinkId, address: &str, is_local: bool, now: Now) -> bool {
         let node = self.all.iter_mut().find(|node| node.address == address && node.link.is_none());
         let Some(node) = node else { return false };
@@ -267,14 +268,14 @@ impl NodeSelector {
         true
     }
 
-    /// `choose` must be called next.
+    /// Records that a link was closed. `choose` must be called next.
     pub fn on_closed(&mut self, link: LinkId) {
         if let Some(node) = self.at(link) {
             node.link = None;
         }
     }
 
-    /// The node's process runs. Its core may hang, so this does not count as heard.
+    /// Handles a pulse, which shows that the node's process runs. Its core may still hang, so `heard` is not updated.
     pub fn on_busy(&mut self, link: LinkId, now: Now) {
         self.watch.on_sign(link, now);
     }
@@ -295,7 +296,7 @@ impl NodeSelector {
             *members = std::mem::take(&mut new.members);
         }
         if new.sent_us > 0 {
-            // It rises slowly: a node is not far away because it is busy.
+            // The estimate of the round trip rises only slowly, so that a busy node is not taken for a distant one.
             let most = link.round_trip_us.map_or(u64::MAX, |last_us| last_us + last_us / 16 + 1);
             link.round_trip_us = Some(now.mono_us.saturating_sub(new.sent_us).min(most));
         }
@@ -347,7 +348,7 @@ impl NodeSelector {
         self.last_commit = Some(now);
     }
 
-    /// Whether the followed node wants to know what the clients do.
+    /// Whether the followed node asks for statistics of the clients' activity, on behalf of an administrator.
     pub fn is_counting(&self) -> bool {
         self.followed.is_some_and(|at| self.all[at].state().counts)
     }
@@ -389,7 +390,7 @@ impl NodeSelector {
         let working =
             self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::NoMaster);
         let newest = Seq(working.map(|node| node.pong.seq).max().unwrap_or(0));
-        // A link that hangs makes its node silent, but the transactions that it has announced still exist.
+        // A silent node counts too: its link may hang, but the transactions that it has announced still exist.
         let announced =
             self.all.iter().filter(|node| self.health(node, now) < NodeSuitability::OtherCluster);
         let announced = announced
@@ -412,11 +413,11 @@ impl NodeSelector {
         }
     }
 
-    /// To be called after every input. After `Ask` the followed node must get a ping, and otherwise `choose` must be
-    /// called.
+    /// Checks whether the followed node still answers; to be called after every input. If the result is
+    /// `WatchAction::Ask`, the caller must ping that node. After any other action, it must call `choose`.
     pub fn watch(&mut self, clients_wait: bool, now: Now) -> Option<WatchAction> {
         let sends_busy = self.followed.is_some_and(|at| self.all[at].pong.sends_busy);
-        // If a change has not helped, the longer limits apply.
+        // If the last change of the node has not helped, the quick check is off, and only the longer timeouts apply.
         let is_urgent = clients_wait && self.progress.in_vain == 0;
         self.watch.look(self.followed().filter(|_| sends_busy), is_urgent, now)
     }
@@ -431,7 +432,7 @@ impl NodeSelector {
         self.worse.map(|(since, ms)| since.mono_us + ms * 1000)
     }
 
-    /// Some: the proxy follows another link from now on.
+    /// Chooses the node to follow. Returns the node only if the proxy must follow another link from now on.
     pub fn choose(&mut self, now: Now) -> Option<ChosenNode> {
         self.choose_cluster(now);
         let ours =

@@ -310,8 +310,8 @@ impl Driver {
             return Err(DriverError::TooLarge(command.len()));
         }
         if self.has_just_won() {
-            // raft-rs sends a follower nothing more before it has answered the first append. That one has not left yet,
-            // so it is made again, with this command in it.
+            // raft-rs sends a follower nothing more until it has answered the term's first append. That append has not
+            // been sent yet, so it is dropped here, and raft-rs builds it again with this command in it.
             let raft = &mut self.node.raft;
             raft.msgs.retain(|message| message.msg_type != MessageType::MsgAppend);
             raft.mut_prs().iter_mut().for_each(|(_, follower)| follower.resume());
@@ -365,8 +365,8 @@ impl Driver {
         self.node.raft.raft_log.term(self.applied).unwrap_or(0)
     }
 
-    /// Called when the leader is known to be dead, so that this node does not refuse its vote to others for the
-    /// leader's sake. Does nothing on the leader.
+    /// Called when the leader is known to be dead, so that this node stops refusing votes on the ground that it has a
+    /// leader. Does nothing on the leader.
     pub fn forget_leader(&mut self) {
         if !self.is_leader() && self.leader().is_some() {
             let term = self.term();
@@ -378,7 +378,7 @@ impl Driver {
     /// while committed entries are not applied.
     pub fn campaign(&mut self) {
         if self.may_campaign() && self.node.raft.promotable() {
-            // The only error concerns messages, and this is not one.
+            // `campaign` fails only if raft-rs rejects a message, which cannot happen for this local request.
             let _ = self.node.campaign();
         }
     }

@@ -111,7 +111,7 @@ impl Recorder {
         core.step_in_round(now, input, poll, out);
         let sum = describe::checksum(&out[earlier..], &mut self.scratch);
         self.end_step(sum);
-        // A single large step, such as a large commit, is no flood: it leaves a short segment.
+        // A single large step, such as a large commit, does not count as a flood: the segment that it ends is short.
         if self.open.is_none()
             && now.mono_us < self.began_us + FLOOD_WITHIN_US
             && self.segments.back().is_some_and(|segment| segment.len() >= self.bytes_max / 8)

@@ -13,7 +13,7 @@ use crate::types::{Seq, Tip};
 /// A cluster's first transaction follows its first election within this time.
 const OPENED_WITHIN_US: u64 = 1_000_000;
 
-/// Whether a file follows the replica.
+/// Whether a file of the source is a later generation of the replica's database.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ancestry {
     Proved,
@@ -23,7 +23,7 @@ pub(super) enum Ancestry {
     Unknown,
 }
 
-/// Decides whether `offer` follows the replica. `tips` are those of the replica.
+/// Decides whether `offer` is a later generation of the replica's database. `tips` are those of the replica.
 pub(super) fn ancestry(
     source: &SharedSource,
     have: &ReplicaState,

@@ -48,7 +48,7 @@ pub(super) struct RebasedFile {
     pub have: ReplicaState,
     pub moved: u64,
     pub unfinished: u64,
-    /// Why the file could not be verified. It was made because the user has requested it.
+    /// Why the file could not be verified. It was still built, because the user gave `--rebase`.
     pub doubt: Option<String>,
 }
 
@@ -73,7 +73,7 @@ impl MapShapeAndSeal {
         })
     }
 
-    /// The first transaction whose state the file has: its seal, or after a restore the first one of a later epoch.
+    /// The transaction that gives the file's earliest state: the seal, or after a restore the first of a later epoch.
     fn first_state(&self, len: u64, read: &mut ReadAt<'_>) -> Result<Option<TxMeta>, ReplicaError> {
         const EMPTY: usize = 8 + CHAIN_RECORD_LEN;
         let Some((_, seal, _)) = self.seal else { return Ok(None) };
@@ -97,7 +97,7 @@ impl MapShapeAndSeal {
         }))
     }
 
-    /// Reads the head of a file of `len` bytes.
+    /// Reads the offset map's shape and the seal from a file of `len` bytes.
     fn of(name: &str, len: u64, read: &mut ReadAt<'_>) -> Result<MapShapeAndSeal, ReplicaError> {
         let mut bytes = |at: u64, count: usize| {
             let mut bytes = vec![0; count];
@@ -190,7 +190,7 @@ pub(super) fn cut_of(
     Ok(seal.map(|seal| Moment::Seq(seal.cut)))
 }
 
-/// The first transaction whose state the first `len` bytes of a file have. None if no seal follows its base.
+/// The transaction that gives the earliest state in a file's first `len` bytes. None if no seal follows the base.
 pub fn first_state(file: &Arc<dyn DiskFile>, len: u64) -> Result<Option<TxMeta>, ReplicaError> {
     let mut read = |at, bytes: &mut [u8]| Ok(file.read_at(at, bytes)?);
     MapShapeAndSeal::of(file.name(), len, &mut read)?.first_state(len, &mut read)

@@ -272,7 +272,8 @@ impl Replica {
                 have.compared_with(source, &offers[0]);
                 return Ok(self.in_step(have, report));
             }
-            // One pack at a time: a later file may be verified only by the transactions of this one.
+            // One pack at a time: the next file may be verifiable only by transactions of the file that was just
+            // copied.
             (have, _) = self.cross_pack(source, &offers[nth - 1..nth], &have, &mut report)?;
             nth -= 1;
         }
@@ -462,8 +463,8 @@ impl Replica {
     }
 }
 
-/// How far to copy `offers[nth]`: up to the cut of the next generation. Later transactions are in that one, if they
-/// were committed.
+/// How far to copy `offers[nth]`: up to the cut of the next generation. Later transactions, if they were committed, are
+/// in the next generation's file.
 fn next_cut(
     source: &SharedSource,
     offers: &[FileOffer],

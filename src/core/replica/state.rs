@@ -216,8 +216,8 @@ impl ReplicaState {
         self.origin = locked(source).provenance().and_then(|said| said.origin).or(self.origin);
     }
 
-    /// For a replica that is not the beginning of any of these files: what is wrong with it, if its note shows that the
-    /// source is still the same.
+    /// For a replica that is not a prefix of any of `offers`: describes its damage, if its note shows that the source
+    /// is still the same database. Otherwise None.
     pub fn damage_beside(
         &self,
         source: &SharedSource,
@@ -238,7 +238,7 @@ impl ReplicaState {
         Ok(is_same.then(|| self.damage.clone().unwrap_or_else(differs)))
     }
 
-    /// For a replica that is longer than this file: whether it has got the rest from somewhere else.
+    /// For a replica that is longer than `offer`: whether another program has appended the additional bytes.
     pub fn was_extended(&self, offer: &FileOffer) -> bool {
         let is_explained =
             |note: &ReplicaResumeNote| note.source != offer.identity || note.synced > offer.len;

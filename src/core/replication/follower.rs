@@ -334,7 +334,7 @@ impl FollowerProgress {
         }
     }
 
-    /// Checks that the slave has as much of the transaction in pieces as it should.
+    /// Checks the slave's progress on a transaction that is sent in pieces, and arranges to resend what was lost.
     fn check_sent_pieces(&mut self, said: &AppendAck, number: u64) {
         if let Some((last, seq)) = self.finished
             && number >= last
@@ -389,8 +389,8 @@ impl FollowerProgress {
         self.probe_from(common, None);
     }
 
-    /// There is a new connection. A probe that was sent a moment ago is not repeated for it; otherwise a network with
-    /// many losses would get ever more messages.
+    /// Handles a new connection to the slave. A probe that was sent a moment ago is not repeated; otherwise a lossy
+    /// network would get ever more messages.
     pub fn on_connection(&mut self, now: Now) {
         match self.state {
             ReplicationMode::Probing { asked: Some((at, _)), .. }

@@ -9,7 +9,7 @@ use crate::types::{Seq, Tip};
 
 /// Limit for the points in one message.
 pub const POINTS_MAX: usize = 32;
-/// This many of the newest transactions are sent without gaps.
+/// The ends of this many of the newest transactions are all sent. Older ones are only sampled.
 const DENSE: u64 = 8;
 
 /// The seqs to send first, newest first, for a file that reaches from `seal` to `tip`.

@@ -47,8 +47,8 @@ impl UnansweredRequest {
         }
     }
 
-    /// Whether `SendRecords` is about the last copy. Many questions may have waited behind an earlier copy, and each
-    /// gets that answer. A master of version 0.1.0 does not say which copy it means.
+    /// Whether an `Answer::SendRecords` refers to the last copy of the commit. Several `CommitAgain` may have queued
+    /// behind an earlier copy, and each gets that answer. A master of 0.1.0 does not name the copy: `copy` is 0.
     fn is_last(&self, copy: u32) -> bool {
         (self.is_questioned && [self.copies, 0].contains(&copy))
             || mutants::broken(Mutant::SentForEachAnswer)
@@ -226,9 +226,9 @@ impl UnansweredRequests {
     }
 }
 
-/// Whether a request must still be sent. A question is dropped when its session no longer waits for the answer.
-/// (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs the
-/// master is repeated until the master has answered.
+/// Whether a request must still be sent. A request whose answer a session needs is dropped when the session no longer
+/// waits. (Otherwise a master that has not heard of the session's end would give it oids.) A request that only informs
+/// the master is repeated until the master has answered.
 fn is_wanted(id: u64, ask: &RequestToMaster, sessions: &Sessions) -> bool {
     match ask {
         RequestToMaster::NewOids { session: BLOCK_SESSION, .. } => true,

@@ -34,7 +34,7 @@ impl EarlierVersions {
         if self.noted.len() == PLACES_MAX {
             *self = EarlierVersions::new(seq);
         }
-        // Not after the reset above: the state before `seq` cannot be read any more.
+        // Skipped after the reset above, since the state before `seq` cannot be read any more.
         if seq > self.since {
             self.places.entry(oid).or_default().push_back((seq, place));
             self.noted.push_back((seq, oid));

@@ -26,9 +26,9 @@ use crate::work;
 /// Length of a transaction's length field and chain record.
 const OVERHEAD: u64 = 8 + CHAIN_RECORD_LEN as u64;
 
-/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. Above that is its length,
-/// as an exponent and a mantissa, so that lengths need no memory of their own. Lengths are rounded down by less than 1
-/// %.
+/// An entry of the map has a record's offset in its low bits, which limits a file to 1 PiB. The high bits hold the
+/// record's length as an exponent and a mantissa, so that lengths need no memory of their own. Lengths are rounded down
+/// by less than 1%.
 const OFFSET_BITS: u32 = 50;
 const MANTISSA_BITS: u32 = 8;
 
@@ -52,7 +52,7 @@ pub(super) struct ObjectIndex {
     /// An `entry` for each object that was stored after the base, except those whose place is in `saved`.
     map: OidMap,
     saved: Option<Arc<SavedRecordOffsets>>,
-    /// While the index is being saved: the objects that were stored after its end.
+    /// While the index is being saved: the objects that were stored after the prefix that the saved index will cover.
     newer: Option<RoaringTreemap>,
     /// The objects of the base.
     pub base: RoaringTreemap,
@@ -135,7 +135,7 @@ impl ObjectIndex {
         self.undo.reaches(offset)
     }
 
-    /// The offset from which on `places_in` knows all states.
+    /// The oldest offset for which `places_in` still knows the state.
     pub fn remembered_from(&self) -> u64 {
         self.undo.first_offset()
     }

@@ -46,7 +46,7 @@ pub struct UncachedReadRequest {
     pub(super) wanted: Vec<(Oid, Option<u64>)>,
 }
 
-/// The result of a [`UncachedReadRequest`].
+/// The result of an [`UncachedReadRequest`].
 #[derive(Default, Serialize, Deserialize)]
 pub struct UncachedReadResult {
     pub(super) lineage: Arc<()>,

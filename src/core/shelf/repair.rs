@@ -31,7 +31,7 @@ const CHOICES_MAX: usize = 6;
 const PIECE: u64 = 1 << 20;
 /// Number of blocks written at once.
 const WRITE_BLOCKS: usize = 1024;
-/// Greatest length of that header, in bytes.
+/// Greatest length in bytes of the header of a file with saved old bytes (see `make_durable`).
 const HEAD_BYTES_MAX: u64 = 64 << 10;
 
 /// The result of a successful repair.

@@ -359,7 +359,7 @@ impl Scan {
         visit: &mut dyn FnMut(ScanItem<'_>),
     ) -> Result<Progress, ShelfError> {
         let progress = self.walk(budget, visit);
-        // After an error, too: the part before it is verified.
+        // Also after an error, since the part before the error is verified.
         self.vouch();
         progress
     }
@@ -409,7 +409,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Gives the file the checksums of verified blocks. Without a seal there are none.
+    /// Gives the file the checksums of verified blocks. No block is verified until a seal has been read.
     fn vouch(&mut self) {
         if self.summing == ChecksumMode::Vouched && self.sealed.is_some() {
             self.file.vouch_sums(&self.sums);

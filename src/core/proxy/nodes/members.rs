@@ -100,7 +100,7 @@ impl NodeSelector {
         self.stray_since = self.stray_since.or(Some(now)).filter(|_| meets_only_others);
     }
 
-    /// Whether the proxy has reached only another cluster for so long that its own is not just restarting.
+    /// Whether the proxy has reached only another cluster for longer than a restart of its own cluster would take.
     pub fn is_stray(&self, now: Now) -> bool {
         self.stray_since.is_some_and(|since| now.since_ms(since) >= STRAY_MS)
     }

@@ -21,7 +21,7 @@ pub(super) struct FollowedNodeWatchdog {
     delays: WorstDelay<4000>,
     /// Since when clients have waited without a sign from the node.
     silent_since: Option<Now>,
-    /// The link whose node has left the questions unanswered, until it shows a sign again.
+    /// The link whose node has not answered the probes. Cleared when anything arrives on that link.
     overdue: Option<LinkId>,
 }
 

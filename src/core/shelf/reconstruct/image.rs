@@ -69,7 +69,7 @@ struct FileRangeLayer {
     file: Arc<dyn DiskFile>,
 }
 
-/// A view of several files as one. Later layers hide earlier ones, and bytes in no layer are zero.
+/// A view of several files as one. Earlier layers hide later ones, and bytes in no layer are zero.
 struct LayeredFile {
     layers: Vec<FileRangeLayer>,
     end: u64,

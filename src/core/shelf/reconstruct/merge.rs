@@ -25,7 +25,7 @@ use crate::types::{Chain, Tip};
 const STEP_BYTES: u64 = 128 << 10;
 /// A stored chain may be damaged itself. It is recognised by this many of its 20 bytes.
 const SAME_BYTES_MIN: usize = 12;
-/// Number of mixtures that are tried from each source. Each try of the base reads all of it, so a large file has fewer.
+/// Least number of mixtures to try per strategy. Each try of the base reads all of it, so a large file gets few tries.
 const TRIES_MIN: u64 = 8;
 const TRIES_MAX: u64 = 256;
 const TRIED_BYTES_MAX: u64 = 4 << 30;
@@ -166,7 +166,8 @@ impl Merge {
         let tries = (TRIED_BYTES_MAX / bytes).clamp(TRIES_MIN, TRIES_MAX) as usize;
         let search = &mut self.search;
         while search.untried.is_empty() {
-            // Within destroyed bytes there is nothing to mix.
+            // The previous unit was not verifiably the file's own either. In such a destroyed region, mixing is
+            // useless.
             if search.other.is_some() && self.unproved.is_some() {
                 break;
             }

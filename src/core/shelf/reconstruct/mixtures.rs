@@ -19,7 +19,7 @@ const GRAINS: [usize; 3] = [CHECK_BLOCK as usize, 512, 1];
 /// Upper limit for the length of a transaction.
 const TRANSACTION_BYTES_MAX: u64 = 1 << 30;
 
-/// Where mixtures come from.
+/// A way to build mixtures: candidates for the right bytes, combined from the damaged file and its copies.
 pub(super) enum MixtureStrategy {
     /// Each copy as it is.
     Whole,
@@ -31,7 +31,7 @@ pub(super) enum MixtureStrategy {
     FlippedBit,
 }
 
-/// The sources of mixtures, in the order in which they are used.
+/// The strategies for building mixtures, in the order in which they are tried.
 pub(super) fn sources(copies: usize, flips: bool) -> VecDeque<MixtureStrategy> {
     let mut sources = VecDeque::from([MixtureStrategy::Whole]);
     sources.extend((copies > 1).then_some(MixtureStrategy::Majority));
