@@ -69,8 +69,8 @@ impl DurusClient {
         set_socket_timeout(&socket, Timeout::Send, Some(ANSWER_WITHIN))?;
         let stream = BufReader::with_capacity(BUFFER_BYTES, Socket::from(socket));
         let mut client = DurusClient { stream, record: Vec::new(), is_node: false };
-        // The server takes a client that waits for the answer to its greeting for a stock client, which stops reading a
-        // bulk load at the first missing object. So the first command is sent together with the greeting.
+        // If a client waits for the answer to its greeting, the server treats it as a stock client, which stops reading
+        // a bulk load at the first missing object. So the first command is sent together with the greeting.
         client.send(&[b"V", &PROTOCOL[..], b"S"].concat())?;
         match client.receive::<4>()? {
             PROTOCOL => {}

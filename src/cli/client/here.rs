@@ -44,7 +44,8 @@ pub(crate) fn running_in(home: &Home) -> Option<RunningNode> {
     running().into_iter().find(|node| node.home.is_same(home))
 }
 
-/// The node and proxy directories that `fits` accepts: in the working directory, or else those that run or have a unit.
+/// The node and proxy directories that `fits` accepts. They are looked for in the working directory, or else among the
+/// running processes and systemd units.
 pub(crate) fn homes(fits: impl Fn(&Home) -> bool) -> Vec<Home> {
     let entries = std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.path());
     let near = entries.chain([".".into()]).filter_map(|path| Home::new(&path).ok());

@@ -39,7 +39,7 @@ const OTHERS_MAX: Duration = Duration::from_millis(500);
 /// A node that greets but does not send its status within this time is skipped.
 const READING_MAX: Duration = Duration::from_secs(3);
 
-/// The verdict of a node that considers commits impossible.
+/// The verdict in the status of a node that considers commits impossible.
 const UNAVAILABLE: &str = "unavailable";
 
 /// Sends each request to one of several nodes. Every request has its own connection, so nodes may stop and start in
@@ -97,7 +97,8 @@ impl Client {
         Client { nodes: vec![node.to_owned()], relay, ..self.clone() }
     }
 
-    /// Connects to `node`. Uses the relay only without a certificate, which may allow more than the role on this host.
+    /// Connects to `node`. A client with a certificate bypasses the relay, since the certificate may grant more rights
+    /// than the user has on the local socket.
     fn greet(&self, node: &str, deadline: Instant) -> Result<Stream, GreetingError> {
         let relay = self.relay.as_ref().filter(|_| self.credentials.is_empty());
         match relay.and_then(|socket| greeting::greet_through(socket, node, deadline)) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use packmaster_server::config::host_and_port;
 
 const PATIENCE: Duration = Duration::from_millis(300);
-/// What to add to another port to get the peer port, as in the example configuration, the playground and most setups.
+/// The usual distance from the Durus port, and from the HTTP port, to the peer port (as in the playground).
 const FROM_DURUS: i32 = 1000;
 const FROM_HTTP: i32 = -1000;
 

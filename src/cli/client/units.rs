@@ -16,7 +16,7 @@ use rustix::process::geteuid;
 pub(crate) const SYSTEM_UNITS: &str = "/etc/systemd/system";
 /// The name of the file that adapts a unit of the Debian package. It sorts before that of `systemctl edit`.
 pub(crate) const DROP_IN: &str = "10-packmaster.conf";
-/// Each unit has this setting with the path of its configuration, since 0.3.0.
+/// Since 0.3.0, each unit has this setting, whose value is the path of the node's or proxy's configuration.
 pub(crate) const CONDITION: &str = "ConditionPathExists=";
 
 /// A systemd unit that runs a node or a proxy.

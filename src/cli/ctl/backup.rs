@@ -106,7 +106,8 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
     args.state.at.check_clock(client)?;
     let answer = write(client, args, output)?;
     if args.state.at.moment().is_none() && !args.state.allow_stale {
-        // The notice only serves the status, so a failure is ignored. Nodes of 0.2.0 refuse it.
+        // The notice only updates the time of the last backup in the status, so a failure is ignored. Nodes of 0.2.0
+        // refuse it.
         let _ = client.look(Verb::NoteBackup(NoteBackup {}));
     }
     Ok(answer)

@@ -49,7 +49,7 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
     let mut history = client.history(args.explain.unwrap_or(0))?;
     let newest = history.decisions.last().map_or(0, |decision| decision.number);
     if let Some(since) = args.since.map(|us| UNIX_EPOCH + Duration::from_micros(us)) {
-        // Leaders have different clocks, so everything after the first match counts.
+        // Raft leaders have different clocks, so times may be out of order. All decisions after the first match count.
         let older =
             history.decisions.iter().take_while(|decision| time_of(decision) < Some(since)).count();
         if older == 0 {

@@ -110,7 +110,7 @@ pub struct AddArgs {
     /// Refuse unless the node reports this peer address
     #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
-    /// Default: the role in the node's configuration, or voter
+    /// The new member's role [default: the role in the node's configuration, or voter]
     #[arg(long, value_enum)]
     role: Option<Role>,
 }
@@ -123,7 +123,8 @@ pub struct SetArgs {
     common: MemberChangeArgs,
     #[command(flatten)]
     change: MemberAttributeArgs,
-    /// Change it even if the cluster then survives fewer failures, or the node still runs at its old address
+    /// Make the change even if the cluster then survives no failure, the node still runs at its old address, or another
+    /// member does not answer during a rename
     #[arg(long, requires = "reason")]
     force: bool,
 }
@@ -132,25 +133,26 @@ pub struct SetArgs {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
 struct MemberAttributeArgs {
-    /// Its new name. The old one stays valid in its configuration and its certificate
+    /// The member's new name. The old name stays valid in its configuration and its certificate until the node starts
+    /// with the new name
     #[arg(long)]
     name: Option<String>,
-    /// A voter can become a learner, and the other way round
+    /// A voter can become a learner, and a learner a voter. A role cannot change to or from witness
     #[arg(long, value_enum)]
     role: Option<Role>,
     /// Between nodes with equal data, the node with the higher priority becomes master at the next election
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     priority: Option<i64>,
-    /// Whether it can be elected. It stores the data and votes in any case
+    /// Whether the member can be elected master. With `no`, it keeps its role and its data
     #[arg(long, value_enum, value_name = "yes|no")]
     may_be_master: Option<YesOrNo>,
     /// Address for the other nodes and for `packmaster ctl`
     #[arg(long, value_name = "HOST:PORT", value_parser = peer_address)]
     peer: Option<String>,
-    /// Address for Durus clients, as the status shows it
+    /// Address for Durus clients, as the status shows it. This does not change where the node listens
     #[arg(long, value_name = "ADDRESS")]
     durus: Option<DurusAddress>,
-    /// Address of the status pages, as the status shows it
+    /// Address of the status pages, as the status shows it. This does not change where the node listens
     #[arg(long, value_name = "HOST:PORT", value_parser = http_address)]
     http: Option<String>,
 }
@@ -167,7 +169,7 @@ enum YesOrNo {
 pub struct Remove {
     #[command(flatten)]
     common: MemberChangeArgs,
-    /// Remove it even if the cluster then survives fewer failures
+    /// Remove the member even if the cluster then survives no failure
     #[arg(long, requires = "reason")]
     force: bool,
     /// Do not revoke its certificate, even if the CA is available

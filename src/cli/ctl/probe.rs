@@ -26,11 +26,11 @@ pub struct Args {
 enum ProbeKind {
     /// The node itself works, whatever the state of the cluster
     Health,
-    /// It serves clients now
+    /// The node serves clients now
     Ready,
-    /// It is the master, and has a majority
+    /// The node is the master, and has a majority
     Master,
-    /// It is a slave that follows the master
+    /// The node is a slave that follows the master
     Slave,
 }
 

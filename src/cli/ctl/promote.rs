@@ -25,7 +25,7 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Promote the node even if it is not in sync, which loses nothing. With --accept-loss: even if the last master is
-    /// only silent
+    /// silent, and so may still be running
     #[arg(long)]
     force: bool,
     /// With a witness, if the only disk with all commits is gone for good: discard the commits that this node lacks

@@ -53,7 +53,7 @@ pub struct Args {
     /// Take the state from this Durus file, or from this archive: a directory or s3://BUCKET/PREFIX
     #[arg(long, value_name = "FILE-OR-ARCHIVE")]
     from: Option<String>,
-    /// Take the file in this folder of the archive, and end it with this object
+    /// With an archive: restore the file in this folder, up to and including this object
     #[arg(long, value_name = "FOLDER[/OBJECT]", requires = "from")]
     up_to: Option<FolderUpToPiece>,
     #[command(flatten)]

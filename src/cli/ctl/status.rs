@@ -75,7 +75,8 @@ pub(super) fn run(client: &Client, args: &Args, output: Output) -> Result<CtlOut
     if output == Output::Json {
         return Ok(CtlOutput { json, ..CtlOutput::silent() });
     }
-    // Not escaped: the text has colours, and no control characters from others. Standard output may be closed.
+    // The text is not escaped: it has colour codes, and no control characters from untrusted sources. Standard output
+    // may be closed, so errors are ignored.
     let _ = std::io::stdout().write_all(text(&status, args.all).as_bytes());
     Ok(CtlOutput::silent())
 }

@@ -97,7 +97,7 @@ fn collect(node: &Client, with_data: bool) -> Vec<Part> {
     parts
 }
 
-/// The node's status as JSON. Its advice may repeat secret `--set` arguments, so such lines are cut before the first.
+/// The node's status as JSON. Suggested commands may contain secret `--set` arguments, so they are cut at `--set`.
 fn status(node: &Client) -> Result<Vec<u8>, Failure> {
     let mut status = node.raw(Verb::Status(admin::Status {}))?;
     for line in status.get_mut("next").and_then(|next| next.as_array_mut()).into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! `ctl upgrade check`: whether the version of this very program may replace that of the nodes, one node at a time.
+//! `ctl upgrade check`: whether the nodes may be upgraded, one at a time, to the version of the running binary.
 
 use std::time::Instant;
 
@@ -108,7 +108,7 @@ fn check(status: &Status, program: &str) -> UpgradeCheckReport {
 fn incompatibility(node: &NodeStatus, program: &str) -> Option<String> {
     let (name, version) = (&node.name, printable(&node.version));
     if version.is_empty() {
-        // `trouble` reports it.
+        // A node whose version is unknown is reported by `trouble`.
         return None;
     }
     let Some(formats) = node.formats else {

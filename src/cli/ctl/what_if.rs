@@ -52,9 +52,10 @@ enum WhatIfScenario {
         #[arg(value_name = "NODE", required = true)]
         names: Vec<String>,
     },
-    /// No message passes between the first node and the others; name all others for a host that loses its network
-    #[command(after_help = "Example: packmaster ctl what-if cut n1")]
+    /// The network between two nodes fails. With more than two, the first node is cut off from each of the others
+    #[command(after_help = "Example: packmaster ctl what-if cut n1 n3")]
     Cut {
+        /// At least two nodes. For a host that loses its network, name its node first, and then all other nodes
         #[arg(value_name = "NODE", required = true, num_args = 2..)]
         names: Vec<String>,
     },

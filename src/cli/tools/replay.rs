@@ -62,7 +62,7 @@ pub fn trace(file: Vec<u8>, all: bool, to: &mut dyn Write) -> anyhow::Result<Out
             line(format!("({gap} steps were not recorded)"));
         }
         let logged: Vec<String> = logged.try_iter().collect();
-        // A node that is down is dialled again and again.
+        // Repeated inputs without actions are hidden, such as failed attempts to connect to a node that is down.
         let is_news = !is_routine && (input != previous || !actions.is_empty());
         if all || is_news || !logged.is_empty() {
             previous.clone_from(&input);

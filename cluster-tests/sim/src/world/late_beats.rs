@@ -59,7 +59,8 @@ impl World {
         self.restart_master();
     }
 
-    /// Promotes a Raft follower. The leader knows its own boot, so the master under test must be another node.
+    /// Promotes a Raft follower. The Raft leader knows when it has restarted itself, so the master under test must be
+    /// another node.
     fn promote_follower(&mut self) {
         let follower = (0..self.hosts.len()).find(|node| !self.ledger.says(*node).leads);
         let follower = follower.expect("there are several nodes");

@@ -37,7 +37,7 @@ impl World {
                 self.replace_disk(node);
             }
         }
-        // Settings are reset later, when a node can receive the request.
+        // The settings are reset with a delay, since no node may be able to receive the request yet.
         for by in 0..self.hosts.len() {
             // A request is refused while there is no Raft leader, so it is repeated.
             for after_us in [500_000, 2_500_000, 6_000_000] {

@@ -99,7 +99,7 @@ impl Round {
 }
 
 impl World {
-    /// Counts rare cases. `passed` says that the core's deadline came during this round.
+    /// Counts rare cases for coverage. `passed` is true if the core's deadline came during this round.
     pub(super) fn note_round(&mut self, round: &Round, passed: bool) {
         if round.longest_us > BEAT_US {
             self.count("step longer than a beat");
@@ -178,7 +178,7 @@ impl World {
 
     /// Pauses or resumes a node's reading from a client.
     pub(super) fn read_client(&mut self, node: usize, conn: u64, on: bool) {
-        // Without speeds no client sends that much.
+        // If speeds are not simulated, no client sends enough for a pause to matter.
         if self.options.physics.is_none() {
             return;
         }

@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    /// Whether `to` does not know `from`, which wants to connect. If so, `to` sends it the list of members.
+    /// Whether `from`, which wants to connect, is unknown to `to`. If so, `to` sends the list of members to `from`.
     pub(super) fn is_newcomer(&mut self, from: usize, to: usize) -> bool {
         if self.hosts[to].book.contains(&from) {
             return false;
@@ -119,7 +119,7 @@ impl World {
         self.at(after, Event::Members);
     }
 
-    /// Checks that all members settle, and finds out which of them keep the data. Everybody else takes no part.
+    /// Checks that all members settle, and finds out which of them keep the data. Later checks ignore the other hosts.
     pub(super) fn settle_members(&mut self) {
         if !self.options.voters_change() {
             return;

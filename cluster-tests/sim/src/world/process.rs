@@ -58,7 +58,7 @@ impl World {
                 ..Limits::default()
             },
         };
-        // For what a client has sent and may have read, in addition to one answer.
+        // Extra bytes, beyond one answer, for the data that a client has sent and may have read.
         let room = if self.options.physics.is_some() { LARGE_BYTES } else { 1 };
         Setup {
             id: NodeId(node as u64 + 1),
@@ -100,9 +100,9 @@ impl World {
             keep_generations: self.keep_generations,
             block_bytes: self.block_bytes,
             fetch_bytes: if self.short_pieces { 400 } else { 1 << 20 },
-            // In proportion to the rates of the lines.
+            // This limit is in proportion to the speeds of the network links.
             sent_again_bytes_max: self.sent_again_bytes_max(),
-            // A pack must end under the load of a run with cuts, and the smallest steps are slower than that.
+            // With `Options::cuts`, a pack must finish under load. With steps of `block_bytes` it would never catch up.
             follow_bytes: if self.options.cuts { 4 << 10 } else { self.block_bytes },
             index_bytes_min: if self.options.indexes { 2 << 10 } else { u64::MAX },
             index_every_ms: 300,

@@ -26,7 +26,7 @@ const COMMIT_BYTES: usize = 3000;
 /// The rate of a slow link, at which a commit takes twice `BOUND_US`.
 const SLOW_BYTES_PER_S: u64 = 3000;
 const SLOW_COMMIT_BYTES: usize = 30_000;
-/// A pause of the master that exceeds the limit for silence, and the number of pauses within which a pack must end.
+/// Length of a pause of the master, longer than the limit for silence. A pack must end within `PAUSES_MAX` pauses.
 const PAUSE_US: u64 = 700_000;
 const PAUSES_MAX: usize = 6;
 
@@ -173,7 +173,7 @@ impl World {
         self.count("stalled master replaced");
     }
 
-    /// Checks that a stalled master is replaced even while idle, so the next client need not wait. Then heals it.
+    /// Checks that an idle, stalled master is replaced, so the next client need not wait. Then heals all links.
     fn obstruct_idle_master(&mut self) {
         let master = self.healthy_master();
         let obstacle = [Obstacle::OneWay, Obstacle::Unusable][self.rng.index(2)];

@@ -64,7 +64,7 @@ struct Wire {
     /// Nothing that is sent now arrives before this time, by `Direction`.
     free: [u64; 2],
     is_broken: bool,
-    /// The epochs of the proxy's questions, by round.
+    /// The epoch about which the proxy has asked in each round of confirmations.
     questions: BTreeMap<u64, u64>,
 }
 

@@ -136,7 +136,7 @@ impl World {
         ));
         if self.options.gives_up {
             let lost = self.give_up_what_lacks(chosen, has_most);
-            // A figure that is not a plain number means that more may be lost.
+            // If the figure for `--accept-loss` is not a plain number, more commits may be lost.
             if let Ok(typed) = figure.parse::<u64>() {
                 assert!(
                     lost <= typed,

@@ -1,5 +1,5 @@
-//! An administrator who restores earlier states at random while the faults continue, and the nodes' shells, which take
-//! their turns for an archive. The simulated archive consists only of the number of its newest generation.
+//! An administrator who restores earlier states at random while the faults continue. Also simulates the nodes' shells,
+//! which regularly ask their cores what to archive. The simulated archive is only the number of its newest generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use super::host::Clocks;
 use super::{Event, World};
 use crate::parse::{Hash, Kind, Tx};
 
-/// The request number that all shells use. It lies between the numbers of administrators and those of copiers.
+/// The request number that all shells use. It lies between the request numbers of administrators and those of the
+/// simulated backups and replicas (`copies`).
 pub(super) const TURN: u64 = 1 << 39;
 const TURN_EVERY_US: u64 = 200_000;
 /// How far a commit's time may be ahead: the hosts' clocks differ by 5 s, and a node tolerates as much again.
@@ -30,7 +31,7 @@ pub(super) struct Restorer {
     archived: u64,
     /// Whether `keep.bytes` was ever requested. That limit may remove files that the archive still needs.
     pub(super) is_limited: bool,
-    /// The store does not answer.
+    /// The simulated storage of the archive does not answer.
     is_stalled: bool,
     /// Node, generation and base hash of the files that were current while their nodes knew of the archive.
     needed: BTreeSet<(usize, u64, Hash)>,
@@ -70,7 +71,8 @@ impl World {
         self.ask(by, Verb::Restore(Restore { source: Some(source), ..Default::default() }));
     }
 
-    /// Checks that nodes keep the generation before each restore, which can undo it for a day. No run lasts that long.
+    /// Checks that nodes keep the generation from before each restore. They must keep it for a day, so that the restore
+    /// can be undone, and no run lasts that long.
     fn check_ways_back(&mut self) {
         let states = self.ledger.past_states();
         let is_restore = |pair: &&[(&Tx, &Tx)]| {

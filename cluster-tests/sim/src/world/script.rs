@@ -66,10 +66,10 @@ pub enum Who {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Must be the first step: nodes import a plain file without objects when they start, and changes are counted from
-    /// the beginning.
+    /// Must be the first step: nodes import a plain file without objects when they start, and disk changes are counted
+    /// from the beginning.
     Import,
-    /// Changes are counted from here on.
+    /// Disk changes, before one of which the crash happens, are counted from here on.
     Arm,
     /// One client on each node commits until this many more commits were acknowledged. Then the clients leave.
     Commits(u64),
@@ -95,7 +95,7 @@ pub enum Step {
     Compacted,
     /// Waits until all files are equal.
     Equal,
-    /// Makes a node master that does not lead Raft.
+    /// Promotes a node that is not the Raft leader.
     Apart,
     /// A client removes the last link to an object, and keeps the object in its cache.
     Unlink,
@@ -117,7 +117,7 @@ pub enum Step {
     CancelPack,
     /// Waits until the master takes part in a pack.
     Packing,
-    /// A step of the scripts about a history that is cut off.
+    /// One of the further steps that `Act` defines, such as those for a history that is cut off.
     Fork(Act),
 }
 
@@ -481,7 +481,7 @@ impl World {
         self.hosts[node].medium.lock().set_fuse(Some(changes));
     }
 
-    /// Counts the node's changes, and returns whether it has crashed.
+    /// Counts the changes of the node's disk. If they have reached the limit, crashes the node and returns true.
     pub(super) fn scripted_fuse_burnt(&mut self, node: usize) -> bool {
         let medium = self.hosts[node].medium.clone();
         let left = medium.lock().fuse_left().unwrap_or(CHANGES_MAX);

@@ -132,7 +132,7 @@ impl World {
         true
     }
 
-    /// Chooses an offset to damage. `before` is the last choice, in this file or another; `is_common` repeats it.
+    /// Chooses an offset to damage. `before` is the previous offset, in any file. With `is_common`, it is reused.
     fn choose_place(&mut self, file: &DataFile, before: Option<usize>, is_common: bool) -> usize {
         let (last, seal_end) = (file.last(), file.units[0].end);
         let before = before.filter(|at| *at < last.end);
@@ -185,7 +185,7 @@ impl World {
         2 * restorable.len() > files.len()
     }
 
-    /// Prevents further disk damage until the cluster has healed. Without `must_heal`, the faults end now.
+    /// Prevents further disk damage until the cluster has healed. If `must_heal` is false, the faults end now.
     pub(super) fn expect_healing(&mut self, must_heal: bool) {
         self.fragile = true;
         self.soundness.is_enough = must_heal;
@@ -236,7 +236,8 @@ impl World {
         );
     }
 
-    /// For damage that need not heal: whether the status says that the cluster heals. If not, checks its advice.
+    /// For damage that the cluster need not repair: returns whether it recovers anyway, or its status promises that.
+    /// Otherwise checks the advice in the status.
     pub(super) fn says_it_heals(&mut self) -> bool {
         self.mend();
         self.until(self.now + SAYS_WITHIN_US, |_| false);

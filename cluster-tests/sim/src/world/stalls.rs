@@ -9,7 +9,8 @@ const NOTICED_US: u64 = 250_000;
 /// Two stalls: one is too short for an election, and one causes an election only if the master's pulses were punctual.
 const STALLS_US: [u64; 2] = [120_000, 300_000];
 
-/// Three times: until a stall is forgotten, until an idle master that is asked is fenced, and a slightly longer stall.
+/// In microseconds: the time until nodes forget a stall, the time until a stalled master that is probed is fenced
+/// (`ASKED_US`), and a stall that is slightly longer than that (`SHORT_STALL_US`).
 const FORGOTTEN_US: u64 = 10_000_000;
 const ASKED_US: u64 = 120_000;
 const SHORT_STALL_US: u64 = 125_000;

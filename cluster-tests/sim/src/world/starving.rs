@@ -1,12 +1,13 @@
-//! The end of a run without faults: four fast clients of the master change one counter all the time. A client of each
-//! node and proxy in turn changes it in a large commit, which takes longer than many of theirs. Then it hangs.
+//! The end of a run without faults: four fast clients of the master change one counter all the time. A slow client of
+//! each node and proxy in turn changes that counter in a large commit, which takes longer than many fast commits. The
+//! slow client must not starve. Afterwards it hangs, and must not block the others.
 
 use super::World;
 use crate::client::Client;
 use crate::physics::LARGE_BYTES;
 
 const FAST_CLIENTS: u64 = 4;
-/// The attempts until a client counts as starving, plus some more in which its reservations grow.
+/// The number of attempts until a client counts as starving, plus some in which its reservations grow longer.
 const ATTEMPTS_MAX: u64 = 16;
 /// Time for these attempts, in microseconds.
 const ATTEMPTS_US: u64 = 60_000_000;

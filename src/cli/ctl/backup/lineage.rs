@@ -122,7 +122,7 @@ impl<'a> LineageChecker<'a> {
         if backup.last.seq >= next.cut && next.cut.0 > 0 {
             return backup.chain_at_cut(next) == Some(next.cut_chain);
         }
-        // A node's file would have had the same transactions up to the cut.
+        // If a node still has this generation, its file would have matched a genuine backup up to the cut.
         let is_refuted = self.plan.files.iter().any(|file| u64::from(file.id) == generation.0);
         // With a generation before it, the base was made by a pack of this cluster, and not imported.
         let is_packed_here = known(generation.0.saturating_sub(1)).is_some()

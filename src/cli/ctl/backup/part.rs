@@ -75,7 +75,7 @@ impl PartialBackupFile {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(None),
             created => created.map_err(|error| refused(failed("create", &path, &error)))?,
         };
-        // Until it is locked, another process may take it for abandoned.
+        // Until the file is locked, another process may consider it abandoned.
         let is_taken = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         let is_ours = !is_taken && has_name(&file, &path);
         Ok(is_ours.then(|| PartialBackupFile {

@@ -12,10 +12,10 @@ pub(super) struct Retention {
     /// Also keep the last backup of each of this many days (UTC) that have one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_daily: Option<u32>,
-    /// The same for weeks, which begin on Monday
+    /// Also keep the last backup of each of this many weeks, which begin on Monday
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_weekly: Option<u32>,
-    /// The same for months
+    /// Also keep the last backup of each of this many months
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_monthly: Option<u32>,
 }

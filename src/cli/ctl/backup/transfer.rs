@@ -28,8 +28,8 @@ use crate::tools::{command_with, progress};
 
 /// Bytes that are scanned before they are written, few enough for the processor's cache.
 const STEP_BYTES: u64 = 1 << 20;
-/// Greatest number of bytes that wait in memory, apart from those of a single read. A scan goes further only to
-/// describe damage.
+/// Greatest number of bytes that are buffered in memory, apart from those of a single read. A scan reads further ahead
+/// only to describe damage.
 const PENDING_MAX: usize = 64 << 20;
 
 /// Copies and verifies one state of the database, from whichever node can provide it.
@@ -229,7 +229,7 @@ impl<'a> BackupTransfer<'a> {
                 Progress::Stopped => break true,
                 Progress::End(_) => break false,
             }
-            // The last byte waits until everything is verified. So what a failure leaves never looks like a whole file.
+            // The last byte is written only after everything is verified, so a failed copy never looks complete.
             let scanned = scan.reached().map_or(scan.position().0, |reached| reached.end);
             file.0.write_up_to(scanned.saturating_sub(1), out)?;
             show(scanned, plan.chosen.len);

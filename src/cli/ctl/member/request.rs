@@ -1,7 +1,7 @@
 //! Requests a membership change, and repeats the request while the refusal may be temporary.
 //!
-//! Many refusals are: no voter is in sync during an election, and the automatic steps of an earlier change count as
-//! changes too. A node's reply says whether to try again. Nodes of 0.2.0 do not say that, so their status is used.
+//! Many refusals are temporary: no voter is in sync during an election, and the automatic steps of an earlier change
+//! count as changes too. A node's reply says whether to try again. Nodes of 0.2.0 do not, so their status is used.
 
 use std::time::{Duration, Instant};
 
@@ -38,7 +38,8 @@ pub(super) fn request(
             TryAgain::Soon => true,
             TryAgain::WhenItRuns => may_be_starting || began.elapsed() < HEARD_WITHIN,
             TryAgain::NotStated => {
-                // The status is read after the refusal, so it must show no change both before and after a request.
+                // The status is read after the refusal, so the change that caused the refusal may have just ended. A
+                // refusal is final only if the status shows no change twice in a row.
                 let is_calm =
                     !why.contains(BUSY) && !shows_change(client, &change, may_be_starting);
                 !(std::mem::replace(&mut was_calm, is_calm) && is_calm)

@@ -164,7 +164,7 @@ impl PreparedRestore {
         let own_state = own.as_ref().and_then(|plan| plan.state.as_ref());
         let is_in_cluster =
             own_state.zip(tip).is_some_and(|(state, tip)| state.chain == tip.chain.to_string());
-        // In one generation, a seq has only one chain.
+        // Within one generation, a seq has only one chain. So a different chain there means a different history.
         let generation = reached.sealed.map(|(seal, _)| seal.generation.0);
         let has_other_chain = own_state.is_some_and(|state| Some(state.generation) == generation);
         if let Some(plan) = own.filter(|_| is_in_cluster) {
@@ -326,7 +326,7 @@ fn send(
         let mut data = vec![0; (len - offset).min(u64::from(ADMIN_BYTES_MAX) - 4096) as usize];
         file.read_exact(&mut data).map_err(failed)?;
         let end = offset + data.len() as u64;
-        // Otherwise a part could arrive after an interruption has removed the file.
+        // The lock delays the cleanup after a signal. Otherwise a part could arrive after the upload was removed.
         let _uninterrupted = interrupt.leftovers();
         node.change(Verb::Upload(Upload { id, offset, data: data.into() }))?;
         offset = end;

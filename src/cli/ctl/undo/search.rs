@@ -29,7 +29,7 @@ pub(super) struct UndoAnalysis {
     pub time_us: u64,
     /// The objects that the transaction has stored, except new ones that a pack has removed since.
     pub objects: BTreeMap<Oid, ObjectBeforeAndAfter>,
-    /// Maps each oid to which the earlier versions refer to one object that refers to it.
+    /// For each oid that the earlier versions refer to: one object that has such a reference.
     pub referred: BTreeMap<Oid, Oid>,
     /// Why the transaction cannot be reverted, by object.
     pub obstacles: BTreeMap<Oid, String>,
@@ -108,7 +108,7 @@ pub(super) fn search(client: &Client, seq: Seq) -> Result<UndoAnalysis> {
     Ok(undo)
 }
 
-/// The newest files, back to the one that has this transaction after its cut; and the newest generation.
+/// Returns the node's files from the newest back to the one that has transaction `seq`, and the newest generation.
 fn files_from(client: &Client, seq: Seq) -> Result<(Vec<Arc<dyn DiskFile>>, u64)> {
     let nodes = Arc::new(Mutex::new(ClusterSource::new(
         client.nodes().to_vec(),
@@ -159,7 +159,8 @@ impl UndoAnalysis {
         }
     }
 
-    /// Follows the objects into a later file. An oid missing from its base then names nothing, or another object.
+    /// Follows the objects into the file after a pack. An oid that its base lacks is unused, or reused for a new
+    /// object.
     fn follow_pack(&mut self, file: Arc<dyn DiskFile>, seq: Seq) -> Result<()> {
         if let Some(restored) = seal_of(&file)?.and_then(|(_, seal, _)| seal.restored_seq()) {
             ensure!(seq <= restored, "seq {seq} was discarded by a restore");

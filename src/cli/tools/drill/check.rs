@@ -238,7 +238,7 @@ pub fn tally(records: &[ClientHistory], books: &Books, period: TimePeriod) -> Cl
                     tally.longest_pause_seconds = tally.longest_pause_seconds.max(pause);
                 }
                 RecordedCommitOutcome::Conflict if period.has(commit.sent) => tally.conflicts += 1,
-                // The last one may still get its answer.
+                // A client's last commit may still get its answer, so it is not counted.
                 RecordedCommitOutcome::Unknown
                     if period.has(commit.sent) && index + 1 < record.commits.len() =>
                 {

@@ -189,7 +189,8 @@ impl Clients {
         }
     }
 
-    /// Runs an extra client that empties a list which the others do not use. No other commit has that class meanwhile.
+    /// Runs an extra client that empties a list which the other clients do not use. No other commit stores a
+    /// `PersistentList` meanwhile, so the deletion can be found in the history.
     pub fn delete_list(&self, shell: &Shell, address: &str) -> Result<()> {
         self.run(shell, "delete", &[address.to_owned()]).map(drop)
     }

@@ -16,8 +16,8 @@ use crate::tools::playground::StopSignalCount;
 use crate::tools::playground::nodes::{Node, NodePlan, stop_all};
 
 pub const CLUSTER: &str = "drill";
-/// Three hosts, one that replaces a lost one, and two more. A later host and the proxy get ports of hosts that are
-/// gone.
+/// The number of hosts that have their own ports: three initial hosts, one replacement, and two that are added. Later
+/// hosts and the proxy reuse the ports of hosts that are gone.
 const HOSTS: u16 = 6;
 const PORTS_PER_HOST: u16 = 3;
 /// Interval between two `ctl status`.

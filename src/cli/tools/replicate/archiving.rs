@@ -24,7 +24,7 @@ const IDLE_EVERY: Duration = Duration::from_secs(60);
 const PRUNE_EVERY: Duration = Duration::from_secs(3600);
 /// A failed update is repeated after this time at most.
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
-/// Delay before an undecided update is repeated. Within this time, a follower has asked its source again.
+/// Delay before an update is repeated after `WriteOutcome::Undecided`. By then, `--follow` has asked its source again.
 const DECIDE_AFTER: Duration = Duration::from_millis(1500);
 
 /// Writes a replica's files to the archive. `ArchiverHandle` is the replica's side.
@@ -32,10 +32,10 @@ pub struct Archiver {
     /// The archive's directory or URL, as the user has given it.
     place: String,
     writer: Writer,
-    /// The user has asked for a rollback. That counts once for each copy of the replica, or two writers would take the
-    /// archive from each other again and again.
+    /// The user has given `--rebase`. It applies only once each time the replica is created or replaced. Otherwise two
+    /// writers would take the archive from each other again and again.
     rebase: bool,
-    /// The copy that the archive has accepted last.
+    /// The `copy` number (how often the replica was created or replaced) of the last file that the archive accepted.
     accepted: Option<u64>,
     handover: ArchiverHandle,
     /// Bytes added to the archive since the last report.
@@ -189,8 +189,8 @@ impl Archiver {
         Failure::Advised { why, advice }
     }
 
-    /// Updates the archive at this interval until `ArchiverWakeReason::LastTransaction`. The result is that of the last
-    /// update.
+    /// Starts a thread that updates the archive at this interval, until it is woken with `ArchiverWakeReason::Last`.
+    /// The thread's result is that of the last update.
     pub(super) fn spawn(mut self, every: Duration, lag: Lag) -> JoinHandle<Result<(), Failure>> {
         lag.with_archive(every);
         std::thread::spawn(move || {

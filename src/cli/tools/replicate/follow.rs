@@ -133,7 +133,7 @@ impl ReplicaUpdateLoop {
     }
 
     fn follow(&mut self) -> Result<(), ReplicaError> {
-        // What the replica has is archived even if the source never answers. The first round reports an error.
+        // The replica's data is archived even if the source never answers. If loading fails, the first round says so.
         if self.archive.is_some() && self.replica.load().is_ok() {
             self.offer();
         }

@@ -97,8 +97,8 @@ impl Source for LocalFileSource {
                 self.open.push((path, file));
             }
         }
-        // After two packs, the file that was the newest has no name any more. It still has the transactions that lead
-        // from the replica to the file before the last pack.
+        // After two packs, the file that used to be the newest is unlinked, but still open here. It has the
+        // transactions that lead from the replica to the file before the last pack.
         let is_known = |(_, file): &(PathBuf, File)| {
             before.iter().any(|(_, old)| identity(old) == identity(file))
         };

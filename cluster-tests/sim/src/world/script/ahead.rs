@@ -1,7 +1,8 @@
 //! Scripts about a master that had written more than its successor, and loses these transactions.
 //!
 //! * `LONGER_FORK`: the old master takes part in an election before it has cut its file back.
-//! * `TOLD_AHEAD`: its client learns of these transactions before a commit. The next master has others at their seqs.
+//! * `TOLD_AHEAD`: the old master's client learns of these transactions before a commit. The next master has other
+//!   transactions at their seqs.
 
 use super::forks::Act;
 use super::{FOR_NOW_US, MessageKind, Script, Step, Who};

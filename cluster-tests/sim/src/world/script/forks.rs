@@ -33,7 +33,7 @@ pub const APPENDED_AT_CUT: &str = "an append arrived while the slave cut its fil
 /// Counted when a client of the master that has lost its mastership waits for the answer to a sync.
 pub const ASKS_ON_A_FORK: &str = "a client that was shown a lost transaction syncs";
 
-/// The steps that only these scripts have.
+/// Further steps for the scripts of this module and its siblings. `Step::Fork` wraps them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Act {
     /// A client of the slave that elections prefer least commits. Waits until the master's disk has the commit.
@@ -72,7 +72,7 @@ pub enum Act {
     CommitBehindOthers,
     /// See `five`.
     FarCommit,
-    /// Promotes a node other than the one to which the client that unlinks objects is connected.
+    /// Promotes a node other than the node of the client that unlinks objects.
     MasterElsewhere,
     /// The client that has unlinked an object links it again without loading it.
     LinkUnloaded,

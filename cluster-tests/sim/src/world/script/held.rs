@@ -197,7 +197,7 @@ impl World {
         self.wait_for(ANSWERED_US, |_| false);
     }
 
-    /// Makes a node master that does not lead Raft. A master that leads Raft proposes to itself, so there would be no
+    /// Promotes a node that is not the Raft leader. A master that leads Raft proposes to itself, so there would be no
     /// message to hold back.
     pub(super) fn move_apart(&mut self) {
         let master = self.ledger.master();

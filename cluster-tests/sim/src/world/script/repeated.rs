@@ -1,7 +1,8 @@
 //! Scripts in which a node repeats a request.
 //!
-//! * `ASKED_UNDER_ALL`: it asks what became of a commit that a majority has, while durability `all` waits for a voter.
-//! * `QUESTIONS_PILE_UP`: its commit was lost, and its questions about that all arrive at once.
+//! * `ASKED_UNDER_ALL`: the node asks what became of a commit that a majority has, while durability `all` waits for
+//!   another voter.
+//! * `QUESTIONS_PILE_UP`: the node's commit was lost, and its repeated questions about the commit all arrive at once.
 //! * `PACK_REQUEST_AGAIN`: a refused request for a pack arrives again when the reason has passed.
 
 use packmaster_proto::admin::admin_request::Verb;

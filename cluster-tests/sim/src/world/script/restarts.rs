@@ -69,7 +69,7 @@ impl World {
     pub(super) fn damage_a_base(&mut self) {
         self.store_long_counters();
         [Step::Pack, Step::Switched].into_iter().for_each(|step| self.step(step));
-        // Only checksums of full blocks are saved, so the base must not end in the last one.
+        // Only checksums of full blocks are saved. So more is appended, until the base's last block is full.
         self.store_long_counters();
         self.step(Step::Equal);
         let node = self.goes_away(Who::Slave);

@@ -62,7 +62,7 @@ impl World {
         let Some(master) = opens(self) else { return };
         // A master that has just woken up knows of no node that could replace it, and would stop at once.
         self.wait_for(HEARD_US, |_| false);
-        // The other node goes away at the same moment, after the leader has begun to count on it.
+        // The other candidate is cut off just as the master stops, after the Raft leader has begun to count on it.
         let other = 1 - master;
         self.script().away = Some(other);
         for node in (0..self.hosts.len()).filter(|node| *node != other) {

@@ -39,7 +39,8 @@ fn last_change_of_a_list(history: &str) -> Option<u64> {
 }
 
 pub fn go_back(drill: &mut Drill) -> Result<String> {
-    // Clients are not told the numbers of their commits. A pause shows which commits the state has.
+    // Clients are not told the seqs of their commits. So they are paused: the state then has exactly the commits that
+    // were acknowledged so far.
     let master = drill.site.master()?;
     drill.clients.pause(&drill.site.shell)?;
     let own_seq = |status: &Status| status.own().map(|node| node.seq);
