@@ -80,7 +80,7 @@ enum Role {
 /// The arguments that all commands for changing a member have in common.
 #[derive(Clone, Debug, clap::Args)]
 struct MemberChangeArgs {
-    /// Name of the node, as in its configuration
+    /// Name of the node, as in `member list`; for a new node, as in its configuration
     // The argument has its own id, because every command also has a flag `--node`.
     #[arg(id = "member", value_name = "NODE")]
     node: String,
