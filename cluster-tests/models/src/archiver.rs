@@ -6,9 +6,9 @@
 //! * There is one committed history, and the nodes that run have all of it: `election` and `switch` show that. A file
 //!   or a folder is therefore a generation and the seq at which it ends.
 //! * An upload is one step, since a folder counts only as far as its pieces are in a row. A store that is slow or down
-//!   is an upload that has not happened yet.
-//! * All nodes know the newest report. A node that knows an older one keeps more files, and here any node may.
-//! * The archive has its first folder, and disks have room. A node whose disk runs short accepts a gap.
+//! * An upload is one step, since a folder counts only up to its first missing piece. A slow or unavailable store is
+//!   modelled as an upload that has not happened yet.
+//! * All nodes know the archiver's newest report. An older report only makes a node keep more files, as any may here.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub enum Rule {
     ReportAfterUpload,
     /// The end of the archive decides which older files are uploaded, and not what this process has uploaded before.
     ArchiveDecides,
-    /// A file of an older generation than the newest folder's does not begin a folder.
+    /// No new folder is started for a file whose generation is older than that of the newest folder.
     OlderRefused,
     /// An upload adds pieces and replaces none, so a late one does not shorten a folder.
     PiecesOnlyAdded,
@@ -84,9 +84,9 @@ pub enum Step {
         node: usize,
         fetches: bool,
     },
-    /// The leader names this node, because it is fitter than the archiver.
+    /// The leader makes this node the archiver, because it is fitter than the current archiver.
     Name(usize),
-    /// The leader names this node, because it does not hear the archiver.
+    /// The leader makes this node the archiver, because it does not hear from the current archiver.
     Suspect(usize),
     /// A node learns that it was replaced. Its upload continues.
     Learn(usize),
@@ -218,7 +218,7 @@ impl World {
         }
     }
 
-    /// A node that does not fetch builds one generation after the other.
+    /// Restarts a node. Unless it fetches the newest base, it builds each generation that it has missed.
     fn restart(&mut self, id: usize, fetches: bool) {
         let (generation, node) = (self.generation(), self.nodes[id]);
         let built: u8 = (node.generation..generation).map(|old| 1 << old).sum();
@@ -336,7 +336,7 @@ impl Archiver {
         }
     }
 
-    /// Plans the upload of the oldest file that has something for the archive.
+    /// Plans the upload of the oldest file that has transactions which the archive lacks.
     fn look(&self, w: &mut World, id: usize) {
         let Upload::Listed(files) = w.nodes[id].upload else { return };
         let (newest, archived) = w.newest();

@@ -70,7 +70,7 @@ impl<Scope, Rule: PartialEq, Point> Protocol<Scope, Rule, Point> {
 
 impl<Scope, Rule, Point: Copy + Debug + Into<u32>> Protocol<Scope, Rule, Point> {
     fn saw(&self, point: Point) {
-        // A write in every state would slow down the other thread.
+        // Writing the shared atomic in every state would slow down the other search thread.
         if !self.has_seen(point) {
             self.seen.fetch_or(1 << point.into(), Ordering::Relaxed);
         }

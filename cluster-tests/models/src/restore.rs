@@ -3,10 +3,10 @@
 //! A restore is a pack whose base is an earlier state. Commits continue after the cut, and the new file has them
 //! without their objects. The election of the new generation decides the restore, and any other election cancels it.
 //!
-//! * An election is one step, and appends are durable at once: `election` takes both apart. A slave takes all that the
-//!   master has in one step, which commits it, since the two are a majority.
+//! * An election is one step, and appends are durable at once: `election` models both in detail. A slave copies the
+//!   master's whole file in one step, which commits it, since the two are a majority.
 //! * To build the base and to fetch it are one step: `switch` and `packs` show that all nodes get the same one. The
-//!   next file follows the current one whenever anybody could look.
+//!   next generation's file has caught up with the current file in every observable state.
 //! * The search begins with a serving master and one commit, which the restore discards. There is one restore.
 
 use stateright::{Model, Property};
@@ -36,9 +36,9 @@ pub enum Rule {
     FlipAfterSync,
     /// The flip tells sessions that every object has changed.
     SessionsTold,
-    /// The flip closes sessions if an oid names another object afterwards.
+    /// The flip closes sessions if an oid refers to a different object after the restore.
     ReusedOidsClose,
-    /// A commit conflicts if its base is before the start of the restore's epoch.
+    /// A commit conflicts if its session last synced before the start of the restore's epoch.
     OldBaseConflicts,
     /// Until Raft has the seq of the restore's epoch start, a master uses the start of its own epoch.
     OwnStartUntilOpened,
@@ -323,7 +323,7 @@ impl Restore {
         if (0..before.seq()).any(|nth| epoch_at(&before, nth) != epoch_at(&file, nth)) {
             w.broken = Some(Broken::NumbersNeverGoBack);
         } else if file.is_restored && !before.is_restored {
-            // A reader of the new file takes its states from the first transaction of an epoch after the cut's.
+            // Readers use the new file's states only from the first transaction of an epoch later than the cut's.
             let is_readable = |seq: &usize| file.transactions[seq - 1].epoch > w.cut_epoch;
             let mut readable = (1..=before.seq()).filter(is_readable);
             if readable.any(|seq| file.value_at(seq) != before.value_at(seq)) {
@@ -390,13 +390,13 @@ impl Restore {
     }
 }
 
-/// What is committed in the new generation is the earlier state, or was written after the election.
+/// In the new generation, every committed value is the restored one or was written after the election.
 fn given_up_stays_gone(w: &World) -> bool {
     let Phase::Elected { given_up, .. } = w.phase else { return true };
     !w.committed.is_restored || !(1..=given_up).contains(&w.committed.value())
 }
 
-/// Every node has a whole file, and none has the new one after the restore was cancelled.
+/// Every node has a complete file, and no node has the restored file if the restore was cancelled.
 fn is_old_or_new(w: &World) -> bool {
     let is_cancelled = w.phase == Phase::Cancelled;
     w.nodes.iter().all(|node| node.base != Base::Torn && !(is_cancelled && node.file.is_restored))

@@ -1,8 +1,8 @@
 //! Nodes that start from a saved index, and vote before they have read their whole file.
 //!
 //! * There is one history, and a file is a prefix of it: `election` shows that. A transaction is one block.
-//! * Files are damaged or replaced only while their node is down, since only that is new. Damage under a running node
-//!   is found by the same reads.
+//! * Files are damaged or replaced only while their node is down, the only case that the index affects. Damage under a
+//!   running node is found by the same reads.
 //! * A start that reads everything truncates its file at the first damage, and does not vote until it has recovered.
 //! * Files are damaged in different bytes. So if all nodes have cut off a block, they can reconstruct it together.
 
@@ -15,7 +15,7 @@ const NODES: usize = 3;
 /// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// An index counts only if the file has its chain.
+    /// A saved index is used only if the data file has the chain that the index names.
     ChainCompared,
     /// Reads of the prefix are checked with the checksums of the index.
     PrefixChecked,

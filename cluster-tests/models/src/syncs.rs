@@ -1,9 +1,9 @@
-//! A sync whose confirmations a proxy or a slave collects itself.
+//! A client's sync, for which a proxy or a slave itself collects the confirmations that the master is current.
 //!
 //! * There is one history, and an open master has all of it that is acknowledged: `election` shows that.
-//! * An answer is taken when it is given. A delay changes nothing, since the reader may finish at any later time.
+//! * An answer arrives as soon as it is sent. A delay changes nothing, since the reader may finish at any later time.
 //! * A node may never answer. That covers lost messages, and nodes of a version that does not know the question.
-//! * A slave that confirms with its own request is a node that answers first.
+//! * A slave whose own request carries its confirmation is modelled as the first node that answers.
 //! * Node 3 begins as a learner or a witness. Each election may add or remove one voter.
 
 use stateright::{Model, Property};
@@ -19,7 +19,7 @@ const EPOCHS: usize = 3;
 pub enum Rule {
     /// Only answers to questions that were sent after the sync arrived count.
     FreshAnswers,
-    /// Only an open master names a position.
+    /// Only a serving master answers with its position.
     MasterOpen,
     /// A node confirms only the epoch that it has promised last.
     SameEpoch,
@@ -33,7 +33,7 @@ pub enum Rule {
     FeedAwaited,
 }
 
-/// Why a node's promise may be older than one that it has given.
+/// Why the promise on a node's disk may be older than a promise that the node has given.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Doubt {
     Unproved,

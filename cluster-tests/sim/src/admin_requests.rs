@@ -9,7 +9,7 @@ use packmaster_proto::admin::{AdminReply, Outcome};
 use packmaster_proto::control::Seen;
 use serde_json::Value;
 
-/// The name of an administrator in the simulation, followed by the number of the request.
+/// The prefix of a simulated administrator's name. The number of the request follows it.
 const NAME: &str = "asker ";
 /// Only this many requests of a run are checked, since a script may make hundreds to fill the Raft log.
 const LOOKED_INTO_MAX: u64 = 100;

@@ -354,7 +354,7 @@ impl Client {
     fn told(&mut self, answer: &[u8]) -> BTreeSet<u64> {
         let oids: BTreeSet<u64> =
             answer[4..].chunks_exact(8).map(|oid| be64(oid, 0).expect("8")).collect();
-        // The client could create an object under this oid, and would then have to drop it at once.
+        // An unused oid must not be invalidated: the client would have to drop a new object created under it.
         let given = self.pool.iter().find(|oid| oids.contains(oid));
         assert!(
             given.is_none(),

@@ -143,7 +143,7 @@ impl ClientLog {
         lost
     }
 
-    /// Marks the sessions that saw a dropped history as checked, and so as part of no later one. Their commits count.
+    /// Marks the sessions that saw a dropped history as checked. Later checks count only their commits.
     pub fn close_judged(&mut self) {
         for (home, session) in self.homes.iter_mut().zip(&mut self.sessions) {
             session.elsewhere |= home.tip.take().is_some();

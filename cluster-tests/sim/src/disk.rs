@@ -106,7 +106,7 @@ pub struct DiskState {
     synced: VecDeque<damage::Synced>,
     /// Number of reads that returned bits which had flipped under a running process.
     rotten_reads: u64,
-    /// Redirects this process's handles from one inode to another, after it has given the file's name back.
+    /// Redirects this process's handles from one inode to another, after it has re-created a file (`lead_to`).
     led: BTreeMap<u64, u64>,
 }
 

@@ -176,8 +176,8 @@ pub enum Fault {
     RotMost {
         down_us: u64,
     },
-    /// This many messages in the node's name contain a number that is far too large, instead of or after the true
-    /// message.
+    /// This many messages in the node's name are forged: one number in each is far too large. A forgery replaces or
+    /// follows the true message.
     Forge {
         node: usize,
         messages: u32,
@@ -254,7 +254,7 @@ impl Fault {
     }
 }
 
-/// How often each kind of fault is drawn, before a run gets its own emphasis.
+/// The default weight of each kind of fault. Each run varies these weights.
 const WEIGHTS: [u64; 31] = [
     10, 8, 1, 6, 8, 5, 3, 4, 10, 10, 2, 2, 4, 1, 6, 6, 2, 3, 2, 2, 3, 2, 1, 4, 3, 4, 4, 2, 4, 4, 1,
 ];
@@ -272,7 +272,7 @@ impl Schedule {
     pub fn new(rng: &mut Rng, options: &Options) -> Schedule {
         let every_us = [120_000, 300_000, 800_000, 2_500_000][rng.index(4)];
         let mut weights = WEIGHTS;
-        // Every run has its own emphasis, and leaves some kinds of faults out.
+        // Every run varies the weights, and leaves some kinds of faults out.
         for weight in &mut weights {
             *weight = match rng.below(6) {
                 0 => 0,

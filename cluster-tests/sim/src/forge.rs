@@ -1,4 +1,4 @@
-//! Sets one number of a message far ahead, as a broken node or a program that speaks in its name might do.
+//! Forges a message by making one of its numbers far too large, as a broken node or an impostor might do.
 //!
 //! This works on the encoded message, with a table of the fields that contain messages. So it covers every number that
 //! a peer can send, and those of new messages once their fields are in the table. Fields of type `bytes` (chains,
@@ -125,7 +125,7 @@ fn collect(
     Some(())
 }
 
-/// The message with one number set far ahead, and a description of that number. `None` if it contains none.
+/// The message with one number made far too large, and a description of that number. `None` if it has no number.
 pub fn forged(message: &PeerMessage, rng: &mut Rng) -> Option<(PeerMessage, String)> {
     let bytes = message.encode_to_vec();
     let mut found = Vec::new();

@@ -106,9 +106,9 @@ fn judge_by(
     history::check(&history).unwrap_or_else(|violation| panic!("{violation}"))
 }
 
-/// The seq at which a new generation's own election begins: the first epoch start after the cut that was never written
-/// in the previous generation. (Other epoch starts may come first, since a cut can be older than the election before
-/// the pack.)
+/// The seq of the epoch start that follows a new generation's election: the first epoch start after the cut that was
+/// never written in the previous generation. (Other epoch starts may come first, since a cut can be older than the
+/// election before the pack.)
 fn switch(followers: &BTreeMap<Hash, Vec<&Tx>>, previous: Hash, after_cut: &[&Tx]) -> Option<u64> {
     let mut before = BTreeSet::new();
     let mut todo = vec![previous];

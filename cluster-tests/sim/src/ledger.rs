@@ -11,7 +11,7 @@
 //! | EpochUnique | every append that is sent | `messages::on_append` |
 //! | PromiseMonotone | every change of a disk, every report and heartbeat | `look`, `messages` |
 //! | NoAckBelowPromise | every acknowledgement | `messages::on_ack` |
-//! | ChainMatch | every transaction that becomes durable anywhere | `placed` |
+//! | ChainMatch | every transaction that becomes durable anywhere | `look` |
 //! | ChainEpochMonotone | the same, in each file | `file::read_on` |
 //! | LeaderCompleteness | a master's epoch start becomes durable | `is_complete` |
 //! | CommittedNeverTruncated | every change of a disk, every message that says what is committed | `keeps_committed`, `claim` |
@@ -274,7 +274,7 @@ impl Ledger {
                 promise => promise.unwrap_or(0),
             };
             assert!(
-                // Without the promise of a forged epoch, only the fenced ones are in Raft.
+                // A node that promised a forged epoch and then lost that promise can recover only a fenced epoch.
                 promise >= view.promise || (view.deceived && view.fate != DiskCondition::Sound),
                 "violated PromiseMonotone: node {} promised {} and then {promise}",
                 node + 1,
@@ -452,8 +452,8 @@ impl Ledger {
         self.committed_top.is_some() && !self.tags.is_empty()
     }
 
-    /// To be called before the disk is damaged in a way that no crash does. What it has now stays valid as
-    /// acknowledged.
+    /// To be called before the disk is damaged in a way that no crash can cause. The node's acknowledgements of the
+    /// disk's present content stay valid.
     pub fn disk_damaged(&mut self, node: usize, fate: DiskCondition) {
         let view = &mut self.disks[node];
         let tip = view.current.and_then(|number| view.files.get(&number)).and_then(File::tip);
@@ -526,7 +526,7 @@ impl Ledger {
                 self.disks[node].current.and_then(|number| self.disks[node].files.get(&number));
             file.and_then(|file| file.at(*seq)).is_some_and(|at| self.txs[&at].data_hash == *data)
         };
-        // Only a node that has been master since the transaction's epoch acknowledges what it alone has.
+        // Only a node that has been master since the transaction's epoch may acknowledge it without a second copy.
         let is_masters = |seq: &u64, data: &Hash| {
             let epochs = self.txs.values().filter(|tx| tx.seq == *seq && tx.data_hash == *data);
             let epoch = epochs.map(|tx| tx.epoch).min().unwrap_or(u64::MAX);

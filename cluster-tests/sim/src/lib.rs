@@ -18,7 +18,7 @@ pub mod format;
 pub mod history;
 pub mod judge;
 pub mod ledger;
-// Release builds cannot break rules.
+// Mutants break protocol rules on purpose, and exist only in debug builds.
 #[cfg(debug_assertions)]
 pub mod mutants;
 pub mod oids;

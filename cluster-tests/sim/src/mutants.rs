@@ -29,7 +29,7 @@ fn with_speed(physics: Physics) -> Options {
     Options { faults_ms: 2000, physics: Some(physics), ..Options::default() }
 }
 
-/// A mutant, and the circumstances in which its rule matters.
+/// A mutant (a protocol rule that is broken on purpose), and the circumstances in which that rule matters.
 pub struct Hunt {
     pub mutant: Mutant,
     pub options: Options,
@@ -278,7 +278,7 @@ impl Hunt {
                 favour: vec![(weight::SLOW_DISK, 40), (weight::LAGGY, 20)],
                 ..usual
             },
-            // Lost messages, and no new Raft leader who would be asked again.
+            // Lost messages, and no change of the Raft leader, which would cause requests to be sent again.
             M::AnsweredOnce => Options {
                 clients: 1,
                 every_us: Some(100_000),

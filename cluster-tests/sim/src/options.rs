@@ -46,16 +46,16 @@ pub struct Options {
     pub gives_up: bool,
     /// Every process has a flight recorder, and its recording is replayed when it ends.
     pub records: bool,
-    /// Processes send pulses, so that the silence timeout adapts. It does so after a second.
+    /// Processes send pulses (keepalives), so that the silence timeout adapts. It adapts after a second.
     pub pulses: bool,
-    /// The pulses are newer than those of 0.2.0, so a silent master is probed.
+    /// The pulses have a newer version than in 0.2.0, so nodes probe a silent master.
     pub asks_master: bool,
     /// Nodes and proxies assess their peers by progress. Otherwise they use heartbeats alone, as in 0.3.0.
     pub judges_progress: bool,
     /// The faults include obstacles, which stop data and let heartbeats pass.
     pub obstacles: bool,
     pub hindrance: Option<Hindrance>,
-    /// Proxies fetch ahead, and take long records in pieces.
+    /// Proxies prefetch objects, and receive long records in pieces.
     pub fetches_ahead: bool,
     /// A load balancer queries the nodes during a pack, and while some are cut off.
     pub cuts: bool,
@@ -249,7 +249,7 @@ impl Options {
         options
     }
 
-    /// One node of an older version, and many lost files, after which the newest kind of command would be proposed.
+    /// One node runs an older version. Files are often lost, which would lead to a command that it does not know.
     pub fn with_older_version() -> Options {
         let favour = vec![(weight::LOSE, 60)];
         Options { older_version: true, siege_permille: 0, favour, ..Options::default() }

@@ -538,8 +538,8 @@ impl World {
             Event::NoRoom { node } => self.hosts[node].medium.lock().set_room(FreeSpace::None),
             Event::RoomAgain { node } => self.hosts[node].medium.lock().set_room(FreeSpace::Enough),
             Event::Unlimit { by } => {
-                // After every election a large commit is sent again, and here packs can be more frequent than such a
-                // commit allows.
+                // With limited speeds, also reset the pack thresholds. Each election makes nodes resend a large commit,
+                // so frequent packs could keep it from ever completing.
                 let names = ["pack.rate", "durability", "pack.bytes", "pack.garbage_share"];
                 let some = if self.options.physics.is_some() { names.len() } else { 2 };
                 for name in &names[..some] {

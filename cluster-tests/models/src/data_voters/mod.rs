@@ -23,11 +23,11 @@
 //!   crashes.
 //! * The winner writes its epoch start in the step that elects it. Nobody could see a difference in between, and a
 //!   winner that dies in between leaves nothing but promises, which only restrict.
-//! * Acknowledgements arrive at once, and masters acknowledge to their clients as early as they may. Both could be
-//!   later: then less is acknowledged, and the same must hold. The master remembers acknowledgements of nodes that have
-//!   lost their data since: that is an acknowledgement under way.
-//! * An election takes just as many reports as it needs. Of more, those without the greatest position only add
-//!   promises.
+//! * Acknowledgements arrive at once, and masters acknowledge to their clients as early as they may. A delay would only
+//!   acknowledge less. The master remembers acknowledgements of nodes that have since lost their data, which models
+//!   acknowledgements in flight.
+//! * An election takes only as many reports as it needs. Further reports, unless they have the greatest position,
+//!   would only add promises.
 //! * A node that has lost its promise is silent until Raft has applied its barrier: nothing happens to it in between,
 //!   so both are one step.
 //! * A new incarnation is another node, which begins with the file of the old one, or without. The old one is silent
@@ -285,8 +285,8 @@ impl DataVoters {
         (1..=w.epoch).all(|epoch| nodes.iter().filter(|node| node.master == epoch).count() <= 1)
     }
 
-    /// No node has acknowledged more than its bound to the last master that it followed. To earlier masters it may
-    /// have: what the last master made it truncate was not committed.
+    /// No damaged node has acknowledged more than its bound (the former end of its file) to its last master. It may
+    /// have acknowledged more to earlier masters, but what the last master made it truncate was not committed.
     fn bounds_are_honest(&self, w: &World) -> bool {
         w.nodes[..self.scope.nodes].iter().all(|node| match node.disk {
             Disk::Damaged { since, bound } if bound != 0 => {

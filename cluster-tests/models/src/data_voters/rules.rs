@@ -3,9 +3,9 @@
 /// The protocol rules that a search can switch off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
-    /// A master whose voters are not the settled ones acknowledges nothing before Raft has its `Opened`.
+    /// A master whose voters are not the settled voters acknowledges nothing until Raft has applied its `Opened`.
     NothingBeforeOpened,
-    /// An election reads the settled voters, not those of the newest election.
+    /// An election counts reports of the settled voters, not of the voters that the newest election chose.
     SettledReads,
     /// An election reads r(n) = n + 1 - w(n) reports.
     ReadQuorum,
@@ -19,7 +19,7 @@ pub enum Rule {
     RetiredStaysInSize,
     /// A node that has lost its Raft log never sends anything under its old id again.
     RetiredSilent,
-    /// `Opened` of a mastership that another election has replaced is refused.
+    /// Raft refuses the `Opened` command of a master that a later election has replaced.
     LateOpenedRefused,
     /// A damaged file whose end is not known is not counted.
     UnknownNotCounted,
@@ -27,9 +27,9 @@ pub enum Rule {
     BoundIsEnd,
     /// No master is elected unless some node has the greatest position in a verified file.
     FloorHeld,
-    /// A damaged file whose end is not known counts again in a later epoch, not in the same.
+    /// A node whose damaged file has an unknown former end counts again only in a later epoch.
     RecoveredLater,
-    /// A lost promise is replaced by the epoch of the agreed state.
+    /// A node that has lost its promise takes the epoch of the replicated state as its new promise.
     PromiseByBarrier,
     /// The newest master's report suffices alone only while the elected process lives.
     BootCounts,
@@ -80,7 +80,7 @@ impl Scope {
     };
 }
 
-/// Steps that must happen somewhere in the search, or it proves nothing.
+/// Situations that the search must reach at least once. Otherwise it proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Point {
     /// A voter set that shares no member with the previous set has opened.
@@ -99,7 +99,7 @@ pub enum Point {
     FloorMissing,
     /// A damaged file is whole again.
     Recovered,
-    /// A retired voter is no settled voter any more.
+    /// A retired voter was removed from the settled voters.
     RetiredReplaced,
     /// Acknowledged transactions were discarded.
     GivenUp,

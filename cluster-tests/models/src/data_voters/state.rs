@@ -34,13 +34,13 @@ pub struct Node {
     pub master: u8,
     /// The epochs in which this node is a data voter, one bit each.
     pub votes: u8,
-    /// By epoch: how much of its history this node has acknowledged to its master. The master's own entry is what its
-    /// disk has.
+    /// By epoch: how much of that master's log this node has acknowledged. For the master itself, how much of its log
+    /// is durable.
     pub acks: [u8; EPOCHS_MAX + 1],
     pub disk: Disk,
     /// Position reported to the election under way, plus one; 0: none.
     pub report: u8,
-    /// The report is of the newest master.
+    /// The report comes from the newest master.
     pub report_newest: bool,
     /// Only while a rule is off: the epoch that an earlier process of this node was elected for.
     pub was_master: u8,
@@ -59,7 +59,7 @@ pub struct World {
     pub fenced: bool,
     /// The epoch whose voters are the settled ones.
     pub settled: u8,
-    /// Epochs whose start is on a write quorum of their voters, a bit each: `Opened` is proposed.
+    /// The epochs whose epoch start is on a write quorum of their voters, so that `Opened` is proposed. A bit each.
     pub ready: u8,
     /// Epochs whose masters may acknowledge, a bit each.
     pub opened: u8,
@@ -96,7 +96,7 @@ pub enum Step {
     Open(u8),
     /// The master writes a client's transaction.
     Write(u8),
-    /// The master's disk has everything.
+    /// The master syncs its file.
     Sync(u8),
     /// A node applies the next part of an append from that epoch's master: a truncation, or one more transaction.
     Follow { node: u8, epoch: u8 },
@@ -108,7 +108,7 @@ pub enum Step {
     LosePromise(u8),
     /// A dropped voter becomes the only settled one, and the next epoch is fenced.
     AcceptLoss(u8),
-    /// The Raft log is lost and the incarnation retired. `successor` is the next one, and starts with its file.
+    /// The node loses its Raft log and is retired. `successor`, its next incarnation, starts with its data file.
     Retire { node: u8, successor: Option<u8> },
 }
 

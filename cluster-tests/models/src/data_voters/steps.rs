@@ -85,7 +85,7 @@ impl DataVoters {
         }
     }
 
-    /// Promise and position in one durable step.
+    /// Promises the fenced epoch and reports the node's position, in one durable step.
     fn report(&self, w: &mut World, node: u8) {
         let position = self.claim(w, node).expect("enabled");
         let is_newest = self.is_newest_master(w, node);
@@ -224,7 +224,7 @@ impl DataVoters {
         member.log = member.log.prefix(upto);
     }
 
-    /// The new settled set gets an epoch without a master. The other disks keep their files, and come back as slaves.
+    /// Makes `node` the only settled voter, in an epoch without a master. The other nodes keep their files.
     fn accept_loss(&self, w: &mut World, node: u8) {
         w.losses += 1;
         w.epoch += 1;
@@ -313,7 +313,7 @@ impl DataVoters {
         }
     }
 
-    /// Forgets what can have no effect any more, and sorts the nodes: fewer states for the same behaviour.
+    /// Clears state that has no further effect, and sorts the nodes, so that equivalent states are merged.
     pub(super) fn tidy(&self, w: &mut World) {
         let nodes = &mut w.nodes[..self.scope.nodes];
         // `Opened` may be under way after its master has ended.

@@ -9,10 +9,10 @@
 //!   acknowledgement is the longest that its sender has sent (shorter ones say less). A message that can have no
 //!   effect any more is forgotten.
 //! * The disk keeps the order of its tasks, so a promise makes durable what was written before it, and a crash before
-//!   it is a crash before the fence was heard of. A cut is one durable step: nothing is taken while it is under way.
+//!   it is a crash before the fence was heard of. A truncation is one durable step, with no appends in between.
 //! * A slave's own knowledge of what is committed is checked when it gets it, and not kept: with it the slave can only
 //!   refuse a cut, and no such cut is ever asked for (`CommittedNeverTruncated`).
-//! * Nodes are interchangeable: states are sorted. Whom an election prefers among those it may elect is left open.
+//! * Nodes are interchangeable: states are sorted. An election may choose any eligible node.
 //! * A second fence of an election that is still under way is left out, since the controller never makes one.
 //!
 //! **Two watermarks.** What a master acknowledges to its own clients (`replication::quorum`) is distinct from what is
@@ -27,7 +27,7 @@
 //!    differs from theirs by one node that came or went (`DifferByOne`): majorities of the two overlap. A node is
 //!    replaced in two steps.
 //! 2. The voters before it have committed an epoch start of their own: the mastership was `Opened`
-//!    (`OpenedBeforeChange`). Two elections that never opened would be a step by two.
+//!    (`OpenedBeforeChange`). Otherwise two successive elections could change the set by two nodes.
 //! 3. The new epoch commits, and so opens, by a majority of its own voters (`NewVotersCommit`).
 //!
 //! A new voter need *not* have caught up first. That is required only so that commits do not wait for it.

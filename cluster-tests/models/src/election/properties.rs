@@ -1,4 +1,4 @@
-//! What must hold in every state (design section 9), and what must happen in some.
+//! The invariants that must hold in every state, and the situations that the search must reach.
 
 use stateright::Property;
 
@@ -62,7 +62,7 @@ impl Election {
         w.committed.begins(node.log.prefix(node.durable))
     }
 
-    /// What was acknowledged to a client is durable on a majority of the voters it was acknowledged by.
+    /// What was acknowledged to a client is durable on a majority of the voters of the epoch that committed it.
     fn acked_is_durable(&self, w: &World) -> bool {
         let epoch = w.committed.last_epoch();
         let voters = w.nodes[..self.scope.nodes].iter().filter(|node| node.votes & bit(epoch) != 0);
@@ -108,7 +108,7 @@ impl Election {
             .all(|node| node.report == 0 || node.promise >= w.epoch || node.lost == Lost::Disk)
     }
 
-    /// No node has acknowledged more than its bound.
+    /// No damaged node has acknowledged more than its bound, which is the former end of its file.
     fn bounds_are_honest(&self, w: &World) -> bool {
         let nodes = &w.nodes[..self.scope.nodes];
         let bounded = nodes.iter().filter(|node| node.lost == Lost::Tail && node.bound != 0);

@@ -30,29 +30,29 @@ pub enum Rule {
     /// Only the process that was elected is master, not a later process of the same node.
     BootChecked,
     MajorityCommits,
-    /// What an earlier epoch wrote commits only through a transaction of this one.
+    /// Transactions of earlier epochs are committed only by committing a transaction of the master's own epoch.
     OwnEpochCommits,
-    /// The master shows nothing before its epoch start is committed.
+    /// The master serves no client before its epoch start is committed.
     ServeAfterStart,
     /// The commit position sent to slaves is what a majority has, even if the master has acknowledged more to its
     /// clients on the strength of its own disk (durability `local`).
     CommittedAnnounced,
     AckCarriesEpoch,
     AckCarriesChain,
-    /// An append is taken only onto the tip that it names, by chain.
+    /// A slave accepts an append only if its file ends in the chain that the append names as its predecessor.
     AppendNamesTip,
     /// A slave applies an announced commit position only if its file matches the master's.
     WatermarkAfterMatch,
-    /// A file is cut at the proven divergence, not at what its node knows to be committed.
+    /// A file is truncated where it provably diverges from the master's, not at its node's commit position.
     CutAtDivergence,
-    /// A cut that arrives again later finds nothing to cut.
+    /// A truncation request that arrives again later removes nothing.
     LateCutRefused,
     /// A node that has lost part of its file does not count with the remainder. If it does not know where the file
     /// ended, it does not count at all.
     RecoveringNotCounted,
     /// A damaged node that knows where its file ended counts with that bound, not with less.
     BoundIsEnd,
-    /// The greatest position of the reports and bounds is in the verified file of one that reported.
+    /// The greatest of the reported positions and bounds must be in the verified file of a node that reported.
     FloorHeld,
     /// The elected process's report suffices alone only while that process lives, not after a restart.
     BootCounts,
@@ -66,7 +66,7 @@ pub enum Rule {
     RollBackNoticed,
     /// Successive voter sets differ by one node.
     DifferByOne,
-    /// The next change waits until the epoch that made the last one has committed its start.
+    /// The voters change again only after the epoch of the previous change has committed its epoch start.
     OpenedBeforeChange,
     /// A new epoch commits by a majority of its own voters.
     NewVotersCommit,
@@ -118,7 +118,7 @@ impl Scope {
     };
 }
 
-/// Steps that must happen somewhere in the search, or it proves nothing.
+/// Situations that the search must reach at least once. Otherwise it proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Point {
     MasterFenced,

@@ -77,11 +77,12 @@ pub struct Node {
     /// The epoch that this process was elected for, while it lives and nobody was elected after it; 0: none.
     pub lives: u8,
     pub lost: Lost,
-    /// Length of the file before its tail was lost, while the promise of that time stands.
+    /// Length of the file before its tail was lost. Kept only while the node's promise is unchanged.
     pub lost_len: u8,
     /// The end of the file before its tail was lost, plus one; 0 if unknown.
     pub bound: u8,
-    /// Only while a rule is off: a position that was read too early, plus one; a cut that was asked for, plus one.
+    /// Only while a rule is off. `early`: a position that was read before the promise. `late`: a requested truncation.
+    /// Each is stored plus one.
     pub early: u8,
     pub late: u8,
     pub name: Name,
@@ -103,8 +104,8 @@ pub struct World {
     /// Sorted; only the first `Scope::nodes` are used.
     pub nodes: [Node; NODES_MAX],
     pub sent: [Sent; EPOCHS_MAX + 1],
-    /// With `last` and `opened`, all that matters of the Raft log: the newest fence, the newest election (the same
-    /// epoch, unless an election is under way), and whether that mastership is known to have opened.
+    /// The newest fenced epoch. `last` is the newest elected epoch, which differs only during an election, and `opened`
+    /// says whether its master is known to serve. Nothing else of the Raft log matters here.
     pub epoch: u8,
     pub last: u8,
     pub opened: bool,
@@ -130,7 +131,7 @@ pub enum Broken {
     FloorHeld = 32,
 }
 
-/// A step of the model. Nodes are indices into `World::nodes`; in a seed they are the numbers of their names.
+/// A step of the model. Nodes are indices into `World::nodes`, but in `Scope::seeds` they are node names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// Raft agrees on the next epoch.
@@ -155,9 +156,9 @@ pub enum Step {
         node: u8,
         epoch: u8,
     },
-    /// The disk has everything; the slave acknowledges.
+    /// The node syncs its file. A slave then acknowledges.
     Sync(u8),
-    /// A slave cuts what its file does not share with that epoch's master.
+    /// A slave truncates the part of its file that it does not share with that epoch's master.
     Cut {
         node: u8,
         epoch: u8,
@@ -174,7 +175,7 @@ pub enum Step {
     },
     /// A crash after which the file is gone, and not even its length is known.
     LoseFile(u8),
-    /// All that a damaged node lost is back.
+    /// A damaged node has regained all the data that it lost.
     Recover(u8),
     /// A restart with an empty disk.
     Wipe(u8),

@@ -81,7 +81,7 @@ impl Election {
         }
         if before.durable < before.log.len() && before.master == 0 && !self.on(Rule::RecheckPromise)
         {
-            // The sync that the promise waits for is answered as if there were no promise.
+            // The pending sync completes, and the node acknowledges it without checking its new promise.
             w.nodes[usize::from(node)].promise = epoch;
             w.nodes[usize::from(node)].durable = before.log.len();
             self.acknowledge(w, node, before.log.last_epoch());
@@ -328,7 +328,7 @@ impl Election {
         self.commit_upto(w, master.log.prefix(upto));
     }
 
-    /// Records that clients may know all of `log` from now on.
+    /// Records all of `log` as committed: from now on clients may have seen it.
     fn commit_upto(&self, w: &mut World, log: Log) {
         if !log.begins(w.committed) && !w.committed.begins(log) {
             self.broke(w, Broken::CommittedNeverTruncated);
@@ -358,7 +358,7 @@ impl Election {
         w.losses += 1;
         self.crash(w, node);
         let member = &mut w.nodes[usize::from(node)];
-        // Nothing was acknowledged during the recovery, so on a second damage the first loss stands.
+        // Nothing was acknowledged during the recovery, so a second damage keeps the bound of the first.
         if member.lost == Lost::Nothing {
             member.lost_len = member.log.len();
             let end = if self.on(Rule::BoundIsEnd) { member.log } else { member.log.prefix(upto) };
@@ -391,7 +391,7 @@ impl Election {
         member.lost = Lost::Disk;
     }
 
-    /// The image has the file up to `upto`, and no promise above what is in the file.
+    /// Rolls the disk back to an image whose file ends at `upto`, and whose promise is no newer than that file.
     fn roll_back(&self, w: &mut World, node: u8, upto: u8) {
         let log = w.nodes[usize::from(node)].log.prefix(upto);
         self.wipe(w, node);
@@ -408,7 +408,7 @@ impl Election {
         if self.on(Rule::GreatestByEpoch) { a > b } else { by_seq(a) > by_seq(b) }
     }
 
-    /// Forgets what can have no effect any more, and sorts the nodes: fewer states for the same behaviour.
+    /// Clears state that has no further effect, and sorts the nodes, so that equivalent states are merged.
     pub(super) fn tidy(&self, w: &mut World) {
         let nodes = self.scope.nodes;
         if self.forgets() {

@@ -3,8 +3,8 @@
 //! Three members, each with a host and a disk in it, and one spare disk. File contents are left to the other models:
 //! here a disk is blank or belongs to a cluster, and may or may not remember all that its node has said. The rules:
 //!
-//! * The first host founds a cluster when every listed member has said that it is blank. The answer binds: whoever has
-//!   given it takes no earlier founding, which may still be under way.
+//! * The first host founds a cluster when every listed member has said that it is blank. The answer is binding: a
+//!   node that has given it refuses any earlier founding, which may still be under way.
 //! * Foundings and grants name the disk that they are for. They do not apply to a disk that was wiped since.
 //! * A node that has forgotten something gives up its identity durably before it says so. It would detect a lost Raft
 //!   log again after a crash, but only other nodes can detect a disk rollback, and they may be unreachable.
@@ -13,8 +13,8 @@
 //!
 //! What is reduced, and why nothing is lost by it:
 //!
-//! * Messages are steps that happen any time later, or never. Who takes no part in a step is down or cut off, so no
-//!   state says who runs or hears whom. Processes remember nothing, but for the founder, who knows whom it has asked.
+//! * Messages are steps that happen any time later, or never. A node that takes no part in a step may be down or cut
+//!   off, so the state records neither. Only the founder's process remembers something: which nodes it has asked.
 //! * Raft is a list of members that changes while a majority of its voters can speak. That a new voter waits for its
 //!   data, and the order of changes, are in `data_voters` and `raft_voters`.
 //! * A node number stands for the disk it was given to. A disk that loses its identity counts as another, and what
@@ -42,13 +42,13 @@ use super::{Checked, Protocol};
 pub enum Rule {
     /// A cluster is founded when every listed member has said that it is blank, not a majority of them.
     AllAreBlank,
-    /// A blank node that has answered takes no earlier founding.
+    /// A node that has reported being blank refuses any founding that began before that report.
     AnswerBinds,
     /// A founding or a grant is for the disk that asked, not for whichever disk is there now.
     GrantNamesDisk,
-    /// A node that has forgotten something says so after its marker is durable.
+    /// A node that has lost state reports the loss only after its marker file is durable.
     MarkerFirst,
-    /// An incarnation gets a node number that nobody had.
+    /// A new incarnation of a member gets a node number that was never used before.
     NumbersNeverReused,
     /// A rescued cluster has an id of its own.
     RescueNewId,

@@ -93,14 +93,14 @@ pub enum Step {
     },
     /// A node gives up its identity, durably.
     Relinquish(u8),
-    /// A cluster has a new identity for the disk of that host.
+    /// A cluster grants a new identity to the disk of that host.
     Grant {
         host: u8,
         cluster: u8,
     },
-    /// No cluster has a majority: a person makes a new one of what this host has.
+    /// No cluster has a majority, so an operator creates a new cluster from this host's disk.
     Rescue(u8),
-    /// Two rescues have left two clusters: a person ends this one.
+    /// Two rescues have left two clusters, and an operator shuts this one down.
     End(u8),
     // ---- what goes wrong ----
     Wipe(u8),
@@ -108,7 +108,7 @@ pub enum Step {
     RollBack(u8),
     /// The host's disk is swapped with the spare.
     Swap(u8),
-    /// A rescue while the old majority lives elsewhere.
+    /// A mistaken rescue: the old cluster still has a majority elsewhere.
     Misjudge(u8),
 }
 

@@ -5,12 +5,12 @@
 //! change of the Raft leader. The data is a single object. It is garbage at first, but a client still holds it and may
 //! link it again, unless the master knows that it is dead.
 //!
-//! * A command is refused if it was decided in another epoch; the model keeps that rule, and nothing it shows needs it
-//!   off.
-//! * A mark with what it looks behind is one step (`switch` takes it apart), and so is an election: it cancels the
-//!   pack, and leaves the pack to begin again. The new master is another process or another node: it knows no mark.
-//! * A base is represented by its inputs: the pack whose mark the seal is of, and whether its builder's disk is broken.
-//! * The master is node 0. It may hand over where it has not built, but not where it did not make the seal itself.
+//! * A command is refused if it was decided in another epoch. This rule cannot be switched off here, since no
+//!   counterexample needs that.
+//! * The mark phase, including its check of transactions appended meanwhile, is one step (`switch` splits it up). So is
+//!   an election, which cancels the pack and lets it restart. The new master knows nothing of the earlier mark.
+//! * A base is represented by its inputs: the pack whose mark produced the seal, and whether the builder's disk is bad.
+//! * The master is node 0. It may switch generations without having built the base, but only with a seal that it made.
 
 mod steps;
 
@@ -29,7 +29,7 @@ const BROKEN_NODE: u8 = 1;
 pub enum Rule {
     /// A seal is accepted only for the pack that it names.
     SealNamesPack,
-    /// A master cancels a pack whose agreed seal it has not marked.
+    /// A master cancels a pack if the agreed seal does not come from its own mark phase.
     ForeignSealCancelled,
     /// A start is refused if any pack has begun or ended since it was decided.
     StartNamesLast,
@@ -37,7 +37,7 @@ pub enum Rule {
     CancelNamesPack,
     /// A base is accepted only for the pack that it names.
     BaseNamesPack,
-    /// Two equal bases outvote the first.
+    /// If two nodes build the same base, it replaces a different base that was reported first.
     TwoOutvote,
     /// However often a node says what it has built, it is one vote.
     OneVoteEach,
@@ -53,7 +53,7 @@ pub struct Scope {
     pub cancels: u8,
     /// Times that the object is linked or unlinked.
     pub writes: u8,
-    /// Nodes build bases and say so; otherwise a sealed pack can be switched to at once.
+    /// Whether nodes build and report bases. Otherwise the cluster can switch as soon as the pack is sealed.
     pub builds: bool,
     pub broken_disk: bool,
     /// Accept the seal of another pack, to test whether the master's own check suffices.
@@ -74,7 +74,7 @@ pub enum Command {
 pub enum Step {
     AskStart,
     AskCancel,
-    /// The leader starts what an election cancelled.
+    /// The leader restarts a pack that an election has cancelled.
     StartAgain,
     Link,
     Unlink,
@@ -121,7 +121,7 @@ pub struct Pack {
     /// The pack's id, or 0 if no pack is in progress.
     pub id: u8,
     pub epoch: u8,
-    /// The pack whose mark the seal is of; 0: not sealed.
+    /// The id of the pack whose mark phase produced the seal, or 0 if this pack is not sealed.
     pub seal_of: u8,
     pub drops: bool,
     /// By node: the base that it has reported, or 0.
@@ -141,7 +141,7 @@ pub struct World {
     /// Index of the last command that began or ended a pack.
     pub changed: u8,
     pub pack: Pack,
-    /// A pack that an election cancelled; 0: none waits.
+    /// The id of a pack that an election has cancelled and that waits for its restart, or 0.
     pub again: u8,
     /// Somebody has asked for a pack since the last cancel.
     pub wanted: bool,
@@ -149,7 +149,7 @@ pub struct World {
     pub writes: u8,
     pub starts: u8,
     pub cancels: u8,
-    /// The pack that the present master has marked; 0: none. And whether the object is dead in it.
+    /// The pack whose mark phase the present master has done, or 0. `dead`: that mark found the object dead.
     pub marked: u8,
     pub dead: bool,
     /// By node: what it has built for the pack in progress; 0: nothing.

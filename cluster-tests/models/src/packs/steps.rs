@@ -139,7 +139,7 @@ impl Packs {
         }
         let pack = &mut w.pack;
         let known = std::mem::replace(&mut pack.builds[usize::from(node)], base) == base;
-        // More than two of a kind make no difference.
+        // The count is capped, since further repeated reports make no difference.
         let word = &mut pack.words[usize::from(base % 2)];
         if !known || !self.on(Rule::OneVoteEach) {
             *word = (*word + 1).min(NODES as u8);
@@ -182,7 +182,7 @@ impl Packs {
             w.broken |= Broken::GenerationEquivalent as u8;
         }
         if self.scope.builds {
-            // Ready nodes follow in both files. A majority of the nodes must be ready and have the new generation.
+            // Ready nodes append to both files. A majority of the nodes must be ready and have the new generation.
             let ready =
                 w.files.iter().enumerate().filter(|(node, _)| w.pack.ready & 1 << node != 0);
             let have = ready.filter(|(_, file)| **file == w.pack.agreed).count();

@@ -1,6 +1,6 @@
-//! A Raft voter that has lost its memory comes back under its old id, without a change of the members.
+//! A Raft voter that has lost its durable state comes back under its old id, without a change of the members.
 //!
-//! The memory is term, vote and log. Votes and acknowledgements that the node gave before the loss may still be on
+//! That state is term, vote and log. Votes and acknowledgements that the node gave before the loss may still be on
 //! their way, and count when they arrive. The rules:
 //!
 //! * The node is mute: it does not vote (`MuteVotes`), campaign, or acknowledge appends (`MuteAcks`).
@@ -32,8 +32,8 @@
 //! What is reduced:
 //!
 //! * Messages are sent as early as they can be, and stay. So they may be late, doubled, out of order or lost. A vote or
-//!   an acknowledgement counts at once; one that arrives later is a leader that does nothing in between.
-//! * A crash that keeps the disk is a node that does nothing for a while. A leader may campaign again.
+//!   an acknowledgement counts at once; a late arrival is equivalent to a leader that is idle until then.
+//! * A crash that keeps the disk is modelled as a node that is idle for a while. A leader may campaign again.
 //! * A follower's commit index is left out. All nodes that have a committed entry may have applied it, and send a
 //!   snapshot. Only a leader's snapshot may arrive when its sender has a new term.
 //! * A restart while rejoining is another loss: it has a new number.
@@ -137,7 +137,7 @@ impl RaftRejoin {
         if running == self.scope.nodes { w.old_disk_of - 1 } else { running }
     }
 
-    /// Whether `at` hears `from`.
+    /// Whether the node `at` accepts messages from the process `from`.
     fn is_heard(&self, w: &World, from: u8, at: u8) -> bool {
         let knows = w.nodes[usize::from(at)].log.rejoin(w.replaced).is_some();
         let is_old = from == self.scope.nodes;
@@ -191,7 +191,7 @@ impl RaftRejoin {
         out.push(Step::Propose { leader, loss: 0 });
         let mut losses = w.nodes.map(|node| node.rejoining);
         if self.scope.old_disk {
-            // The slot of the old disk, which waits for nothing.
+            // The process on the old disk does not wait for a rejoin entry.
             losses[usize::from(self.scope.nodes)] = 0;
         }
         if leader == self.scope.nodes && self.on(Rule::OldDiskStops) {
@@ -206,7 +206,7 @@ impl RaftRejoin {
 
     /// Snapshots that were sent or can be sent now: the term of the sender, and all that it has applied.
     fn sent_snapshots(&self, w: &World) -> Vec<(u8, Log)> {
-        // Earlier leaders may have sent some.
+        // Earlier leaders may have sent snapshots, too.
         let leaders = (1..).zip(&w.sent[1..]).filter(|(_, sent)| sent.led);
         let mut sent: Vec<_> = leaders
             .map(|(term, sent)| {
@@ -231,7 +231,7 @@ impl RaftRejoin {
             let entry = if self.on(Rule::BootCompared) {
                 applied.rejoin(member.rejoining)
             } else {
-                // `lost` has the last loss, too.
+                // `lost` also includes the node's latest loss.
                 (1..=w.losses)
                     .filter(|loss| member.lost & bit(*loss) != 0)
                     .filter_map(|loss| applied.rejoin(loss))

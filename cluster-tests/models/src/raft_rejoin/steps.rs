@@ -68,7 +68,7 @@ impl RaftRejoin {
             return;
         }
         candidate.role = Role::Leader;
-        // All that matters is that it has a majority.
+        // Which nodes have voted no longer matters, only that the candidate has a majority.
         candidate.votes[term] = bit(self.scope.nodes) - 1;
         if w.sent[term].led {
             w.broken |= Broken::OneLeaderATerm as u8;

@@ -7,9 +7,9 @@
 //!
 //! * A change is proposed when the one before it is applied (`OnePending`). So whoever has a change in its log was
 //!   told, in the same message, that the one before it is committed.
-//! * It must know that after a crash, too: the record that has the entry has the commit index that came with it
+//! * A node must know that after a crash, too: the record that has the entry has the commit index that came with it
 //!   (`CommitWithEntry`).
-//! * It applies that before it campaigns (`AppliedBeforeCampaign`; raft-rs refuses otherwise).
+//! * A node applies its committed entries before it campaigns (`AppliedBeforeCampaign`, as raft-rs enforces).
 //! * All nodes apply the same changes: one that the state machine refuses changes nothing on any node
 //!   (`RefusedNotApplied`).
 //!
@@ -18,9 +18,9 @@
 //! * Messages are sent as early as they can be, and stay, as in `election`. An append brings the least commit index
 //!   that can come with it; more is heard later, or never. Acknowledgements and votes arrive at once, and leaders
 //!   commit at once.
-//! * Entries, terms and votes are durable before anybody is told. What a crash takes is the knowledge of what is
+//! * Entries, terms and votes are durable before anybody is told. A crash loses only the knowledge of what is
 //!   committed.
-//! * Followers apply at once what they know to be committed: only who campaigns or leads counts by it. Of a
+//! * Followers apply at once what they know to be committed: only candidates and leaders use the voters. Of a
 //!   follower's commit index only the last change below it matters.
 //! * Learners and pre-vote are left out: they decide nothing. Any node receives appends.
 //! * The search begins when the first leader is elected.

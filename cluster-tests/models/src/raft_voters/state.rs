@@ -141,7 +141,7 @@ pub struct Node {
     pub voted: bool,
     pub role: Role,
     pub commit: u8,
-    /// A leader counts by the voters of this index; the others apply what they know to be committed at once.
+    /// The applied index, which determines a leader's voters. Other nodes apply committed entries at once.
     pub applied: u8,
     /// By term: how much of its leader's log this node has acknowledged.
     pub acked: [u8; TERMS_MAX + 1],

@@ -2,15 +2,15 @@
 //!
 //! The election model's nodes, with a file that has a generation and perhaps a next file beside it, and one object that
 //! may be dead: a pack leaves it out if nothing up to the cut refers to it, and then nothing after the cut may.
-//! Positions, elections, appends and cut-backs are as in `election`, reduced in the same way, with the rules that are
-//! broken there kept. Besides:
+//! Positions, elections, appends and truncations are as in `election`, and reduced in the same way. The rules that
+//! `election` can switch off are always on here. Besides:
 //!
 //! * A base is what it is made from: the history up to F, whether the object is in it, whether its builder's disk is
-//!   broken. Equal bases are equal hashes. P has no part in it: the mark at F is what counts.
-//! * The next file follows the current one whenever anybody could look: a node lets it catch up before it promises,
+//!   broken. Equal bases are equal hashes. Where the mark phase began (P) is irrelevant: only its result at F counts.
+//! * The next file is up to date in every observable state: a node lets it catch up before it promises,
 //!   and before it flips.
-//! * To flip to the file one has, to build it late from one's own file, and to fetch what is missing up to the cut
-//!   (or a base) are one step with one outcome: the new base, and one's own tail if one shares the cut. The flip is
+//! * A node may flip to a file that it has, build that file late, or fetch the base or the history up to the cut. All
+//!   are one step with one outcome: the new base, plus the node's own tail if its file has the cut. The flip is
 //!   durable with the next sync, behind everything else that was asked of the disk.
 //! * The search begins with the first epoch elected, not started.
 //! * There is one switch; packs that are cancelled may come before it.
@@ -177,7 +177,7 @@ impl Switch {
 
     fn of_a_builder(&self, w: &World, node: u8, out: &mut Vec<Step>) {
         let builder = &w.nodes[usize::from(node)];
-        // While a fence is under way the pack is of an epoch before: nothing more is agreed.
+        // During an election the pack belongs to an earlier epoch, so Raft accepts no further command for it.
         let under_way = w.pack.seal.is_there()
             && w.last == w.epoch
             && (w.pack.started == w.epoch || !self.on(Rule::OtherElectionsCancel));

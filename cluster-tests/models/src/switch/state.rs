@@ -69,7 +69,7 @@ pub struct Node {
     pub mark: u8,
     pub knows_dead: bool,
     pub acks: [u8; EPOCHS_MAX + 1],
-    /// Position reported to the election under way, plus one; and which next file it has.
+    /// Position reported to the election under way, plus one. `reported_next` is the next file in that report.
     pub report: u8,
     pub reported_next: Base,
     pub holds: u8,
@@ -103,7 +103,8 @@ pub struct World {
     pub last: u8,
     /// The fence under way is for a generation switch.
     pub to_switch: bool,
-    /// The current generation's base, none in the first; the epoch that elected it; the old history up to its cut.
+    /// The current generation's base, absent in the first generation. `switched` is the epoch that elected the
+    /// generation, and `cut` the old history up to its cut.
     pub base: Base,
     pub switched: u8,
     pub cut: Log,
@@ -162,7 +163,7 @@ pub enum Step {
     Mark(u8),
     Marked(u8),
     Seal,
-    /// A node builds the base, compares it with the agreed one or is the first, and follows in both files.
+    /// A node builds the base, compares it with the agreed base if there is one, and then appends to both files.
     Build {
         node: u8,
         broken: bool,

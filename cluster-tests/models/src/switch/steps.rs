@@ -65,7 +65,7 @@ impl Switch {
         w.broken |= what as u8;
     }
 
-    /// Everything that was asked of the disk before is durable with the promise: appends to both files, and a flip.
+    /// Promises `epoch`. That also makes all earlier disk work durable: appends to both files, and a flip.
     fn promise(&self, w: &mut World, node: u8, epoch: u8) {
         let voter = &mut w.nodes[usize::from(node)];
         if voter.promise >= epoch {
@@ -246,7 +246,7 @@ impl Switch {
         w.nodes[usize::from(node)].next = built;
     }
 
-    /// The new generation's file becomes current. Whoever has the old history at the cut keeps its tail.
+    /// The new generation's file becomes current. A node that has the old history up to the cut keeps its tail.
     fn flip(&self, w: &mut World, node: u8) {
         self.promise(w, node, w.switched);
         let (base, cut) = (w.base, w.cut);

@@ -63,8 +63,8 @@ fn lies(operation: &str, changes: &[String]) -> BTreeMap<String, Vec<usize>> {
     lies
 }
 
-/// Skips syncs on a disk that reports them as done. The enumeration of crashes must notice, except for those
-/// in `not_missed`: an operation or [`ALL`], what is synced, and the reason.
+/// Asserts that the crash enumeration notices syncs which the disk skips but reports as done. `not_missed` lists the
+/// exceptions, each with an operation or [`ALL`], what is synced, and the reason.
 pub fn skipped_syncs_are_noticed(operations: &[Operation], not_missed: &[(&str, &str, &str)]) {
     let mut noticed = 0;
     let mut unnoticed = Vec::new();

@@ -130,7 +130,7 @@ pub fn plain_file() -> Vec<u8> {
     bytes
 }
 
-/// How a node describes its state if its disk has lost its Raft log or promise.
+/// Part of the message with which a node reports that its disk has lost its Raft log or promise.
 const FORGOT: &str = "its disk has lost its";
 
 pub fn put(disk: &dyn Disk, name: &str, bytes: &[u8]) -> anyhow::Result<()> {

@@ -76,7 +76,7 @@ fn make_identity() -> Operation {
     }
 }
 
-/// Whether both identity files are equal. Once an identity counts, either must be able to repair the other.
+/// Whether both identity files are equal. Once the identity is in use, each copy must be able to repair the other.
 fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
     let read = |name| -> anyhow::Result<Vec<u8>> {
         let file = disk.open(name)?;
@@ -87,8 +87,8 @@ fn has_identity_twice(disk: &dyn Disk) -> anyhow::Result<bool> {
     Ok(read("identity.toml")? == read("identity-copy.toml")?)
 }
 
-/// Creates the identity, the Raft log, the data file, the link and the promise, and notes that all of them exist.
-/// Wherever a first start is interrupted, the next one continues, and does not take what is missing for lost.
+/// Creates the identity, the Raft log, the data file, the link and the promise, and records that all of them exist.
+/// After an interrupted first start, the next start continues, and does not treat missing files as lost.
 fn first_start() -> Operation {
     let start = |disk: &Arc<dyn Disk>, acked: &mut u64| -> anyhow::Result<()> {
         let id = NodeId(1);
@@ -478,7 +478,7 @@ fn cut_back() -> Operation {
     }
 }
 
-/// The file was noted as synced up to its old end. That note must not cover what is appended after the cut.
+/// The file was recorded as synced up to its old end. That record must not cover appends after the truncation.
 fn cut_noted() -> Operation {
     let operation = cut_back();
     let before = operation.before;

@@ -21,7 +21,7 @@ use super::files::run;
 const BUILDING: &str = "building.durus";
 const FETCHING: &str = "fetching.durus";
 const SECOND: &str = "g00000002.durus";
-/// The seq at which the marking of objects begins. `F` is the cut.
+/// The seq at which the mark phase of the pack begins. `F` is the cut.
 const P: u64 = 3;
 pub(super) const F: u64 = 5;
 /// Transactions after the cut.

@@ -96,7 +96,7 @@ fn adopted(disk: &dyn Disk, name: &str, byte: u8) -> anyhow::Result<(Vec<u8>, Ti
     Ok((read(disk, name)?, tip))
 }
 
-/// Prepares a directory whose file is fully indexed and then modified. It has no commits, which a start would read.
+/// Prepares a directory whose file is fully indexed and then modified. The file has no commits for a start to read.
 fn changed_later(disk: &Arc<dyn Disk>, change: impl Fn(&mut Vec<u8>)) -> anyhow::Result<()> {
     let (mut bytes, tip) = adopted(&**disk, "scratch", 1)?;
     put_indexed(disk, &bytes, tip)?;
@@ -114,7 +114,7 @@ fn replaced() -> Operation {
         before: Box::new(move |disk| changed_later(disk, |bytes| bytes.clone_from(&theirs))),
         act: Box::new(|_, _| Ok(())),
         check: Box::new(move |disk, crash| {
-            // The check that the start makes later, by the checksums, must not be the only one.
+            // Opening by the index must already reject the other file, before any block checksums are verified.
             let believed = Shelf::open_by_index(&**disk, FIRST)?;
             ensure!(believed.is_none_or(|opened| opened.shelf.tip() == tip), "a false position");
             ensure!(started(disk, crash.start)?.bytes == other, "the file was changed");

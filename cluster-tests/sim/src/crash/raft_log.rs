@@ -135,8 +135,8 @@ fn states(records: &[RaftRecord]) -> Vec<OpenedLogContent> {
 }
 
 thread_local! {
-    /// The log that `before` opened. It must be the same process that continues it, since only that process knows how
-    /// long the file was when it was new.
+    /// The log that `before` opened. `act` must continue with the same instance, since only that instance knows the
+    /// initial length of the file.
     static OPEN: RefCell<Option<RaftLog>> = const { RefCell::new(None) };
 }
 

@@ -1,4 +1,4 @@
-//! Crashes with a given outcome, for enumerating all outcomes instead of drawing one.
+//! Crashes with a given outcome, so that all outcomes can be enumerated instead of choosing one at random.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};

@@ -48,7 +48,7 @@ pub(super) struct DiskFaults {
     has_misread: bool,
     /// Whether space has ever been short.
     was_short: bool,
-    /// Number of bases that will be built wrong, and whether one already was.
+    /// The number of bases that will still be built wrong. The next field says whether any base already was.
     spoils: u32,
     has_spoilt: bool,
     /// The next read returns bytes from another place.

@@ -33,7 +33,7 @@ impl Files {
         }
     }
 
-    /// Reads one file up to its last complete transaction, and returns the chain of that.
+    /// Reads one file up to its last complete transaction, and returns that transaction's chain.
     pub fn take(&mut self, bytes: &[u8]) -> Option<Hash> {
         let (mut objects, mut at) = parse::base(bytes).ok()?;
         // An adopted plain file may have transactions before its seal.

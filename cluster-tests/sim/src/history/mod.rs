@@ -105,11 +105,11 @@ pub const NEVER: Time = Time::MAX;
 
 #[derive(Clone, Debug)]
 pub enum What {
-    /// The answer to S.
+    /// The answer to a sync (the Durus command S).
     Synced {
         invalid: Vec<Oid>,
     },
-    /// The answer to C. A commit may follow.
+    /// The answer to the Durus command C, which begins a commit. The commit's data may follow.
     Begun {
         invalid: Vec<Oid>,
     },
@@ -187,7 +187,7 @@ pub enum Rule {
     /// No session sees a transaction before it was sent.
     ReadFromFuture,
     /// A session never sees an older state of an object after a newer one. After a sync, or when it is new, it sees
-    /// everything that any client was acknowledged before it asked. [`LocalReads`] has the exception.
+    /// every commit that was acknowledged to any client before it asked. [`LocalReads`] has the exception.
     SessionMonotone,
     /// All valid objects in a client's cache, and all that it loads, belong to one state between two syncs.
     Snapshot,

@@ -5,7 +5,7 @@
 //! counts as if it were loaded again. So at any time the session must see a single state of the order. That state
 //! includes the newest transaction of which the client has something. It precedes the first change to anything that the
 //! client has. And it is not before the session's **floor**, which is raised by what the session has already seen, and
-//! by what any client had been acknowledged before the last sync.
+//! by what had been acknowledged to any client before the last sync.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::{
     What, broken, tag_text,
 };
 
-/// The newest seq that clients had been acknowledged, at each time.
+/// For each point in time, the newest seq that had been acknowledged to a client.
 pub(super) struct Acknowledgements {
     anywhere: Timeline,
     /// For each proxy with local reads.
@@ -156,7 +156,7 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Whether nothing that a refused transaction had read was changed by a transaction that was sent before the answer.
+/// Whether a conflict was needless: no transaction sent before the answer changed what the refused commit had read.
 fn is_needless(commit: &Commit, event: &Event, sent: &SentCommits<'_>, past: &CommitOrder) -> bool {
     commit.reads.iter().all(|(oid, tag)| {
         let next = past.stored(*oid, Some(*tag)).and_then(|seq| past.next_writer(*oid, seq));
@@ -171,8 +171,8 @@ impl View<'_> {
         }
     }
 
-    /// Finds the earliest state that fits the cache, if there is one. After a restore, a version can be that of several
-    /// seqs.
+    /// Finds the earliest state that fits the cache, if there is one. After a restore, the same version of an object
+    /// can have been stored at several seqs.
     fn find_state(&mut self) {
         loop {
             (self.newest, self.below) = (0, (u64::MAX, 0));

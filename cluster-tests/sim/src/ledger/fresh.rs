@@ -38,7 +38,7 @@ pub(super) fn confirmed_epoch(message: &PeerMessage) -> Option<u64> {
 }
 
 impl Ledger {
-    /// The present time, for [`Ledger::check_sync_confirmed`].
+    /// The present value of the message counter, which [`Ledger::check_sync_confirmed`] takes as a time.
     pub fn message_clock(&self) -> u64 {
         self.fresh.now
     }
@@ -155,7 +155,7 @@ impl Ledger {
         let Some(Message::ClientRequest(request)) = &message.kind else { return };
         let Some(Ask::Commit(commit)) = &request.ask else { return };
         let view = &self.disks[from];
-        // A proxy does not know what its node has.
+        // A proxy does not know which transactions its node has.
         if view.deceived || request.incarnation != 0 {
             return;
         }

@@ -417,8 +417,8 @@ impl Ledger {
         );
     }
 
-    /// Checks that a node which answers clients as master has opened its epoch: a majority of disks has a transaction
-    /// of it.
+    /// Checks that a node which answers clients as master has opened its epoch: a majority of the disks has a
+    /// transaction of that epoch.
     fn on_client_reply(&self, from: usize, reply: &pb::ClientReply) {
         if matches!(reply.answer, None | Some(Answer::RegisterFirst(_))) {
             return;
@@ -450,7 +450,7 @@ impl Ledger {
         let sound = view.fate == DiskCondition::Sound && !view.spoilt;
         let current = view.current.filter(|_| fetch.offset == 0 && sound);
         let Some(file) = current.and_then(|number| view.files.get(&number)) else { return };
-        // A restore also needs the earlier state, and is not built again after a failed read.
+        // Building a restore also needs the earlier state, and a node does not retry the build after a failed read.
         let restores = base.and_then(|base| self.txs[&base].restores());
         let lacks_state = restores.is_some_and(|seq| seq <= file.cut || view.has_misread);
         assert!(

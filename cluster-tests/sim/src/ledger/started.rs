@@ -35,7 +35,7 @@ impl Ledger {
         self.note_asked(from, message);
         self.note_missing(message);
         if let Some(Message::Beat(beat)) = &message.kind {
-            // The first heartbeat has the lowest number, unless it was forged.
+            // The first heartbeat has the lowest applied index, unless it was forged.
             let applied = beat.raft_applied;
             let heard = self.started[at].heard.entry(from).or_insert(applied);
             *heard = (*heard).min(applied);

@@ -50,8 +50,8 @@ impl Voters {
         self.proposed.range(epoch..).flat_map(|(_, sets)| sets)
     }
 
-    /// The sets that may be the settled one when `epoch` is elected: that of the last commit, or one that has opened
-    /// since.
+    /// The voter sets that may be the settled voters when `epoch` is elected: the set of the last epoch with a commit,
+    /// and the sets of epochs that have opened since.
     fn settled_before(&self, epoch: u64) -> Vec<&Set> {
         let last = self.committed.range(..epoch).next_back().copied().unwrap_or(0);
         let epochs = self.opened.range(last..epoch).copied().chain([last]);
@@ -120,7 +120,7 @@ impl Ledger {
         self.voters.since(last).any(|voters| *voters == [node].into())
     }
 
-    /// Lets the next election read this node alone, in place of the sole voter that was abandoned.
+    /// Records an accepted loss: this node replaces the abandoned sole voter, and its report alone can elect.
     pub fn on_loss_accepted(&mut self, node: usize) {
         let epoch =
             self.voters.given_up.expect("violated AbandonedIsTyped: nobody has accepted a loss");

@@ -1,4 +1,4 @@
-//! Disks that are replaced or lose their memory at the worst time: while a member is away, or beside a witness.
+//! Disks that are replaced or lose their Raft state at the worst time: while a member is away, or beside a witness.
 //!
 //! Other faults continue between the steps, but damage no disk. Every acknowledged commit stays on a sound disk, so the
 //! run must end healthy (NothingForever, Liveness), and an admitted disk must not be accused (SoundNotAccused).
@@ -306,7 +306,7 @@ impl World {
 
     // ---- waiting ----
 
-    /// Whether the node runs, and its disk has everything again that it has lost.
+    /// Whether the node runs, and has recovered everything that its disk lost.
     fn is_whole(&self, node: usize) -> bool {
         let (disk_state, says) = (self.hosts[node].medium.lock(), self.ledger.says(node));
         let has = |name: &str| disk_state.durable_names().contains_key(name);

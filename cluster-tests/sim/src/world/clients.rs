@@ -53,7 +53,7 @@ impl World {
                 }
                 self.say(client, bytes);
                 if self.clients[client].is_idle() {
-                    // The message has no answer.
+                    // The client expects no answer to this message, so schedule its next turn now.
                     let after = self.rng.delay(500, 20_000);
                     self.turn(client, after);
                 }
@@ -247,8 +247,8 @@ impl World {
         );
     }
 
-    /// Checks that the file from which a sync is answered has what was committed when the client asked. If tasks wait
-    /// for the disk, they may still make this true.
+    /// Checks that the file from which a sync is answered has everything that was committed when the client asked.
+    /// Pending disk tasks may still add what is missing.
     fn answers_sync(&mut self, node: usize, client: usize) {
         let process = self.process(node);
         if !process.disk_busy && process.tasks.is_empty() {

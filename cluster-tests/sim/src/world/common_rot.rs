@@ -120,7 +120,7 @@ impl World {
         self.until(self.now + 3_000_000, |_| false);
         assert!(!is_packed(self), "violated LiveNotGarbage: a pack got past a damaged live object");
         self.count("common rot in live data");
-        // The disks return the right bytes again. A failed pack delays automatic ones, so the next is requested.
+        // The disks return the right bytes again. A failed pack delays automatic packs, so request the next pack.
         self.flip_everywhere(at);
         self.poll_or_fail(
             "Liveness: the damage is gone, but still reported",

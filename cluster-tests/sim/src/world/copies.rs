@@ -39,7 +39,7 @@ pub(super) struct Copies {
     copiers: [Copier; 2],
     /// The copies that are not yet checked against the history.
     made: Vec<FinishedCopy>,
-    /// Open requests for stale lists, with the bytes that each node held.
+    /// Unanswered requests for stale file lists, each with the length of the node's data file at that time.
     stale: BTreeMap<u64, u64>,
 }
 

@@ -104,7 +104,7 @@ impl World {
                 Some(Command::HookRan(_)) => "hook recorded",
                 Some(Command::Setting(_)) => "setting changed",
                 Some(Command::PackSeal(_)) => "pack sealed",
-                // The master's own check is only the second protection: such a seal must never be agreed at all.
+                // The master's check is only the second defence: Raft must never accept a foreign seal.
                 Some(Command::PackCancel(cancel))
                     if cancel.why.contains("was not made by this master") =>
                 {

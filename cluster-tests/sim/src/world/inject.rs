@@ -12,7 +12,7 @@ use crate::faults::Fault;
 use crate::ledger::DiskCondition;
 
 /// An administrator who restores an old image or inserts a new disk does so while the cluster is healthy, and watches
-/// it for this time (in microseconds). The promises about such disks assume this: a node that remembers the old disk
+/// it for this time (in microseconds). The guarantees for such disks assume this: a node that remembers the old disk
 /// must be running.
 const WATCHED_US: u64 = 3_000_000;
 
@@ -224,7 +224,7 @@ impl World {
         if self.fragile {
             return false;
         }
-        // Before the first election all disks are needed. A node that takes no part cannot get worse.
+        // Before the first election all disks are needed. Damaging a node that is already out would test nothing.
         if !self.ledger.has_begun() || self.hosts[node].out.is_some() {
             return false;
         }
@@ -366,7 +366,7 @@ impl World {
             let Some(image) = &image else { return false };
             // A running node must know something that the image lacks. An election that counted the newer promise does
             // not suffice: it may be in a Raft log that no node has applied.
-            // A node that knows that its promise is lost repairs that.
+            // An image without a valid promise is skipped: the node would notice that loss and repair it by itself.
             let Some(promised) = image.promise() else { return false };
             let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != node);
             let forgotten = others.filter(|(_, host)| goes_on(host)).any(|(_, host)| {
